@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from time import thread_time
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable, Iterator
 
 _T = TypeVar("_T")
 
@@ -22,6 +22,12 @@ BURST_S: Final = 0.025
 """The share of the event loop, and the CPU time without a pause, that each lane may use."""
 KNOWN_HOSTS_MAX: Final = 4_096
 """As many as the KV port has connections."""
+KNOWN_HOST_WEIGHT: Final = 16
+"""A host that has authenticated before may have this many times the handshakes of another one."""
+HANDSHAKE_GRACE_S: Final = 0.5
+"""A host loses its oldest handshake only after this time, and otherwise its newest. During a burst,
+as after a restart, some handshakes can then finish.
+"""
 
 
 class HandshakeQueue:
@@ -47,13 +53,17 @@ class HandshakeQueue:
         """Wait until a host may run a step, which is the caller's code until it is suspended."""
         await self._get_lane(host).wait_for_turn(host)
 
-    async def run_in_thread(self, host: str, step: Callable[[], _T]) -> _T:
+    async def run_in_thread(self, host: str, step: Callable[[], _T], *, is_reply: bool) -> _T:
         """Run a step whose cost has no bound in a thread, when it is the host's turn.
 
         The step must release the GIL. It continues if the caller is canceled.
+
+        Args:
+            is_reply: Whether the step handles the reply to an earlier step's output. Replies have
+                their own turns, so that new handshakes cannot keep a started one from finishing.
         """
         lane = self._get_lane(host)
-        await lane.wait_for_turn(host)
+        await lane.wait_for_turn((host, is_reply))
         return await asyncio.shield(lane.start_in_thread(step))
 
     def close(self) -> None:
@@ -65,34 +75,76 @@ class HandshakeQueue:
         return self._known_lane if self.is_known(host) else self._other_lane
 
 
-class _Lane:
-    """Runs one step at a time, round-robin among hosts.
+class OpenHandshakes(Generic[_T]):
+    """The unfinished handshakes of a port. Beyond a limit, the host that has the most loses one."""
 
-    A host's newest step runs first. In a flood, the oldest would have timed out before its turn.
+    def __init__(self, queue: HandshakeQueue) -> None:
+        self._queue = queue
+        self._hosts: dict[_T, str] = {}
+        self._started_s: dict[str, dict[_T, float]] = {}
+
+    def __iter__(self) -> Iterator[_T]:
+        return iter(self._hosts)
+
+    def __len__(self) -> int:
+        return len(self._hosts)
+
+    def add(self, handshake: _T, host: str) -> None:
+        """Register a new handshake of the client at an IP address."""
+        self._hosts[handshake] = host
+        self._started_s.setdefault(host, {})[handshake] = asyncio.get_running_loop().time()
+
+    def discard(self, handshake: _T) -> None:
+        """Unregister a handshake, if it is registered."""
+        if (host := self._hosts.pop(handshake, None)) is not None:
+            del self._started_s[host][handshake]
+            if not self._started_s[host]:
+                del self._started_s[host]
+
+    def pop_excess(self, count_max: int) -> _T | None:
+        """Unregister and return the handshake to abort, if there are more than `count_max`."""
+        if len(self) <= count_max:
+            return None
+        started_s = self._started_s[max(self._started_s, key=self._weigh)]
+        handshake = next(iter(started_s))
+        if asyncio.get_running_loop().time() - started_s[handshake] < HANDSHAKE_GRACE_S:
+            handshake = next(reversed(started_s))
+        self.discard(handshake)
+        return handshake
+
+    def _weigh(self, host: str) -> float:
+        count = len(self._started_s[host])
+        return count / KNOWN_HOST_WEIGHT if self._queue.is_known(host) else count
+
+
+class _Lane:
+    """Runs one step at a time, round-robin among sources.
+
+    A source's newest step runs first. In a flood, the oldest would have timed out before its turn.
     """
 
     def __init__(self) -> None:
-        self._waiting: dict[str, dict[asyncio.Future[None], None]] = {}
+        self._waiting: dict[Hashable, dict[asyncio.Future[None], None]] = {}
         self._executor = ThreadPoolExecutor(1, "nc-handshake")
         self._is_busy = False
         self._thread_step: asyncio.Future[object] | None = None
         self._started_cpu_s = 0.0
         self._repaid_s = 0.0  # When the share will have paid for all steps so far.
 
-    async def wait_for_turn(self, host: str) -> None:
+    async def wait_for_turn(self, source: Hashable) -> None:
         loop = asyncio.get_running_loop()
         turn: asyncio.Future[None] = loop.create_future()
-        self._waiting.setdefault(host, {})[turn] = None
+        self._waiting.setdefault(source, {})[turn] = None
         if not self._is_busy:
             self._is_busy = True
             loop.call_soon(self._start_turn)
         try:
             await turn
         finally:
-            if turns := self._waiting.get(host):
+            if turns := self._waiting.get(source):
                 turns.pop(turn, None)
                 if not turns:
-                    del self._waiting[host]
+                    del self._waiting[source]
 
     def start_in_thread(self, step: Callable[[], _T]) -> asyncio.Future[_T]:
         """Start a step in the lane's thread, and extend the current turn until it ends."""
@@ -107,11 +159,11 @@ class _Lane:
         if not self._waiting:
             self._is_busy = False
             return
-        host = next(iter(self._waiting))
-        turns = self._waiting.pop(host)
+        source = next(iter(self._waiting))
+        turns = self._waiting.pop(source)
         turn, _ = turns.popitem()
         if turns:
-            self._waiting[host] = turns
+            self._waiting[source] = turns
         # Callbacks run in order, so only the waiting task runs between these two.
         loop = asyncio.get_running_loop()
         loop.call_soon(self._start_clock)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.errors import AddressInUse, StartError
 from neuro.util.fd_limits import cap_connections
-from neuro.util.handshake_queue import HandshakeQueue
+from neuro.util.handshake_queue import HandshakeQueue, OpenHandshakes
 from neuro.util.port_owner import find_port_owner
 from neuro.util.tls_server import ServerTls
 from neuro.util.units import Address, format_address, unmap_ipv4
@@ -31,12 +31,6 @@ ACCEPTS_PER_ITERATION: Final = 16
 """Maximum accepts per event loop iteration, so that excess connections can be closed in between."""
 HANDSHAKES_MAX: Final = 1_024
 """Maximum concurrent handshakes. Beyond it, the host that has the most loses one."""
-HANDSHAKE_GRACE_S: Final = 0.5
-"""A host loses its oldest handshake only after this time, and otherwise its newest. During a burst,
-as after a restart, some handshakes can then finish.
-"""
-KNOWN_HOST_WEIGHT: Final = 16
-"""A host that has authenticated before may have this many times the handshakes of another one."""
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 PAUSE_S: Final = 0.05
 
@@ -96,9 +90,7 @@ class Listener:
         self._tls = tls
         self._handshake_s = handshake_s if tls is not None else None
         self.queue = HandshakeQueue()
-        self._handshakes: dict[str, dict[asyncio.Task[None], float]] = {}
-        """The start time of each handshake, by the client's IP address."""
-        self._handshake_count = 0
+        self._handshakes: OpenHandshakes[asyncio.Task[None]] = OpenHandshakes(self.queue)
         self._pause: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         listener.setblocking(False)
@@ -126,9 +118,8 @@ class Listener:
         if self._pause is not None:
             self._pause.cancel()
         self._listener.close()
-        for tasks in self._handshakes.values():
-            for task in tasks:
-                task.cancel()
+        for task in self._handshakes:
+            task.cancel()
         self.queue.close()
 
     def _accept(self) -> None:
@@ -143,41 +134,18 @@ class Listener:
             client.setblocking(False)
             host = unmap_ipv4(address[0])
             task = self._loop.create_task(self._handshake(client, host))
-            self._handshakes.setdefault(host, {})[task] = self._loop.time()
-            self._handshake_count += 1
-            task.add_done_callback(functools.partial(self._on_handshake_done, client, host))
+            self._handshakes.add(task, host)
+            task.add_done_callback(functools.partial(self._on_handshake_done, client))
             limit = cap_connections(HANDSHAKES_MAX, 64)
-            if self._tls is not None and self._handshake_count > limit:
-                self._abort_one_handshake()
-
-    def _abort_one_handshake(self) -> None:
-        host = max(self._handshakes, key=self._rank_for_abort)
-        started_s = self._handshakes[host]
-        task = next(iter(started_s))
-        if self._loop.time() - started_s[task] < HANDSHAKE_GRACE_S:
-            task = next(reversed(started_s))
-        self._forget_handshake(host, task)
-        task.cancel()
-
-    def _rank_for_abort(self, host: str) -> float:
-        count = len(self._handshakes[host])
-        return count / KNOWN_HOST_WEIGHT if self.queue.is_known(host) else count
-
-    def _forget_handshake(self, host: str, task: asyncio.Task[None]) -> None:
-        if task in self._handshakes.get(host, ()):
-            self._handshake_count -= 1
-            del self._handshakes[host][task]
-            if not self._handshakes[host]:
-                del self._handshakes[host]
+            if self._tls is not None and (excess := self._handshakes.pop_excess(limit)):
+                excess.cancel()
 
     def _pause_accepting(self) -> None:
         self._loop.remove_reader(self._listener)
         self._pause = self._loop.call_later(PAUSE_S, self.open)
 
-    def _on_handshake_done(
-        self, client: socket.socket, host: str, task: asyncio.Task[None]
-    ) -> None:
-        self._forget_handshake(host, task)
+    def _on_handshake_done(self, client: socket.socket, task: asyncio.Task[None]) -> None:
+        self._handshakes.discard(task)
         if task.cancelled():  # If that happened before it started, `_handshake` has not run at all.
             client.close()
 

@@ -46,11 +46,13 @@ class ServerTls(asyncio.Transport, asyncio.Protocol):
         """
         loop = asyncio.get_running_loop()
         left_bytes = HANDSHAKE_BYTES_MAX
+        has_sent = False
         while left_bytes and (data := await loop.sock_recv(client, left_bytes)):
             left_bytes -= len(data)
             self._incoming.write(data)
-            is_complete = await queue.run_in_thread(host, self._advance_handshake)
-            if self._outgoing.pending:  # After an error, this is the alert.
+            is_complete = await queue.run_in_thread(host, self._advance, is_reply=has_sent)
+            has_sent = self._outgoing.pending > 0
+            if has_sent:  # After an error, this is the alert.
                 await loop.sock_sendall(client, self._outgoing.read())
             if self._error is not None:
                 raise self._error
@@ -58,7 +60,8 @@ class ServerTls(asyncio.Transport, asyncio.Protocol):
                 return
         raise ConnectionAbortedError("the TLS handshake is incomplete or too long")
 
-    def _advance_handshake(self) -> bool:
+    def _advance(self) -> bool:
+        """Process the received part of the handshake, and return whether it is complete."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:

@@ -39,7 +39,7 @@ from neuro.kvstore.mtls.trust_store import Allowlist, TrustStore
 from neuro.kvstore.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.kvstore.transport.settings import TransportSettings
 from neuro.raft import NodeId
-from neuro.util.handshake_queue import HandshakeQueue
+from neuro.util.handshake_queue import HandshakeQueue, OpenHandshakes
 from neuro.util.invariants import check
 from neuro.util.listener import bind_listener
 from neuro.util.units import Address, unmap_ipv4
@@ -55,6 +55,8 @@ RECEIVED_BYTES_MAX: Final = 1_500
 """Members send no larger datagram, and the cost of one grows faster than its size."""
 HANDSHAKE_CPU_S_MAX: Final = 0.1
 """CPU time after which a connection is closed unless it is authenticated. That takes about 5 ms."""
+HANDSHAKES_MAX: Final = 128
+"""Twice the number of members. Each handshake has timers, and slows down garbage collection."""
 WAITING_DATAGRAMS_MAX: Final = 16
 """Unauthenticated datagrams of one host that wait for their turn. A handshake has about 4."""
 WAITING_HOSTS_MAX: Final = 128
@@ -140,6 +142,7 @@ class QuicChannelFactory:
         self._opening: dict[NodeId, asyncio.Lock] = {}
         self.connections: set[MemberConnection] = set()
         self.queue = HandshakeQueue()
+        self.handshakes: OpenHandshakes[MemberConnection] = OpenHandshakes(self.queue)
 
     async def listen(self, accept: Callable[[Channel], ChannelOwner]) -> Address:
         """Start accepting QUIC connections and return the bound address.
@@ -338,6 +341,7 @@ class ConnectionHost(Protocol):
 
     connections: set[MemberConnection]
     queue: HandshakeQueue
+    handshakes: OpenHandshakes[MemberConnection]
 
     def read_peer(self, quic: QuicConnection, *, is_new: bool) -> NodeId:
         """Return the peer's verified node ID, or raise `PeerRejected`."""
@@ -427,6 +431,7 @@ class MemberConnection(QuicConnectionProtocol):
         self.channels: dict[int, QuicChannel] = {}
         self._seen: set[int] = set()
         self._handshake_cpu_s = 0.0
+        self._is_new_inbound = not quic.configuration.is_client
         self._ping_timer: asyncio.TimerHandle | None = None
         self.endpoint: asyncio.DatagramTransport | None = None
         if not quic.configuration.is_client:
@@ -462,11 +467,27 @@ class MemberConnection(QuicConnectionProtocol):
     def _receive_unauthenticated(self, data: bytes | str, addr: Any) -> None:
         if len(data) > RECEIVED_BYTES_MAX or self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX:
             return
+        host = unmap_ipv4(addr[0])
+        if self._is_new_inbound:
+            self._is_new_inbound = False
+            self._factory.handshakes.add(self, host)
+            if excess := self._factory.handshakes.pop_excess(HANDSHAKES_MAX):
+                excess.abandon_handshake()
+            if excess is self:
+                return
         self._handshake_cpu_s += _measure_cpu_s(super().datagram_received, data, addr)
         if self.peer:
-            self._factory.queue.add_known(unmap_ipv4(addr[0]))
+            self._factory.queue.add_known(host)
+            self._factory.handshakes.discard(self)
         elif self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX:
             self.close(QuicErrorCode.CONNECTION_REFUSED, "the handshake took too much CPU time")
+
+    def abandon_handshake(self) -> None:
+        """Forget an inbound connection without sending anything. The client's retry starts anew."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._connection_terminated_handler()
+        self._terminate("too many handshakes")
 
     def error_received(self, exc: Exception) -> None:
         """Fail the handshake immediately on an ICMP "port unreachable" error."""
@@ -577,6 +598,7 @@ class MemberConnection(QuicConnectionProtocol):
         for channel in tuple(self.channels.values()):
             channel.end(self.rejection or reason)
         self._factory.connections.discard(self)
+        self._factory.handshakes.discard(self)
         self._factory.drop(self)
         if self.endpoint is not None:
             # Deferred, so that the close packet is sent first.

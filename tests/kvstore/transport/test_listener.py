@@ -102,6 +102,21 @@ async def test_known_member_connects_while_many_hosts_have_used_up_their_share(
     assert len(parsed) == 1
 
 
+@pytest.mark.parametrize("tls_net", ["quic"], indirect=True)
+async def test_member_connects_while_another_host_has_all_handshakes(
+    tls_net: Net, monkeypatch: pytest.MonkeyPatch, servers: list[Any]
+) -> None:
+    monkeypatch.setattr(quic, "HANDSHAKES_MAX", 4)
+    one, driver = await tls_net.member(1)
+    for number in range(quic.WAITING_DATAGRAMS_MAX):
+        servers[0].datagram_received(make_initial(number), ("127.0.9.9", 9))
+    await wait_for(lambda: not servers[0]._waiting)
+    assert len(set(servers[0]._protocols.values())) <= 4
+    two, _ = await tls_net.member(2)
+    two.set_peers({1: str(one.address)})
+    await keep_sending(two, Heartbeat(2, 1, 3, 4, 5), lambda: driver.messages)
+
+
 async def test_no_other_socket_can_bind_the_port(tls_net: Net) -> None:
     member, _ = await tls_net.member(1)
     with socket.socket(type=socket.SOCK_DGRAM if tls_net.is_udp else socket.SOCK_STREAM) as other:

@@ -11,6 +11,7 @@ import ssl
 import subprocess
 import sys
 import threading
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
@@ -89,7 +90,7 @@ async def test_stalled_handshakes_are_evicted_for_new_clients(
     server: ssl.SSLContext, client: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(neuro.util.listener, "HANDSHAKES_MAX", 4)
-    monkeypatch.setattr(neuro.util.listener, "HANDSHAKE_GRACE_S", 0)
+    monkeypatch.setattr(handshake_queue, "HANDSHAKE_GRACE_S", 0)
     async with opened(server) as listener:
         with contextlib.ExitStack() as silent:
             for _ in range(20):
@@ -114,7 +115,7 @@ async def test_flood_does_not_take_the_slot_of_another_host(
             await writer.start_tls(client)
             writer.write(b"hello")
             assert await reader.readexactly(5) == b"hello"
-            assert listener._handshake_count <= 4
+            assert len(listener._handshakes) <= 4
         writer.close()
 
 
@@ -185,6 +186,18 @@ async def test_hosts_take_turns_and_start_with_their_newest_step() -> None:
     assert order == ["a3", "b1", "c1", "a2", "a1"]
 
 
+async def test_reply_does_not_wait_for_the_new_handshakes_of_its_host() -> None:
+    order: list[str] = []
+    with contextlib.closing(HandshakeQueue()) as queue:
+        await asyncio.gather(
+            *(
+                queue.run_in_thread("a", partial(order.append, name), is_reply=name == "reply")
+                for name in ("new", "reply", "new", "new")
+            )
+        )
+    assert order == ["new", "reply", "new", "new"]
+
+
 async def test_steps_on_the_loop_are_limited_by_their_cpu_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -221,7 +234,7 @@ async def test_connection_accepted_just_before_close_is_closed() -> None:
     listener = Listener(bind_listener("127.0.0.1", 0), asyncio.Protocol, backlog=8, tls=None)
     listener.open()
     with socket.create_connection(listener.address, 60) as client:
-        while not (handshakes := list(listener._handshakes.get("127.0.0.1", ()))):
+        while not (handshakes := list(listener._handshakes)):
             listener._accept()
         listener.close()
         await asyncio.wait(handshakes)
