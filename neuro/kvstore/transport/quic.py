@@ -454,6 +454,8 @@ class MemberConnection(QuicConnectionProtocol):
             self._end_channel(event.stream_id, "the peer reset the stream")
         elif isinstance(event, events.ConnectionTerminated):
             self._terminate(event.reason_phrase or "connection closed")
+            if not self.peer and not self._quic.configuration.is_client:
+                self._loop.call_soon(self._free_state)
 
     def datagram_received(self, data: bytes | str, addr: Any) -> None:
         """Process a datagram, then wake channels whose data it acknowledged."""
@@ -488,6 +490,11 @@ class MemberConnection(QuicConnectionProtocol):
             self._timer.cancel()
         self._connection_terminated_handler()
         self._terminate("too many handshakes")
+        self._free_state()
+
+    def _free_state(self) -> None:
+        """Break aioquic's reference cycles. Collecting those of a flood takes more than 100 ms."""
+        vars(self._quic).clear()
 
     def error_received(self, exc: Exception) -> None:
         """Fail the handshake immediately on an ICMP "port unreachable" error."""
