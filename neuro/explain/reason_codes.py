@@ -245,7 +245,7 @@ _RESPONSE: Final = (
     Rule(
         "content-type",
         "docs/guides/caching/cookies.md; cache.check_content_type",
-        "the Content-Type does not match the file extension of the path",
+        "the path looks like that of a static file, but the Content-Type does not match it",
     ),
     Rule("too-large", "cache.object_bytes_max", "the response exceeds the maximum object size"),
     Rule("live-stream", "NeuroCache", "the response is a live stream, such as server-sent events"),

@@ -135,12 +135,13 @@ class Row:
         return self.action is not _NONE or self.bypasses_cache or self.group is not Group.NONE
 
     @property
-    def exempts_extensions(self) -> bool:
-        """Whether the row bypasses the cache, except for paths with certain file extensions."""
-        if not self.bypasses_cache:
-            return False
+    def exemption(self) -> str:
+        """How the exceptions of a bypass select paths; see zig/src/http/caching/types.zig."""
         exceptions: tuple[Conditions, ...] = getattr(self.conditions, "unless", ())
-        return any(_EXTENSION_PATTERN.fullmatch(path) for each in exceptions for path in each.path)
+        paths = [path for exception in exceptions for path in exception.path]
+        if not (self.bypasses_cache and paths):
+            return "none"
+        return "extension" if any(map(_EXTENSION_PATTERN.fullmatch, paths)) else "path"
 
     def to_bytes(self) -> bytes:
         """Encode the row as `Rule` in zig/src/rules/rule_table.zig."""
@@ -151,7 +152,7 @@ class Row:
             is_shared=self.is_shared,
             exempts_robots_txt=self.exempts_robots_txt,
         )
-        flags = (self.is_for_misses, self.bypasses_cache, self.exempts_extensions)
+        flags = (self.is_for_misses, self.bypasses_cache, self.exemption)
         return encode((clauses, self.group, self.tags, flags, self.action))
 
 

@@ -58,7 +58,8 @@ class CacheRequest:
     @property
     def message(self) -> tuple[object, ...]:
         """The members of `Request` in zig/src/http/caching/types.zig."""
-        return (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0, False)
+        is_implicit = has_implicit_vary(self.key)
+        return (self.key, self.fields, self.has_own_cookie, is_implicit, 0.0, b"none")
 
     @classmethod
     def from_native(cls, members: Any, *, is_image: bool = False) -> CacheRequest:

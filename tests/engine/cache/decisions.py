@@ -40,8 +40,8 @@ def evaluate(
     policy: SharedCachePolicy = POLICY,
 ) -> StoredResponse | str:
     """Return what is stored for a response that arrives at `NOW_S`, or why nothing is."""
-    *known, _, is_exempt = (request or get()).message
-    message = (*known, float(rate), is_exempt)
+    *known, _, exemption = (request or get()).message
+    message = (*known, float(rate), exemption)
     response = (status, make(*lines), length, NOW_S - delay_s, NOW_S)
     kind, result = call_caching_rule("evaluate", message, response, policy.native)
     if kind == "pass":

@@ -1,7 +1,7 @@
 """Generated visits through every recipe, to an origin that echoes what it learns about a visitor.
 
-The paths come from the recipe's own rules, so a new rule is tested without a change here. No
-response of the origin declares a page public. No visitor may therefore get another one's value.
+The paths come from the recipe's own rules, so a new rule is tested without a change here. The
+origin declares only static files public, so no visitor may get another one's value.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ READER_ADDRESS = b"127.0.7.77"
 PRIVATE = b"Cache-Control: private, must-revalidate, max-age=0"
 SUFFIXES = (b"/x.css", b"/x.woff2", b"/x.js")
 BY_EXTENSION = (b"Cache-Control: public, max-age=604800",)
-"""What a web server adds for a static file's extension, whichever script has responded."""
+BY_DIRECTORY = (b"Cache-Control: max-age=604800",)
+"""What a web server adds for the path of a static file, whichever script has responded."""
 CACHING_HEADERS = (
     (),
     (b"Cache-Control: max-age=0", b"Vary: Cookie"),
@@ -68,6 +69,10 @@ def make_tracked_visitor(site: SiteConfig) -> Visitor:
     return Visitor((f"Cookie: {cookies}".encode(),))
 
 
+def make_path(pattern: str) -> bytes:
+    return b"/" + pattern.replace("*", "a").lstrip("/").encode()
+
+
 def list_paths(site: SiteConfig) -> list[bytes]:
     """Return a page, and a path for the first and the last pattern of each path condition."""
     patterns = {"/account.php"}
@@ -76,8 +81,7 @@ def list_paths(site: SiteConfig) -> list[bytes]:
     for rule in rules:
         for conditions in (rule, *rule.unless):
             patterns.update(conditions.path[:1], conditions.path[-1:])
-    paths = {"/" + pattern.replace("*", "a").lstrip("/") for pattern in patterns}
-    return sorted(path.encode() for path in paths)
+    return sorted(set(map(make_path, patterns)))
 
 
 def list_cases(site: SiteConfig) -> Iterator[tuple[bytes, tuple[bytes, ...]]]:
@@ -87,6 +91,11 @@ def list_cases(site: SiteConfig) -> Iterator[tuple[bytes, tuple[bytes, ...]]]:
         for suffix in SUFFIXES:
             yield path + suffix, ()
             yield path + suffix, BY_EXTENSION
+    for rule in site.bypass:
+        if not rule.signed_in:
+            continue
+        for exception in rule.unless:
+            yield from ((make_path(pattern), BY_DIRECTORY) for pattern in exception.path)
 
 
 def make_echo(request: OriginRequest, lines: tuple[bytes, ...]) -> tuple[bytes, ...]:
@@ -94,7 +103,7 @@ def make_echo(request: OriginRequest, lines: tuple[bytes, ...]) -> tuple[bytes, 
     received = b"\n".join(b"%b: %b" % line for line in request.lines)
     if READER_ADDRESS in received or PRIVATE in lines:
         return received, TEXT, PRIVATE
-    if lines is BY_EXTENSION:
+    if lines in (BY_EXTENSION, BY_DIRECTORY):
         # This header declares the file public, so only a login makes the content personal.
         sent = [request.get(name) or b"" for name in (b"cookie", b"authorization")]
         return b" ".join(re.findall(rb"secret-[bc]", b" ".join(sent))), TEXT, *lines
@@ -131,3 +140,6 @@ async def test_no_visitor_gets_the_value_of_another(origin: ScriptedOrigin, reci
                     for visitor in (first, STRANGER):
                         body = await visit(reader if visitor.is_reader else others, target, visitor)
                         assert set(_SECRET.findall(body)) <= visitor.secrets, (target, lines, first)
+        request_count = 2 * len(headers_by_target)
+        # The WebDAV recipe revalidates every response.
+        assert len(origin.requests) < request_count or recipe == "webdav", "nothing was cached"

@@ -75,6 +75,8 @@ const Decoder = struct {
                 if (self.take(.signed)) |value| return std.math.lossyCast(Bounded, value.as.signed);
                 return std.math.lossyCast(Bounded, (try self.expect(.unsigned)).as.unsigned);
             },
+            .@"enum" => return std.meta.stringToEnum(T, try self.read([]const u8)) orelse
+                error.Invalid,
             .optional => |optional| {
                 return if (self.take(.none) != null) null else try self.read(optional.child);
             },

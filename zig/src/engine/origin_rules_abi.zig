@@ -155,7 +155,7 @@ pub fn would_cache(
     const site, const decision = .{ siteAt(rules.site), try rules.decision() };
     var prepared = request;
     prepared.hides_client =
-        anonymity.mayOverridePrivate(&decision, request.message, request.unkeyed);
+        anonymity.mayOverridePrivate(site, &decision, request.message, request.unkeyed);
     var transformed = response;
     transformed.headers = (try response_rules.transform(scratch, site, &decision, prepared, .{
         .method = request.method,

@@ -15,6 +15,7 @@ const redirect_query = @import("origin/redirect_query.zig");
 const rules_path = @import("path.zig");
 const memory_account = @import("../memory_account.zig");
 const Address = @import("../net/remote_address.zig").Address;
+const Exemption = @import("../http/caching/types.zig").Exemption;
 const Limiter = @import("rate_limit.zig").Limiter;
 const Location = @import("../net/geo_database.zig").Location;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
@@ -39,8 +40,8 @@ pub const Rule = struct {
     /// Whether the action runs only if the cache cannot serve the request.
     is_for_misses: bool,
     bypasses_cache: bool,
-    /// Whether the rule bypasses the cache, and `unless` exempts paths by their file extension.
-    exempts_extensions: bool,
+    /// How `unless` selects paths, if the rule bypasses the cache.
+    exemption: Exemption,
     action: rules_action.Action,
 
     /// Test the request conditions. Returns `Match.exceptions`, or null if the rule does not apply.
@@ -56,12 +57,6 @@ pub const Rule = struct {
             exceptions |= @as(u15, 1) << @intCast(index);
         }
         return exceptions;
-    }
-
-    /// Whether a rule that does not apply may have exempted the request by its file extension.
-    fn exempts(self: *const Rule, subject: *const condition.Subject) bool {
-        if (!self.exempts_extensions) return false;
-        return self.when.matchesRequest(subject) catch true;
     }
 
     /// Whether a rule that matches does so however an origin parses the request.
@@ -122,8 +117,7 @@ pub const Decision = struct {
     response: ?*const rules_action.Template = null,
     response_lines: []const u8 = "",
     bypasses_cache: bool = false,
-    /// Whether a rule with `exempts_extensions` would apply, if it had no exceptions.
-    is_exempt_by_extension: bool = false,
+    exemption: Exemption = .none,
     /// Whether an authentication server must allow the request before the cache lookup.
     needs_authorization: bool = false,
     /// Set if a challenge admits the request only for some kinds of response.
@@ -291,7 +285,7 @@ pub const Evaluation = struct {
                 continue;
             }
             const exceptions = (rule.matchRequest(&self.subject) catch continue) orelse {
-                if (rule.exempts(&self.subject)) self.decision.is_exempt_by_extension = true;
+                self.recordExemption(rule);
                 continue;
             };
             if (!rule.is_for_misses and !try self.run(rule)) continue;
@@ -335,6 +329,13 @@ pub const Evaluation = struct {
         if (wait_ns == 0) return;
         try self.lines.print("Retry-After: {d}\r\n", .{(wait_ns - 1) / std.time.ns_per_s + 1});
         self.respond(template);
+    }
+
+    /// Note it if only the exceptions of a bypass rule have kept it from applying.
+    fn recordExemption(self: *Evaluation, rule: *const Rule) void {
+        if (rule.exemption == .none or self.decision.exemption == .extension) return;
+        const is_exempt = rule.when.matchesRequest(&self.subject) catch true;
+        if (is_exempt) self.decision.exemption = rule.exemption;
     }
 
     fn run(self: *Evaluation, rule: *const Rule) Error!bool {

@@ -219,7 +219,7 @@ fn findObstacle(
 }
 
 /// Whether the response may be a user's page under the name of a static file. Its lifetime proves
-/// nothing, because web servers set lifetimes by file extension.
+/// nothing, because web servers set lifetimes by file extension and by directory.
 fn hasUnsafeType(
     scratch: *Scratch,
     request: Request,
@@ -227,7 +227,9 @@ fn hasUnsafeType(
     policy: *const Policy,
 ) Scratch.Error!bool {
     const media_type = response.first("content-type");
-    if (request.is_exempt_by_extension) {
+    const is_personal_page = request.isPersonal() and content_type.mayBePage(media_type);
+    if (request.exemption != .none and is_personal_page) return true;
+    if (request.exemption == .extension) {
         return !try content_type.confirmsExtension(scratch, request.uri, media_type);
     }
     if (!request.isPersonal() and !policy.rejects_deceptive_types) return false;

@@ -35,6 +35,10 @@ pub const Heuristic = struct {
     lifetime_s_max: u32 = 3600,
 };
 
+/// What has exempted a request from a bypass rule: a pattern such as `/static/*`, or one such as
+/// `*.css`. The origin may not treat that path as a static file.
+pub const Exemption = enum { none, path, extension };
+
 pub const Request = struct {
     /// The target URI in absolute form, as in the cache key.
     uri: []const u8,
@@ -47,8 +51,7 @@ pub const Request = struct {
     has_implicit_vary: bool = false,
     /// How often the URI is requested, or 0 if unknown. It refines a heuristic lifetime.
     requests_per_s: f64 = 0,
-    /// Whether the request would bypass the cache, except for the file extension of its path.
-    is_exempt_by_extension: bool = false,
+    exemption: Exemption = .none,
 
     /// Whether the request has credentials or a session cookie.
     pub fn isPersonal(self: Request) bool {

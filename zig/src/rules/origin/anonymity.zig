@@ -81,13 +81,15 @@ fn isKeyed(site: *const Site, cookie: parameters.NameValue) bool {
 // -- Rules that override `private`.
 
 /// Whether a rule may override `private` in the response to a request that uses the cache.
-/// `unkeyed` are its unknown headers, which may be credentials.
 pub fn mayOverridePrivate(
+    site: *const Site,
     decision: *const Decision,
     request: types.Request,
-    unkeyed: []const []const u8,
+    unknown_names: []const []const u8,
 ) bool {
-    if (request.isPersonal() or unkeyed.len > 0) return false;
+    if (request.isPersonal()) return false;
+    // An unknown header outside the cache key may hold credentials.
+    if (!http_headers.containsAll(site.key.selecting_names, unknown_names)) return false;
     var rules = decision.actions(.ttl, null);
     while (rules.next()) |rule| {
         if (rule.overridesPrivate()) return true;

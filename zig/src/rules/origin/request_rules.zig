@@ -97,12 +97,12 @@ pub fn prepare(
             .headers = visible,
             .has_session_cookie = hasSession(site, visible) and !isForBucket(site, decision),
             .has_implicit_vary = hasImplicitVary(key),
-            .is_exempt_by_extension = decision.is_exempt_by_extension,
+            .exemption = decision.exemption,
         },
         .unkeyed = try findUnkeyed(scratch, site, decision, key, visible),
     };
     if (!own.is_uncached and
-        anonymity.mayOverridePrivate(decision, request.message, request.unkeyed))
+        anonymity.mayOverridePrivate(site, decision, request.message, request.unkeyed))
     {
         request.message.headers =
             try anonymity.withoutClientDetails(scratch, site, request.message);
