@@ -1,8 +1,9 @@
 """Scheduler for the work that a port does for clients before they are authenticated.
 
-A client chooses the cost of that work, so it is limited by CPU time and not by a count. The work is
-divided into steps, and hosts take turns. Hosts that have authenticated before have a lane of their
-own, with its own share of the event loop and its own thread, so other hosts cannot delay them.
+A client chooses the cost of that work, so a limit on the number of handshakes is not enough. The
+work is divided into steps, and hosts take turns in one of two lanes. A lane has one thread for TLS,
+and a share of the event loop's time for other steps. Hosts that have authenticated before have
+their own lane, so other hosts cannot delay them.
 """
 
 from __future__ import annotations

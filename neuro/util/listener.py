@@ -1,4 +1,4 @@
-"""TCP and TLS listener for asyncio that limits the number and CPU time of handshakes.
+"""TCP and TLS listener for asyncio that limits handshakes, and keeps them off the event loop.
 
 asyncio's own server accepts all pending connections at once and does not count them until the TLS
 handshake is complete, so idle clients could use up the process's file descriptors. The caller's

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
 import ssl
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -22,6 +23,12 @@ HANDSHAKE_BYTES_MAX: Final = 16 << 10
 CLOSE_TIMEOUT_S: Final = 30.0
 """How long a closed connection waits for its client to read the remaining data."""
 _RECORD_BYTES_MAX: Final = 16 << 10
+
+
+class _Progress(enum.Enum):
+    INCOMPLETE = enum.auto()
+    COMPLETE = enum.auto()
+    FAILED = enum.auto()
 
 
 class ServerTls(asyncio.Transport, asyncio.Protocol):
@@ -50,26 +57,28 @@ class ServerTls(asyncio.Transport, asyncio.Protocol):
         while left_bytes and (data := await loop.sock_recv(client, left_bytes)):
             left_bytes -= len(data)
             self._incoming.write(data)
-            is_complete = await queue.run_in_thread(host, self._advance, is_reply=has_sent)
-            has_sent = self._outgoing.pending > 0
-            if has_sent:  # After an error, this is the alert.
+            progress = await queue.run_in_thread(host, self._advance, is_reply=has_sent)
+            if self._outgoing.pending:  # After an error, this is the alert.
                 await loop.sock_sendall(client, self._outgoing.read())
-            if self._error is not None:
-                raise self._error
-            if is_complete:
+                has_sent = True
+            if progress is _Progress.COMPLETE:
                 return
+            if progress is _Progress.FAILED:
+                raise ConnectionAbortedError("the TLS handshake has failed")
         raise ConnectionAbortedError("the TLS handshake is incomplete or too long")
 
-    def _advance(self) -> bool:
-        """Process the received part of the handshake, and return whether it is complete."""
+    def _advance(self) -> _Progress:
+        """Process the received part of the handshake.
+
+        The error is not kept, because its traceback would form a reference cycle with `self`.
+        """
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
-            return False
-        except ssl.SSLError as error:
-            self._error = error
-            return False
-        return True
+            return _Progress.INCOMPLETE
+        except ssl.SSLError:
+            return _Progress.FAILED
+        return _Progress.COMPLETE
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = cast("asyncio.Protocol", protocol)

@@ -14,8 +14,8 @@ import gc
 import logging
 import socket
 import ssl
+from collections import deque
 from collections.abc import Callable
-from functools import partial
 from time import thread_time
 from typing import Any, Final, Protocol, cast
 
@@ -87,7 +87,8 @@ class _Server(QuicServer):
     def __init__(self, queue: HandshakeQueue, **options: Any) -> None:
         super().__init__(**options)
         self._queue = queue
-        self._waiting: dict[str, set[asyncio.Task[None]]] = {}
+        self._waiting: dict[str, deque[tuple[bytes, Any]]] = {}
+        self._receivers: dict[str, asyncio.Task[None]] = {}
 
     def datagram_received(self, data: bytes | str, addr: Any) -> None:
         assert isinstance(data, bytes)
@@ -98,14 +99,13 @@ class _Server(QuicServer):
         if is_member and not is_long_header(data[0]):
             super().datagram_received(data, addr)
         elif self._has_room(host := unmap_ipv4(addr[0])):
-            task = self._loop.create_task(self._receive_in_turn(data, addr, host))
-            self._waiting.setdefault(host, set()).add(task)
-            task.add_done_callback(partial(self._on_received, host))
+            self._waiting.setdefault(host, deque()).append((data, addr))
+            if host not in self._receivers:
+                self._receivers[host] = self._loop.create_task(self._receive_waiting(host))
 
     def close(self) -> None:
-        for tasks in self._waiting.values():
-            for task in tasks:
-                task.cancel()
+        for task in self._receivers.values():
+            task.cancel()
         super().close()
 
     def _has_room(self, host: str) -> bool:
@@ -113,14 +113,16 @@ class _Server(QuicServer):
             return len(self._waiting[host]) < WAITING_DATAGRAMS_MAX
         return len(self._waiting) < WAITING_HOSTS_MAX or self._queue.is_known(host)
 
-    async def _receive_in_turn(self, data: bytes, addr: Any, host: str) -> None:
-        await self._queue.wait_for_turn(host)
-        super().datagram_received(data, addr)
-
-    def _on_received(self, host: str, task: asyncio.Task[None]) -> None:
-        self._waiting[host].remove(task)
-        if not self._waiting[host]:
+    async def _receive_waiting(self, host: str) -> None:
+        """Process one datagram in each turn of a host, in order, because later ones need keys."""
+        datagrams = self._waiting[host]
+        try:
+            while datagrams:
+                await self._queue.wait_for_turn(host)
+                super().datagram_received(*datagrams.popleft())
+        finally:
             del self._waiting[host]
+            del self._receivers[host]
 
 
 class QuicChannelFactory:

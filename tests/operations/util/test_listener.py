@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import random
 import resource
 import socket
@@ -11,6 +12,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import weakref
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -20,7 +22,7 @@ import neuro.util.listener
 from neuro.util import handshake_queue
 from neuro.util.handshake_queue import BURST_S, LOOP_SHARE, HandshakeQueue
 from neuro.util.listener import Listener, bind_listener
-from neuro.util.tls_server import HANDSHAKE_BYTES_MAX
+from neuro.util.tls_server import HANDSHAKE_BYTES_MAX, ServerTls
 from tests.support.certificates import make_certificate
 from tests.support.waiting import wait_for
 
@@ -151,6 +153,30 @@ async def test_long_handshake_is_rejected(server: ssl.SSLContext, client: ssl.SS
     async with opened(server) as listener:
         with pytest.raises(ConnectionError):
             await echo(listener.address, client)
+
+
+async def test_failed_handshake_is_freed_without_the_garbage_collector(
+    server: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Collecting the handshakes of a flood at once would stop the event loop."""
+    alive: weakref.WeakSet[ServerTls] = weakref.WeakSet()
+
+    def track(context: ssl.SSLContext) -> ServerTls:
+        tls = ServerTls(context)
+        alive.add(tls)
+        return tls
+
+    monkeypatch.setattr("neuro.util.listener.ServerTls", track)
+    gc.disable()
+    try:
+        async with opened(server) as listener:
+            reader, writer = await asyncio.open_connection(*listener.address)
+            writer.write(b"\x16\x03\x01\x00\x04\xff\x00\x00\x00")
+            await reader.read()
+            writer.close()
+            await wait_for(lambda: not alive)
+    finally:
+        gc.enable()
 
 
 async def test_tls_connection_has_flow_control_and_ends_cleanly(
