@@ -29,6 +29,7 @@ from neuro.native import ANY_COOKIE
 from neuro.sites.host_routing import HostTable, encode_sites
 from neuro.sites.site_rules import SiteRules
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
+from tests.engine.http.caching_rules import ignores_all
 from tests.support.edge import site_rules
 
 LABEL = st.sampled_from(["a", "b", "c", "example", "org"])
@@ -245,7 +246,7 @@ def test_session_cookie_detection_matches_python() -> None:
         def check(rules: SiteRules, lines: list[list[tuple[str, str]]], separator: str) -> None:
             sent = [separator.join(name + value for name, value in line) for line in lines]
             requested = Headers((b"Cookie", line.encode()) for line in sent)
-            is_anonymous = rules.ignored_cookies.covers_all(requested)
+            is_anonymous = ignores_all(rules.ignored_cookies, requested)
             host = rules.hosts[0].encode()
             for path, flags, is_hit in ((b"/open", ANY_COOKIE, True), (b"/a", 0, is_anonymous)):
                 driver.put(key=site_key(host, path), flags=flags)

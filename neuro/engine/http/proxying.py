@@ -141,10 +141,6 @@ class IgnoredCookies:
         self.patterns = (*(name + end for name, end in sorted(sortable)), *wildcards)
         """Names and prefixes, sorted without their `*`, followed by patterns with an inner `*`."""
 
-    def covers_all(self, headers: Headers) -> bool:
-        """Whether every cookie in the request headers is ignored, so there is no session cookie."""
-        return cast("bool", call_caching_rule("are_cookies_ignored", self.patterns, headers))
-
 
 def parse_cookies(headers: Headers) -> list[tuple[bytes, bytes]]:
     """Parse the request's cookies into name and value pairs, in order.

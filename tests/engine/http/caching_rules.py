@@ -10,6 +10,7 @@ from neuro.engine.http.caching import (
     SelectingValues,
 )
 from neuro.engine.http.headers import Header, Headers
+from neuro.engine.http.proxying import IgnoredCookies
 from neuro.native import call_caching_rule
 from neuro.sites.rule_table import OriginSettings, RuleTable
 
@@ -43,7 +44,7 @@ def compute_freshness(
 ) -> Freshness:
     """Return the freshness of a response that took `delay_s`. The heuristic is off by default."""
     policy = SharedCachePolicy(**{"heuristic": None, **settings})
-    request = (b"http://h/", Headers(), False, False, 0.0, False)
+    request = (b"http://h/", Headers(), False, False, 0.0, b"none")
     response = (status, headers, None, now_s - delay_s, now_s)
     return Freshness(*call_caching_rule("compute_freshness", request, response, policy.native))
 
@@ -196,3 +197,8 @@ class Hop(NamedTuple):
     is_relayed: bool = False
     trusts_forwarded_host: bool = False
     is_uncached: bool = False
+
+
+def ignores_all(cookies: IgnoredCookies, headers: Headers) -> bool:
+    """Whether every cookie in the request headers is ignored, so there is no session cookie."""
+    return cast("bool", call_caching_rule("are_cookies_ignored", cookies.patterns, headers))

@@ -13,7 +13,12 @@ from neuro.engine.http.proxying import (
     is_proxy_header,
     parse_cookies,
 )
-from tests.engine.http.caching_rules import is_ignored_header, is_internal, unkeyed_names
+from tests.engine.http.caching_rules import (
+    ignores_all,
+    is_ignored_header,
+    is_internal,
+    unkeyed_names,
+)
 
 CLIENTS = {
     "Chrome, navigation": "Host Connection Cache-Control sec-ch-ua sec-ch-ua-mobile "
@@ -130,20 +135,20 @@ def with_cookie(*lines: str) -> Headers:
 
 @pytest.mark.parametrize("name", HARMLESS.split())
 def test_analytics_cookies_are_ignored(name: str) -> None:
-    assert IgnoredCookies().covers_all(with_cookie(f"_ga=1; {name}=2"))
+    assert ignores_all(IgnoredCookies(), with_cookie(f"_ga=1; {name}=2"))
 
 
 @pytest.mark.parametrize("name", PERSONAL.split())
 def test_any_other_cookie_is_a_session_cookie(name: str) -> None:
     cookies = IgnoredCookies()
     for lines in ((f"{name}=1",), (f"_ga=1;{name}=",), ("_ga=1", f"  {name} "), (f"{name}",)):
-        assert not cookies.covers_all(with_cookie(*lines))
+        assert not ignores_all(cookies, with_cookie(*lines))
 
 
 def test_absent_or_nameless_cookies_are_anonymous() -> None:
     for line in ("", ";", " ; \t;", "_ga"):
-        assert IgnoredCookies().covers_all(with_cookie(line))
-    assert IgnoredCookies().covers_all(Headers())
+        assert ignores_all(IgnoredCookies(), with_cookie(line))
+    assert ignores_all(IgnoredCookies(), Headers())
 
 
 @pytest.mark.parametrize("hidden", [",", ", ", " ", "\t", '"', "\\", "\xa0", "\x85"])
@@ -151,8 +156,8 @@ def test_session_cookie_hidden_in_a_value_is_detected(hidden: str) -> None:
     """Python's SimpleCookie splits at spaces, and RFC 2109 servers split at commas."""
     cookies = IgnoredCookies()
     headers = Headers([(b"Cookie", f"_ga=1{hidden}session=ann".encode("latin-1"))])
-    assert not cookies.covers_all(headers)
-    assert not cookies.covers_all(with_cookie("=session=ann"))
+    assert not ignores_all(cookies, headers)
+    assert not ignores_all(cookies, with_cookie("=session=ann"))
 
 
 def test_consent_banner_values_are_not_session_cookies() -> None:
@@ -163,15 +168,15 @@ def test_consent_banner_values_are_not_session_cookies() -> None:
         "a=b&c=d",
         odd,
     ):
-        assert IgnoredCookies().covers_all(
-            with_cookie(f"cookieyes-consent={value}; CookieConsent={value}")
+        assert ignores_all(
+            IgnoredCookies(), with_cookie(f"cookieyes-consent={value}; CookieConsent={value}")
         )
 
 
 def test_an_operator_adds_names() -> None:
     cookies = IgnoredCookies([b"theme", b"ab_*"])
-    assert cookies.covers_all(with_cookie("theme=1; ab_1=2; _ga=3"))
-    assert not cookies.covers_all(with_cookie("theme2=1"))
+    assert ignores_all(cookies, with_cookie("theme=1; ab_1=2; _ga=3"))
+    assert not ignores_all(cookies, with_cookie("theme2=1"))
     assert IgnoredCookies([b"*"]).patterns == (b"*",)
 
 

@@ -40,8 +40,8 @@ def test_sandbox_allows_only_threads() -> None:
 
 
 @pytest.mark.parametrize("call", ["enter_sandbox()", "enter_file_sandbox(os.open('.', os.O_PATH))"])
+@pytest.mark.root
 def test_sandbox_has_no_capabilities(call: str) -> None:
-    """Only a run as root starts with any."""
     code = f"import os; from neuro.util.sandbox import *; {call}; os.write(1, b'.'); os.read(0, 1)"
     command, pipe = [sys.executable, "-c", code], subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe) as worker:

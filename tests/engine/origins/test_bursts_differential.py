@@ -23,7 +23,7 @@ from tests.support.seeds import choose_seed
 
 PROXY = """
 daemon off; master_process off; pid {folder}/pid; error_log {folder}/error.log;
-events {{ }}
+events {{ worker_connections 4096; }}
 http {{
   access_log off; client_body_temp_path {folder}/body; proxy_temp_path {folder}/p;
   fastcgi_temp_path {folder}/f; uwsgi_temp_path {folder}/u; scgi_temp_path {folder}/s;
@@ -147,7 +147,7 @@ async def test_default_node_fails_no_request_that_nginx_serves(tmp_path: Path) -
         by_node, by_nginx = await asyncio.gather(
             list_served(node.edge.port, ours, seed), list_served(nginx.port, theirs, seed)
         )
-    assert any(by_nginx)
+    assert sum(by_nginx) > len(by_nginx) / 2, "nginx is no reference if it fails most requests"
     pairs = enumerate(zip(by_node, by_nginx, strict=True))
     failed = [number for number, (node_did, nginx_did) in pairs if nginx_did and not node_did]
     assert not failed, f"seed {seed}"
