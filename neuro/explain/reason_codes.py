@@ -46,7 +46,7 @@ _UNCACHEABLE: Final = (
         "csp-nonce",
         "CSP Level 3 section 7.1",
         "the page's Content-Security-Policy has a nonce, which clients must not share, so it gets "
-        "no TTL from a rule",
+        "no TTL from a rule; allow its scripts by hashes instead",
     ),
     Rule(
         "private",

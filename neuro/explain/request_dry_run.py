@@ -25,6 +25,7 @@ from neuro.engine.dry_run import Action, DryRun, Lookup, Plan, dry_run
 from neuro.engine.explain_query import ExplainQuery
 from neuro.engine.http.caching import selecting_values
 from neuro.engine.http.headers import Headers
+from neuro.engine.http.proxying import parse_cookies
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.cache_inspector import SLICES_MAX, CacheInspector, LookupResult
 from neuro.explain.config_suggestions import (
@@ -182,7 +183,7 @@ class Explainer:
             "schema_version": SCHEMA_VERSION,
             "now": now_s,
             "site": _describe_site(site, info, request, access, found, is_operator=is_operator),
-            "key": _describe_key(site, info, request, found),
+            "key": _describe_key(site, info, query.headers, request, found),
             "stored": _describe_stored(found, now_s),
             "variants": self._list_variants(request, found, now_s),
             "freshness": _describe_freshness(site, found, now_s),
@@ -422,8 +423,9 @@ def _describe_bucket(bucket: BucketConfig, target: bytes) -> str | None:
 
 
 def _describe_key(
-    site: Site, info: RequestInfo, request: CacheRequest, found: LookupResult | None
+    site: Site, info: RequestInfo, sent: Headers, request: CacheRequest, found: LookupResult | None
 ) -> ExplainedKey:
+    forwarded = dict(parse_cookies(request.fields))
     kept = url_of(request.key).partition(b"?")[2].split(b"&")
     parameters = [(p, p in kept) for p in info.target.partition(b"?")[2].split(b"&") if p]
     marker = None if found is None else found.marker
@@ -442,6 +444,9 @@ def _describe_key(
         "has_implicit_vary": has_implicit_vary(request.key),
         "parameters_kept": [_text(part) for part, is_kept in parameters if is_kept],
         "parameters_dropped": [_text(part) for part, is_kept in parameters if not is_kept],
+        "cookies_removed": [
+            _text(name) for name, _ in parse_cookies(sent) if name not in forwarded
+        ],
         "selected_by": [
             {
                 "name": _text(name),

@@ -211,6 +211,8 @@ def _describe_key(key: "ExplainedKey") -> list[str]:
     for label, parameters in (("params", kept), ("ignored", dropped)):
         if parameters:
             lines.append(f"{label:<8} {_escape(' '.join(parameters))}")
+    if cookies := key.get("cookies_removed"):
+        lines.append(f"cookies  {_escape(', '.join(cookies))}: removed from the origin request")
     for item in key.get("selected_by", ()):
         value = "(absent)" if item["value"] is None else _escape(item["value"])
         lines.append(f"variant  {_escape(item['name'])} = {value}, selected by {item['because']}")

@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.errors import (
+    UpstreamBusy,
     UpstreamClosed,
     UpstreamConnectError,
     UpstreamProtocolError,
@@ -53,7 +54,7 @@ class _Counts(NamedTuple):
     server_errors: int
     """Responses with a 5xx status."""
     failures: int
-    """Requests without a response, for any reason."""
+    """Requests without a response, except those that never left the queue for a connection."""
     origin_faults: int
     """The failures that neither this node's limits nor a client caused."""
     first_byte_sum_us: int
@@ -62,9 +63,8 @@ class _Counts(NamedTuple):
     def read(cls, stats: OriginStats) -> _Counts:
         classes, errors = stats["status_class"], stats["errors"]
         faults = sum(errors.get(code, 0) for code in _ORIGIN_FAULTS)
-        return cls(
-            sum(classes), classes[5], sum(errors.values()), faults, stats["first_byte_sum_us"]
-        )
+        failures = sum(errors.values()) - errors.get(UpstreamBusy.code, 0)
+        return cls(sum(classes), classes[5], failures, faults, stats["first_byte_sum_us"])
 
     def since(self, earlier: _Counts) -> _Counts:
         # Counters restart if a reload replaces the origin's connection pool.

@@ -141,6 +141,16 @@ async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge
         assert rule["note"].startswith("no response is cached")
 
 
+async def test_cookies_that_the_origin_does_not_receive_are_named(
+    origin: Any, start_edge: Any
+) -> None:
+    key = KeyConfig(cookies=("language",))
+    rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
+    async with start_edge(origin.url, rules=rules) as edge:
+        report = explain(edge, b"/", b"Cookie: _ga=1; language=de")
+        assert report["key"]["cookies_removed"] == ["_ga"]
+
+
 async def test_nonce_is_named_as_the_reason_that_a_rule_sets_no_ttl(
     origin: Any, start_edge: Any
 ) -> None:

@@ -78,6 +78,11 @@ def test_origin_health_uses_the_last_30_seconds() -> None:
     assert health.classify("o", stats) == "degraded"
 
 
+def test_queue_timeouts_do_not_count_as_errors_of_the_origin() -> None:
+    stats = upstream_stats(errors={"upstream_busy": 9}, status_class=[0, 0, 1, 0, 0, 0])
+    assert OriginHealth().classify("o", stats) == "ok"
+
+
 def test_an_idle_origin_needs_no_samples() -> None:
     health, stats = OriginHealth(), upstream_stats(status_class=[0, 0, 1, 0, 0, 0])
     health.sample({"o": stats, "failing": upstream_stats(errors={"upstream_closed": 1})})

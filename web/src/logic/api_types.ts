@@ -440,6 +440,8 @@ export interface ExplainedKey {
   parameters_kept?: string[];
   /** Query parameters that are ignored */
   parameters_dropped?: string[];
+  /** Names of the cookies that the origin does not receive */
+  cookies_removed?: string[];
   selected_by?: SelectingHeader[];
   /** Number of known variants of this key */
   variants_known?: number;

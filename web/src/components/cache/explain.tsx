@@ -201,6 +201,7 @@ function describeKey({ site, key, request_headers = [] }: ExplainResponse): [str
   for (const rule of site?.rules ?? []) rows.push([rule.responds ? "rule that responds" : "rule", describeRule(rule)]);
   if (key) rows.push(["key", key.primary]);
   if (key?.parameters_dropped?.length) rows.push(["ignored parameters", key.parameters_dropped.join(" ")]);
+  if (key?.cookies_removed?.length) rows.push(["removed cookies", key.cookies_removed.join(" ")]);
   for (const item of key?.selected_by ?? []) {
     rows.push(["varies by", `${item.name} = ${item.value ?? "(absent)"}`]);
   }
