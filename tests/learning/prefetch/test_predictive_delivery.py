@@ -433,7 +433,8 @@ async def test_every_change_of_state_discards_prefetched_pages(
 
 
 async def test_clear_site_data_of_a_shield_is_not_stored(origin: Any, tmp_path: Path) -> None:
-    origin.gives(b"/a.css", b"", CACHED + b", public", b"Clear-Site-Data: " + DISCARD)
+    lines = (b"Content-Type: text/css", CACHED + b", public", b"Clear-Site-Data: " + DISCARD)
+    origin.gives(b"/a.css", b"", *lines)
     rules = f'predictive_delivery = true\nshield = ["{origin.url}"]'
     style = b"Sec-Fetch-Dest: style"
     async with open_edge(tmp_path, "http://unused.test", rules) as edge:

@@ -13,7 +13,7 @@ import pytest
 from neuro.cli.ctl.explain import describe
 from neuro.config import load_config
 from neuro.config.sites.rules import BypassRule, TtlRule
-from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.sites.cache_decision_log import DecisionLog
 from neuro.util.clock import SystemClock
@@ -99,8 +99,6 @@ async def settle(edge: Any, target: bytes) -> None:
 
 
 async def test_key_lists_its_components(origin: Any, start_edge: Any) -> None:
-    from neuro.config.sites.schema import KeyConfig
-
     key = KeyConfig(query_allow=("page",), headers=("X-Kind",))
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
     origin.gives(b"/k", b"x", b"Cache-Control: max-age=60", b"Vary: Accept-Language")
