@@ -98,7 +98,7 @@ cdef extern from "neurocache.h" nogil:
     ctypedef struct nc_origin_options:
         uint32_t connections_max, idle_max, retries_max, head_bytes_max, field_count_max
         uint32_t first_byte_ms, between_bytes_ms, idle_ms, total_ms, life_ms, fresh_ms, is_lenient
-        uint32_t connect_ms, is_tls, is_peer
+        uint32_t connect_ms, is_tls, is_peer, has_configured_limit
 
     ctypedef struct nc_origin_stats:
         uint64_t bucket_fallbacks, bucket_rejections

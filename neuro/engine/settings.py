@@ -75,6 +75,7 @@ class OriginSettings:
     tls_ca_file: str | None = None  # None uses the system trust store.
     tls_server_name: str | None = None  # If None, it is derived by `server_name`.
     connections_max: int = _ORIGIN_DEFAULTS.connections_max
+    has_configured_limit: bool = False  # If True, aborted requests keep their connection slots.
     idle_connections_max: int = 64  # Saves handshakes without occupying many origin slots.
     retries_max: int = 2  # Hides an origin restart; more retries would multiply its load.
     response_head_bytes_max: int = 49_152  # The engine's limit is 65,535, with added headers.

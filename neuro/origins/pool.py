@@ -130,6 +130,7 @@ class OriginPool:
             connect_ms=timeouts.connect_ms,
             is_tls=settings.is_tls,
             is_peer=self.is_peer,
+            has_configured_limit=settings.has_configured_limit,
         )
         self.origin.share_load(upstreams.first_origins.setdefault(settings.url, self.origin))
         self._file_server = None

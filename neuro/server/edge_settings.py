@@ -21,6 +21,7 @@ from neuro.config.directories import (
     collect_directories,
     restrict_socket,
 )
+from neuro.config.schema import OriginConfig
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
 from neuro.config.sites.rules import RespondRule
@@ -66,6 +67,7 @@ _MS_PER_S = 1_000
 _CACHED_RESULTS_MAX = 3
 """Number of cached results: the active settings, the next ones, and one dry run in between."""
 BREAKER_FAILURES = 5  # Default for sites with several origins, where failover is possible.
+_ORIGIN_CONNECTIONS_DEFAULT = OriginConfig().connections_max
 _SPILL_BYTES_DEFAULT = 1 << 30
 _ACCESS_RING_COUNT = 16_384
 """Size of the access record ring. It covers one read by neuro.engine.access_log_feed, and is
@@ -305,7 +307,8 @@ def _make_origin(
     url, origin, site_value = entry.url, config.origin, _override(site.timeouts, own.timeouts)
     first_byte_ms = site_value.first_byte_ms or FIRST_BYTE_MS
     own_limit = None if is_shield else own.connections_max
-    connections_max = cap_connections(own_limit or origin.connections_max, ORIGIN_DIVISOR)
+    configured_max = own_limit or origin.connections_max
+    connections_max = cap_connections(configured_max, ORIGIN_DIVISOR)
     if directory := directories.get((url, entry.fallback)):
         connections_max = min(connections_max, FILE_CONNECTIONS_MAX)
     return OriginSettings(
@@ -318,6 +321,7 @@ def _make_origin(
         tls_server_name=None if is_shield else own.tls_server_name,
         bucket=NO_BUCKET if is_shield else own.bucket,
         connections_max=connections_max,
+        has_configured_limit=configured_max < _ORIGIN_CONNECTIONS_DEFAULT,
         tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,
         timeouts=UpstreamTimeouts(
             connect_ms=site_value.connect_ms or CONNECT_MS,

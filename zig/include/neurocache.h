@@ -1000,6 +1000,7 @@ typedef struct nc_origin_options {
     uint32_t is_lenient;                      /* see http/response_parser.zig */
     uint32_t connect_ms, is_tls;
     uint32_t is_peer;                         /* each new connection causes a VERIFY event */
+    uint32_t has_configured_limit;            /* aborted requests keep their connection slots */
 } nc_origin_options;
 
 typedef struct nc_origin_stats {

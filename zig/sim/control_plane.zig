@@ -130,6 +130,7 @@ pub const ControlPlane = struct {
             .is_lenient = 0,
             .is_tls = 0,
             .is_peer = @intFromBool(is_peer),
+            .has_configured_limit = @intFromBool(!is_peer and world.oneIn(2)),
         }).?;
         setQuota(origin);
         return origin;

@@ -15,7 +15,7 @@ from neuro.origins.fair_queue import FairQueue, SlotHolder
 from neuro.server.edge_settings import make_edge_settings
 from tests.engine.access.configured_edge import open_edge, write_config
 from tests.support.crowded_site import CrowdedSite
-from tests.support.edge import poll_until
+from tests.support.edge import Client, poll_until
 from tests.support.scripted_origin import ScriptedOrigin
 
 REVALIDATED_IN_BACKGROUND = b"Cache-Control: max-age=1, stale-while-revalidate=600"
@@ -206,3 +206,62 @@ async def test_origin_with_a_queue_is_skipped_while_another_has_none(
         await wait_until_queued(site, 1)
         for number in range(4, 8):
             assert (await site.browse(b"/hold?%d" % number)).body == b"other"
+
+
+def count_connections(site: CrowdedSite) -> tuple[int, int]:
+    """Return how many origin connections are open, and how many have ever been opened."""
+    stats = site.edge.service.upstream_stats()[site.origin.url]
+    return stats["connections_open"], stats["connects"]
+
+
+async def start_held(site: CrowdedSite, method: bytes, *lines: bytes) -> Client:
+    """Send a request that the origin holds, and return its client."""
+    client = await site.edge.connect()
+    client.send(method, b"/hold", lines)
+    await poll_until(lambda: len(site.held) == 1)
+    return client
+
+
+async def abort(site: CrowdedSite, client: Client) -> None:
+    """Close a client's connection, and wait until the engine has reacted."""
+    count = site.edge.count("requests_in_flight")
+    client.close()
+    await poll_until(lambda: site.edge.count("requests_in_flight") < count)
+    site.edge.service.wait_for_engine()
+
+
+@pytest.mark.parametrize(
+    ("method", "lines"),
+    [(b"GET", ()), (b"GET", (b"Authorization: Basic eDp5",)), (b"POST", ())],
+    ids=["miss", "authorized", "post"],
+)
+async def test_aborted_request_keeps_its_slot_until_the_origin_responds(
+    origin: ScriptedOrigin, tmp_path: Path, method: bytes, lines: tuple[bytes, ...]
+) -> None:
+    async with open_site(tmp_path, origin, "connections_max = 1") as site:
+        client = await start_held(site, method, *lines)
+        waiting = site.browse(b"/page")
+        await wait_until_queued(site, 1)
+        await abort(site, client)
+        assert count_connections(site) == (1, 1)
+        assert origin.counts[b"/page"] == 0
+        site.release_held()
+        assert (await waiting).status == 200
+
+
+async def test_aborted_request_loses_its_slot_at_the_first_byte_timeout(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    rules = 'connections_max = 1\ntimeouts.first_byte = "300ms"'
+    async with open_site(tmp_path, origin, rules) as site:
+        (await start_held(site, b"POST")).close()
+        await poll_until(lambda: count_connections(site) == (0, 1))
+        await site.hold(1)
+
+
+async def test_aborted_request_closes_its_connection_if_there_is_no_limit(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    async with open_site(tmp_path, origin, "") as site:
+        await abort(site, await start_held(site, b"POST"))
+        assert count_connections(site) == (0, 1)

@@ -6,6 +6,10 @@
 //!
 //! Every request that Python receives is followed by exactly one release message, so no slot can
 //! leak.
+//!
+//! Most origins finish a request even if its connection closes. If the operator has set a limit, a
+//! request therefore keeps its slot after its client has left, as in HAProxy without
+//! `abortonclose`. Otherwise a client could exceed the limit by aborting its requests.
 
 const std = @import("std");
 const binary_reader = @import("../shared/binary_reader.zig");
@@ -52,6 +56,31 @@ pub fn findFullMembers(set: *const origin_set.OriginSet) origin_set.Mask {
         if (member.origin.isScarce()) full |= @as(origin_set.Mask, 1) << @intCast(index);
     }
     return full;
+}
+
+/// Whether the origin is working on the request, and has a limit that an abort must not bypass.
+pub fn mustKeepSlot(miss: *const Miss) bool {
+    if (miss.admission.slot == null) return false;
+    const fetch = miss.fetch orelse return false;
+    if (fetch.origin.options.has_configured_limit == 0) return false;
+    return fetch.phase == .exchanging and fetch.hasSentRequest() and !fetch.hasHead();
+}
+
+/// End a miss whose response is no longer needed, as soon as it may release its slot.
+pub fn abort(miss: *Miss) void {
+    const awaits_headers = miss.stage == .fetching or miss.stage == .authorizing;
+    if (!awaits_headers or !mustKeepSlot(miss)) return miss.finish();
+    miss.dequeue();
+    miss.slices.reset();
+    miss.upload.deinit();
+    miss.enter(.aborted);
+}
+
+/// Finish a miss in the stage `aborted` once the origin has responded, failed or timed out.
+pub fn advanceAborted(miss: *Miss) void {
+    if (!mustKeepSlot(miss)) return miss.finish();
+    const reading = &miss.fetch.?.reading;
+    while (reading.interims.items.len > 0) reading.dropInterim();
 }
 
 fn tryTakeSlot(miss: *Miss) bool {

@@ -6,6 +6,7 @@
 //! always apply.
 
 const abi_types = @import("../shared/abi_types.zig");
+const admission = @import("admission.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
@@ -123,7 +124,9 @@ pub fn checkOrphan(miss: *Miss) void {
     if (miss.stage == .passing) return miss.finish();
     const fetch = miss.fetch orelse return;
     if (miss.stage != .fetching or fetch.hasHead()) return;
-    if (miss.cache.hasWaiters() or !fetch.origin.isScarce()) return miss.setTimer(poll_interval_ms);
+    if (miss.cache.hasWaiters() or !fetch.origin.isScarce() or admission.mustKeepSlot(miss)) {
+        return miss.setTimer(poll_interval_ms);
+    }
     abi_types.bump(&fetch.stats().connections_preempted, 1);
     miss.finish();
 }

@@ -21,6 +21,7 @@ const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
 const adaptive_ttl = @import("learning/adaptive_ttl.zig");
+const admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const client_response = @import("client_response.zig");
 const early_hints = @import("learning/early_hints.zig");
@@ -68,6 +69,7 @@ fn runPhase(miss: *Miss) Error!void {
         .filling => |fill| try filling.advance(miss, fill),
         .passing => passthrough.advance(miss),
         .slicing => try slicing.advance(miss, miss.slices.transfer.?),
+        .aborted => admission.advanceAborted(miss),
         // The end of a job or a reply from Python continues these.
         .verifying, .invalidating, .queued, .converting => {},
         .tunneling, .finished => {},
@@ -236,7 +238,7 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
             if (!miss.isStoring()) {
-                if (miss.cache.lock != null) collapsing.orphan(miss) else miss.finish();
+                if (miss.cache.lock != null) collapsing.orphan(miss) else admission.abort(miss);
             }
             miss.downstream.exchange = null;
             if (miss.stage == .slicing) advance(miss) else miss.destroyIfDone();

@@ -38,6 +38,8 @@ pub const Stage = union(enum) {
     tunneling,
     /// Sending a sliced file. Each request for missing slices goes through `peering` or `fetching`.
     slicing,
+    /// Keeping the connection slot of a client that has left, until the origin responds.
+    aborted,
     finished,
 
     pub const Tag = std.meta.Tag(Stage);
@@ -57,18 +59,18 @@ pub const Stage = union(enum) {
         const responses = [_]Tag{ .invalidating, .filling, .passing, .tunneling };
         return switch (stage) {
             .routing => &.{ .looking_up, .queued, .authorizing },
-            .authorizing => &.{.routing},
+            .authorizing => &.{ .routing, .aborted },
             .verifying, .waiting => &.{.looking_up},
             .looking_up => &(sources ++ [_]Tag{ .verifying, .waiting }),
             .queued => &.{ .fetching, .slicing, .authorizing },
             .peering => &(sources ++ responses),
-            .fetching => &(sources ++ responses ++ [_]Tag{ .buffering, .converting }),
+            .fetching => &(sources ++ responses ++ [_]Tag{ .buffering, .converting, .aborted }),
             .invalidating => &.{ .fetching, .peering },
             .buffering => &(sources ++ [_]Tag{ .buffering, .converting, .filling, .passing }),
             .converting => &.{.buffering},
             .filling => &.{ .buffering, .passing, .slicing },
             .slicing => &(sources ++ [_]Tag{.looking_up}),
-            .passing, .tunneling, .finished => &.{},
+            .passing, .tunneling, .aborted, .finished => &.{},
         };
     }
 
@@ -89,6 +91,7 @@ pub const Stage = union(enum) {
             .looking_up, .verifying => has == Resources{ .cache_lock = has.cache_lock },
             .queued, .tunneling => !has.fetch and !has.origin_slot,
             .authorizing => has == Resources{ .fetch = true, .origin_slot = true },
+            .aborted => has.fetch and has.origin_slot and !has.cache_lock and !has.transfer,
             .peering => has.fetch and !has.origin_slot,
             .fetching => has.fetch and has.origin_slot,
             .invalidating, .buffering, .converting, .filling => has.fetch and !has.transfer,

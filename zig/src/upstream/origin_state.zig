@@ -31,6 +31,7 @@ pub const Options = extern struct {
     connect_ms: u32,
     is_tls: u32,
     is_peer: u32,
+    has_configured_limit: u32,
 };
 
 pub const first_byte_buckets = 27;
@@ -193,6 +194,6 @@ pub const ActiveOrigins = struct {
 
 // These values must match zig/test/engine_abi_check.c.
 comptime {
-    std.debug.assert(@sizeOf(Options) == 60);
+    std.debug.assert(@sizeOf(Options) == 64);
     std.debug.assert(@sizeOf(Stats) == 50 * 8);
 }
