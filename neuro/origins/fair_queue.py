@@ -40,14 +40,14 @@ UPLOADS_QUARTERS: Final = 3
 class SlotHolder:
     """The client and request on whose behalf an origin connection slot is held."""
 
-    client: str  # IP address; empty for a health check, which has no share to exceed.
+    client: str  # IP address; empty for the node's own request, which has no share to exceed.
     is_upload: bool
     site: str = ""
     is_background: bool = False
 
     @property
     def networks(self) -> Networks:
-        """The client's address and its enclosing networks; empty for a health check."""
+        """The client's address and its enclosing networks; empty for the node's own request."""
         return networks_of(self.client)
 
 

@@ -193,8 +193,7 @@ class OriginSet:
         host = name.encode("ascii") if name else member.pool.settings.authority
         await asyncio.sleep(delay_s if member.probes.is_up else 0)
         while True:
-            if (result := await _check_health(member.pool, config, host)) is not None:
-                self._record_health(index, result)
+            self._record_health(index, await _check_health(member.pool, config, host))
             await asyncio.sleep(config.interval_ms / 1_000)
 
     def _record_health(self, index: int, result: Health) -> None:
@@ -214,16 +213,14 @@ class OriginSet:
             self.native.set_health(index, result, self._clock.monotonic_ms())
 
 
-async def _check_health(pool: OriginPool, config: HealthConfig, host: bytes) -> Health | None:
-    """Send one health check. Returns None if this node had no free connection for it."""
+async def _check_health(pool: OriginPool, config: HealthConfig, host: bytes) -> Health:
+    """Send one health check. It takes no slot, because a queue does not mean a failed origin."""
     headers = [(b"Host", host), (b"User-Agent", b"NeuroCache-health"), (b"Accept", b"*/*")]
     path = (config.path or "/").encode("ascii")
     try:
         async with asyncio.timeout(config.timeout_ms / 1_000):
-            with await pool.open(b"GET", path, headers) as response:
+            with await pool.open(b"GET", path, headers, needs_slot=False) as response:
                 await _discard_body(response)
-    except UpstreamBusy:
-        return None
     except (UpstreamTimeout, TimeoutError):
         return Health.HUNG
     except UpstreamError:

@@ -145,9 +145,18 @@ class OriginPool:
         self.slots = ConnectionSlots(self.origin, settings)
 
     async def open(
-        self, method: bytes, target: bytes, headers: Iterable[Header], body: bytes = b""
+        self,
+        method: bytes,
+        target: bytes,
+        headers: Iterable[Header],
+        body: bytes = b"",
+        *,
+        needs_slot: bool = True,
     ) -> UpstreamResponse:
         """Send a request, and return the response with its body still unread.
+
+        Args:
+            needs_slot: False exempts the request from the connection limit and its queue.
 
         Raises:
             UpstreamError: The request failed.
@@ -155,8 +164,9 @@ class OriginPool:
         self.stats.requests += 1
         if body:
             headers = (*headers, (b"Content-Length", b"%d" % len(body)))
+        holder = SlotHolder("", is_upload=False)
         try:
-            async with self.slots.hold(SlotHolder("", is_upload=False)):
+            async with self.slots.hold(holder) if needs_slot else contextlib.nullcontext():
                 head = serialize_request(method, target, headers)
                 response = self._upstreams.send(self, head + body)
                 await response.wait_for_headers()

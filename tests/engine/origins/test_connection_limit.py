@@ -265,3 +265,13 @@ async def test_aborted_request_closes_its_connection_if_there_is_no_limit(
     async with open_site(tmp_path, origin, "") as site:
         await abort(site, await start_held(site, b"POST"))
         assert count_connections(site) == (0, 1)
+
+
+async def test_health_checks_do_not_wait_for_a_slot(origin: ScriptedOrigin, tmp_path: Path) -> None:
+    origin.gives(b"/health", b"ok")
+    rules = 'connections_max = 1\nhealth = { path = "/health", interval = "100ms" }'
+    async with open_site(tmp_path, origin, rules) as site:
+        await site.hold(1)
+        # One check may have begun before the slot was taken.
+        expected = origin.counts[b"/health"] + 2
+        await poll_until(lambda: origin.counts[b"/health"] >= expected)
