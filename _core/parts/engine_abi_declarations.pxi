@@ -189,6 +189,7 @@ cdef extern from "neurocache.h" nogil:
             nc_origin_set *, uint32_t, uint64_t, nc_member_state *) noexcept nogil
         void (*member_restore_breaker)(
             nc_origin_set *, uint32_t, uint32_t, uint32_t, uint64_t, uint64_t) noexcept nogil
+        void (*origin_set_limit)(nc_origin *, uint32_t, uint8_t) noexcept nogil
         void (*origin_share_load)(nc_origin *, const nc_origin *) noexcept nogil
         uint32_t (*member_take_unreported)(
             nc_origin_set *, uint32_t, uint8_t) noexcept nogil

@@ -41,6 +41,10 @@ cdef class Origin:
             known_ms = ttl_ms
         api.origin_publish(self.pointer, addresses, len(addresses), known_ms)
 
+    def set_limit(self, uint32_t connections_max, bint is_configured):
+        """Change the connection limit. Slots that are in use are not revoked."""
+        api.origin_set_limit(self.pointer, connections_max, is_configured)
+
     def allow(self, uint32_t count, bint is_scarce):
         """Set the quota of direct connection slots to `count`, and return the number in use."""
         return api.origin_allow(self.pointer, count, is_scarce)

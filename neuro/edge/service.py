@@ -376,6 +376,7 @@ class EdgeService(Service):
     def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
         """Activate a compiled site table. Cannot fail."""
         self._health.configure(settings.sites)
+        self._resize_pools(settings)
         self.engine.set_sites(table.encode(self._text_every))
         self.sites, self.settings, self._checked = table, settings, table
         if table.has_changed_sites:
@@ -384,16 +385,36 @@ class EdgeService(Service):
         for feature in self._features:
             feature.install_sites(settings, table)
 
+    def _resize_pools(self, settings: EdgeSettings) -> None:
+        """Keep the pools whose limit is all that changes. A new pool would add its limit to the
+        requests that the old one still serves.
+        """
+        configured = self._list_pooled_origins(settings)
+        unused = self._pools.keys() - configured
+        previous: dict[OriginSettings, list[OriginSettings]] = {}
+        for origin in self._pools:
+            if origin in unused:
+                previous.setdefault(origin.without_limit(), []).append(origin)
+        for origin in configured:
+            if origin not in self._pools and (matches := previous.get(origin.without_limit())):
+                pool = self._pools[origin] = self._pools.pop(matches.pop(0))
+                pool.set_limit(origin)
+
+    def _list_pooled_origins(self, settings: EdgeSettings) -> list[OriginSettings]:
+        """Return the origins in `settings` for whose URL there is a pool."""
+        urls = {origin.url for origin in self._pools}
+        return [each for site in settings.sites for each in site.list_origins() if each.url in urls]
+
     def _release_unused(self, handlers: Sequence[Site]) -> None:
-        """Drop the origins and other state that none of the open sites uses."""
+        """Drop the state that no open site uses, and the pools of origins that were removed."""
         for feature in self._features:
             feature.retain_sites(handlers)
         used = {id(each) for handler in handlers for each in handler.origins.sets}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._close_origins(gone)
-        pools = {id(member.pool) for each in self._origins.values() for member in each.members}
-        for pool in [each for each in self._pools.values() if id(each) not in pools]:
-            self._pools.pop(pool.settings).retire()
+        # A changed site may not open until its next request, and then needs its pool again.
+        for origin in self._pools.keys() - self._list_pooled_origins(self.settings):
+            self._pools.pop(origin).retire()
 
     def _publish_fetch_settings(self) -> None:
         """Complete the engine's new site table. `_open_site` adds the sites that open later."""

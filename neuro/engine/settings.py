@@ -8,7 +8,7 @@ defaults here. The module also defines the interface for replacing TLS certifica
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import urlsplit
 
@@ -133,6 +133,15 @@ class OriginSettings:
     def port(self) -> int:
         """TCP port of the URL, or the default port of its scheme."""
         return urlsplit(self.url).port or (443 if self.is_tls else 80)
+
+    def without_limit(self) -> OriginSettings:
+        """Return the settings with defaults for the connection limit and the queue timeout."""
+        return replace(
+            self,
+            connections_max=_ORIGIN_DEFAULTS.connections_max,
+            has_configured_limit=False,
+            timeouts=replace(self.timeouts, queue_ms=0),
+        )
 
     def keeps_host(self, *, pass_host: bool | None) -> bool:
         """Whether the client's `Host` header is forwarded to this origin.

@@ -56,6 +56,12 @@ class ConnectionSlots:
         direct_count = self._origin.allow(quota, queue.is_scarce)
         queue.resize(limit - direct_count)
 
+    def set_limit(self, settings: OriginSettings) -> None:
+        """Apply a new limit, also to the queued requests. Those keep their queue timeout."""
+        self._settings = settings
+        self._origin.set_limit(settings.connections_max, settings.has_configured_limit)
+        self.synchronize()
+
     def close(self) -> None:
         """Fail the queued requests."""
         self.queue.fail_all(UpstreamBusy("shutting down", origin=self._settings.url))

@@ -190,6 +190,11 @@ class OriginPool:
         """Return the origin's counters from Python and the engine combined, for metrics."""
         return self.stats.add_to(self.origin.stats(), self.slots.queue.waiting_count)
 
+    def set_limit(self, settings: OriginSettings) -> None:
+        """Adopt settings that differ only in what `OriginSettings.without_limit` removes."""
+        self.settings = settings
+        self.slots.set_limit(settings)
+
     def resolve(self, fetch: int) -> None:
         """Publish the origin's addresses and TLS settings, and then let the fetch connect."""
         self._unresolved.append(fetch)

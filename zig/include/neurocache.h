@@ -1037,6 +1037,8 @@ void nc_origin_publish(nc_origin *origin, const char *addresses, uint64_t length
  * means that requests of clients are waiting for a connection.
  */
 uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce);
+/* Change `connections_max` and `has_configured_limit`. Slots that are in use are not revoked. */
+void nc_origin_set_limit(nc_origin *origin, uint32_t connections_max, uint8_t is_configured);
 /* Close the origin's idle connections and stop pooling. */
 void nc_origin_close(nc_engine *engine, nc_origin *origin);
 /* Make the origin an S3 bucket, or update it. `lines` has the members of Bucket in upstream/s3.zig. */
@@ -1241,6 +1243,7 @@ typedef struct nc_engine_api {
     void (*member_read_state)(nc_origin_set *, uint32_t, uint64_t, nc_member_state *);
     void (*member_restore_breaker)(nc_origin_set *, uint32_t, uint32_t, uint32_t, uint64_t, uint64_t);
     void (*origin_share_load)(nc_origin *, const nc_origin *);
+    void (*origin_set_limit)(nc_origin *, uint32_t, uint8_t);
     uint32_t (*member_take_unreported)(nc_origin_set *, uint32_t, uint8_t);
     void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t);
     nc_status (*fetch_command)(nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t);

@@ -29,4 +29,4 @@ static_assert(sizeof(nc_origin_stats) == 50 * 8, "nc_origin_stats");
 static_assert(sizeof(nc_origin_set_options) == 620, "nc_origin_set_options");
 static_assert(sizeof(nc_member_options) == 32, "nc_member_options");
 static_assert(sizeof(nc_member_state) == 24, "nc_member_state");
-static_assert(sizeof(nc_engine_api) == 48 * sizeof(void *), "nc_engine_api");
+static_assert(sizeof(nc_engine_api) == 49 * sizeof(void *), "nc_engine_api");

@@ -275,3 +275,54 @@ async def test_health_checks_do_not_wait_for_a_slot(origin: ScriptedOrigin, tmp_
         # One check may have begun before the slot was taken.
         expected = origin.counts[b"/health"] + 2
         await poll_until(lambda: origin.counts[b"/health"] >= expected)
+
+
+async def reload(site: CrowdedSite, directory: Path, rules: str) -> None:
+    write_config(directory, site.origin.url, rules, "prediction.enabled = false")
+    config = load_config({}, {}, directory=directory).config
+    await site.edge.service.reload(make_edge_settings(config, "node"))
+
+
+@pytest.mark.parametrize("before", ["", "connections_max = 2"], ids=["set", "lowered"])
+async def test_reduced_limit_counts_the_requests_from_before_the_reload(
+    origin: ScriptedOrigin, tmp_path: Path, before: str
+) -> None:
+    async with open_site(tmp_path, origin, before) as site:
+        await site.hold(2)
+        await reload(site, tmp_path, 'connections_max = 1\ntimeouts.queue = "50ms"')
+        assert (await site.browse(b"/page")).status == 503
+        site.held[0].set()
+        await asyncio.wait(site.tasks[:2], return_when=asyncio.FIRST_COMPLETED)
+        assert (await site.browse(b"/page")).status == 503
+
+
+async def test_raised_limit_serves_the_queue(origin: ScriptedOrigin, tmp_path: Path) -> None:
+    async with open_site(tmp_path, origin, "connections_max = 1") as site:
+        await site.hold(1)
+        waiting = site.browse(b"/page")
+        await wait_until_queued(site, 1)
+        await reload(site, tmp_path, "connections_max = 2")
+        await poll_until(waiting.done)
+        assert waiting.result().status == 200
+
+
+async def test_limit_from_a_reload_applies_to_aborted_requests(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    async with open_site(tmp_path, origin, "") as site:
+        client = await start_held(site, b"POST")
+        await reload(site, tmp_path, "connections_max = 1")
+        await abort(site, client)
+        assert count_connections(site) == (1, 1)
+
+
+async def test_new_limit_of_a_route_does_not_apply_to_its_site(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    rules = f'route = [{{ path = ["/hold"], origins = ["{origin.url}"], connections_max = 1 }}]'
+    async with open_site(tmp_path, origin, "") as site:
+        await reload(site, tmp_path, rules)
+        await site.hold(1)
+        site.browse(b"/hold?queued")
+        await wait_until_queued(site, 1)
+        assert (await site.browse(b"/page")).status == 200

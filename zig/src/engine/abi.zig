@@ -274,6 +274,8 @@ const Api = extern struct {
         origins_abi.nc_member_restore_breaker,
     origin_share_load: *const @TypeOf(origins_abi.nc_origin_share_load) =
         origins_abi.nc_origin_share_load,
+    origin_set_limit: *const @TypeOf(origins_abi.nc_origin_set_limit) =
+        origins_abi.nc_origin_set_limit,
     member_take_unreported: *const @TypeOf(origins_abi.nc_member_take_unreported) =
         origins_abi.nc_member_take_unreported,
     origin_publish: *const @TypeOf(origins_abi.nc_origin_publish) = origins_abi.nc_origin_publish,

@@ -37,6 +37,10 @@ pub export fn nc_origin_share_load(origin: *Origin, other: *const Origin) void {
     origin.in_flight = other.in_flight;
 }
 
+pub export fn nc_origin_set_limit(origin: *Origin, connections_max: u32, is_configured: u8) void {
+    origin.setLimit(connections_max, is_configured != 0);
+}
+
 pub export fn nc_origin_secure(
     origin: *Origin,
     authorities: Text,

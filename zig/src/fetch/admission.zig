@@ -62,7 +62,7 @@ pub fn findFullMembers(set: *const origin_set.OriginSet) origin_set.Mask {
 pub fn mustKeepSlot(miss: *const Miss) bool {
     if (miss.admission.slot == null) return false;
     const fetch = miss.fetch orelse return false;
-    if (fetch.origin.options.has_configured_limit == 0) return false;
+    if (!fetch.origin.hasConfiguredLimit()) return false;
     return fetch.phase == .exchanging and fetch.hasSentRequest() and !fetch.hasHead();
 }
 
@@ -87,7 +87,7 @@ fn tryTakeSlot(miss: *Miss) bool {
     const self = &miss.admission;
     std.debug.assert(self.slot == null);
     const kind: SlotKind = if (self.is_granted) .granted else .direct;
-    if (!self.origin.slots.tryAcquire(kind, self.origin.options.connections_max)) return false;
+    if (!self.origin.slots.tryAcquire(kind, self.origin.connectionsMax())) return false;
     if (kind == .direct) miss.releaseOriginSlot();
     self.slot = kind;
     self.origin.beginRequest();

@@ -465,7 +465,7 @@ pub const Fetch = struct {
             abi_types.bump(&self.stats().reused, 1);
             return self.connect(connection);
         }
-        if (self.origin.open_count.load(.monotonic) >= options.connections_max) {
+        if (self.origin.open_count.load(.monotonic) >= self.origin.connectionsMax()) {
             if (pool.take(self.origin, 0)) |old| pool.all.destroy(old);
         }
         const dial = try self.allocator().create(Dial);

@@ -16,6 +16,7 @@ const TypicalLatency = @import("../shared/stall_meter.zig").TypicalLatency;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
 pub const Options = extern struct {
+    /// This and `has_configured_limit` can change. Use the methods of `Origin` to read them.
     connections_max: u32,
     idle_max: u32,
     retries_max: u32,
@@ -124,6 +125,22 @@ pub const Origin = struct {
         sys.allocator.destroy(self);
     }
 
+    /// Change the connection limit. Slots that are in use are not revoked.
+    pub fn setLimit(self: *Origin, connections_max: u32, is_configured: bool) void {
+        @atomicStore(u32, &self.options.connections_max, connections_max, .seq_cst);
+        const flag = @intFromBool(is_configured);
+        @atomicStore(u32, &self.options.has_configured_limit, flag, .seq_cst);
+    }
+
+    pub fn connectionsMax(self: *const Origin) u32 {
+        return @atomicLoad(u32, &self.options.connections_max, .seq_cst);
+    }
+
+    /// Whether the operator has set the connection limit.
+    pub fn hasConfiguredLimit(self: *const Origin) bool {
+        return @atomicLoad(u32, &self.options.has_configured_limit, .seq_cst) != 0;
+    }
+
     pub fn countInFlight(self: *const Origin) u32 {
         return self.in_flight.load(.monotonic);
     }
@@ -144,13 +161,13 @@ pub const Origin = struct {
     /// quarter of its connections is kept free for them.
     pub fn isScarce(self: *const Origin) bool {
         if (self.options.is_peer == 0) return self.is_scarce.load(.monotonic);
-        return self.countBusyConnections() > self.options.connections_max / 4 * 3;
+        return self.countBusyConnections() > self.connectionsMax() / 4 * 3;
     }
 
     /// Return the limit on live streams. Those from a peer also count toward its connections.
     pub fn streamsMax(self: *const Origin) u32 {
-        if (self.options.is_peer == 0) return self.options.connections_max;
-        return self.options.connections_max / 2;
+        if (self.options.is_peer == 0) return self.connectionsMax();
+        return self.connectionsMax() / 2;
     }
 
     /// Increment a counter from any thread.

@@ -258,7 +258,7 @@ fn beginAttempt(self: *State, input: *const Input, source: peers_sources.Source)
     const set_address = loop.cluster.findPeer(source.node) orelse return null;
     const set: *origin_set.OriginSet = @ptrFromInt(set_address);
     const origin = set.members[0].origin;
-    if (origin.countBusyConnections() >= origin.options.connections_max) return null;
+    if (origin.countBusyConnections() >= origin.connectionsMax()) return null;
     self.attempt = .{ .set = set, .key = "", .is_retryable = false, .has_passed_nodes = false };
     _ = self.attempt.first(loop.now_ms) orelse return null;
     self.source, self.progress = .{ source, .{} };
