@@ -300,7 +300,8 @@ class OriginConfig:
         INTEGER,
         "Maximum number of concurrent connections to one origin, unless its site or route sets "
         "`connections_max`. Further requests are queued for up to `site.timeouts.queue`. Streams "
-        "such as server-sent events have a separate limit of the same size",
+        "such as server-sent events have a separate limit of the same size. No origin gets more "
+        "than 1/6 of the open file limit",
         reason="equals the default of `edge.requests_in_flight_max`",
         default=8_192,
         minimum=1,

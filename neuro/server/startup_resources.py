@@ -35,7 +35,15 @@ from neuro.errors import SlabError, SlabFull, StartError
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.supervisor.channel import Channel, Kind
 from neuro.util.atomic_files import check_free_space, replace_file
-from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
+from neuro.util.fd_limits import (
+    ORIGIN_DIVISOR,
+    PREFERRED_FDS,
+    cap_clients,
+    cap_connections,
+    cap_tunnels,
+    count_wanted_fds,
+    raise_limit,
+)
 from neuro.util.listener import bind_listener, describe_bind_error
 from neuro.util.service import Service
 from neuro.util.tasks import wait_until
@@ -162,8 +170,12 @@ class DataDirectory:
 def warn_about_limits(config: Config) -> None:
     """Raise the open file limit. Warn if it is too low, or if a public listener is unsafe."""
     edge = config.edge
-    wanted = edge.connections_max + edge.tunnels_max + RESERVED_FDS
-    limit = raise_limit(max(wanted, ORIGIN_DIVISOR * config.origin.connections_max))
+    wanted = count_wanted_fds(
+        clients=edge.connections_max,
+        tunnels=edge.tunnels_max,
+        origin_connections=config.origin.connections_max,
+    )
+    limit = raise_limit(max(wanted, PREFERRED_FDS))
     if limit < wanted:
         _log.warning(
             "open file limit too low, connection limits reduced",
@@ -171,6 +183,9 @@ def warn_about_limits(config: Config) -> None:
                 "open_files": limit,
                 "connections_max": cap_clients(edge.connections_max, edge.tunnels_max),
                 "tunnels_max": cap_tunnels(edge.tunnels_max),
+                "origin_connections_max": cap_connections(
+                    config.origin.connections_max, ORIGIN_DIVISOR
+                ),
                 "fix": f"set LimitNOFILE={wanted} in the systemd unit, or --ulimit "
                 f"nofile={wanted} for a container",
             },

@@ -6,7 +6,7 @@ packaged systemd unit, the shares have no effect.
 
     clients        1/2
     tunnels        1/8
-    an origin      1/8, and as many for its live streams
+    an origin      1/6, and as many for its live streams
     spill files    1/32
     KV clients     1/32
     other nodes    1/32
@@ -25,7 +25,10 @@ RESERVED_FDS: Final = 6_144
 """File descriptors reserved for everything except clients and tunnels: 4,096 for KV store clients,
 1,024 for peers, 256 for the admin port, and 768 for origins and the node itself.
 """
-ORIGIN_DIVISOR: Final = 8
+PREFERRED_FDS: Final = 65_536
+"""A node raises its limit at least this far if it may, for the sake of the small shares."""
+ORIGIN_DIVISOR: Final = 6
+"""A larger share would leave the node itself less than 1/16 of a limit of 1,024 files."""
 SPILL_DIVISOR: Final = 32
 
 
@@ -45,6 +48,11 @@ def raise_limit(wanted: int) -> int:
         soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     return read_limit()
+
+
+def count_wanted_fds(*, clients: int, tunnels: int, origin_connections: int) -> int:
+    """Return the open file limit that these connection limits need."""
+    return max(clients + tunnels + RESERVED_FDS, ORIGIN_DIVISOR * origin_connections)
 
 
 def cap_connections(wanted: int, divisor: int) -> int:

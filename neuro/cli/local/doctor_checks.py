@@ -29,7 +29,7 @@ from neuro.config.sites.bucket import read_credentials
 from neuro.config.value_types import directory_of
 from neuro.errors import AdminError, AdminTimeout, AdminUnreachable, ConfigError, StartError
 from neuro.server.reports.alerts import check_supervisor, describe_member
-from neuro.util.fd_limits import RESERVED_FDS
+from neuro.util.fd_limits import count_wanted_fds
 from neuro.util.listener import is_local_address
 from neuro.util.units import format_age, format_size_rounded
 
@@ -304,9 +304,13 @@ def check_files(config: Config) -> Iterator[CheckResult]:
     """Check that the open file limit allows the configured number of connections."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     edge = config.edge
-    wanted = edge.connections_max + edge.tunnels_max + RESERVED_FDS
+    wanted = count_wanted_fds(
+        clients=edge.connections_max,
+        tunnels=edge.tunnels_max,
+        origin_connections=config.origin.connections_max,
+    )
     if resource.RLIM_INFINITY != hard < wanted:
-        text = f"the limit is {hard}, but {edge.connections_max} connections need {wanted}"
+        text = f"the limit is {hard}, but the client and origin connections need {wanted}"
         fix = (
             f"set `LimitNOFILE={wanted}` in the systemd unit, or run `ulimit -Hn {wanted}` as root"
         )

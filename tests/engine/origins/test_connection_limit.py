@@ -12,7 +12,9 @@ import pytest
 from neuro.config import load_config
 from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.origins.fair_queue import FairQueue, SlotHolder
+from neuro.server import startup_resources
 from neuro.server.edge_settings import make_edge_settings
+from neuro.util import fd_limits
 from tests.engine.access.configured_edge import open_edge, write_config
 from tests.support.crowded_site import CrowdedSite
 from tests.support.edge import Client, poll_until
@@ -326,3 +328,21 @@ async def test_new_limit_of_a_route_does_not_apply_to_its_site(
         site.browse(b"/hold?queued")
         await wait_until_queued(site, 1)
         assert (await site.browse(b"/page")).status == 200
+
+
+@pytest.mark.parametrize(("open_files", "expected"), [(1_024, 170), (30_000, 5_000)])
+def test_origin_limit_that_the_open_file_limit_causes_is_logged(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    open_files: int,
+    expected: int,
+) -> None:
+    monkeypatch.setattr(fd_limits, "read_limit", lambda: open_files)
+    write_config(tmp_path, "http://own", "")
+    config = load_config({}, {}, directory=tmp_path).config
+    startup_resources.warn_about_limits(config)
+    (warning,) = [vars(each) for each in caplog.records if "open file limit" in each.message]
+    (origin,) = make_edge_settings(config, "node").sites[0].list_origins()
+    assert origin.connections_max == warning["origin_connections_max"] == expected
+    assert not origin.has_configured_limit

@@ -90,6 +90,8 @@ def test_doctor_counts_open_files_as_the_node_does(
     """A tunnel has a second connection, to the origin."""
     monkeypatch.setattr("resource.getrlimit", lambda _: (23_000, 23_000))
     args = ["doctor", "--data", str(tmp_path), *free_ports()]
+    assert "LimitNOFILE=49152" in run(capsys, *args)[1]
+    args += ["--set", "origin.connections_max=1000"]
     assert "LimitNOFILE=26624" in run(capsys, *args, "--set", "edge.tunnels_max=4096")[1]
     assert (
         "sufficient for all connections" in run(capsys, *args, "--set", "edge.tunnels_max=100")[1]

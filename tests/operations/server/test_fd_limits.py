@@ -40,6 +40,7 @@ def test_idle_clients_of_every_port_leave_files_for_all_others(tmp_path: Path) -
         warning = node.find("open file limit too low, connection limits reduced")
         assert warning is not None
         assert (warning["open_files"], warning["connections_max"]) == (256, 128)
+        assert warning["origin_connections_max"] == 42
         ready = node.find("ready")
         assert ready is not None
         store = parse_address(ready["client"])

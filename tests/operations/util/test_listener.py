@@ -278,7 +278,8 @@ def test_budgets_leave_descriptors_for_the_node_itself(limit: int) -> None:
     kinds = evaluate(
         limit,
         limit,
-        "(cap_clients(16384, cap_tunnels(4096)), cap_tunnels(4096), cap_connections(256, 8), "
+        "(cap_clients(16384, cap_tunnels(4096)), cap_tunnels(4096), "
+        "cap_connections(8192, ORIGIN_DIVISOR), "
         "cap_connections(4096, 32), cap_connections(1024, 32), cap_connections(256, 32), "
         "3 * cap_connections(1024, 64))",
     )
