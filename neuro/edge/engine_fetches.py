@@ -244,7 +244,6 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "cdn_id": site.cdn_id,
         "is_behind_proxies": bool(settings.trusted_proxies),
         "has_adaptive_ttl": policy.has_adaptive_ttl,
-        "has_early_hints": site.rules.config.sends_early_hints,
         "has_staleness_budget": site.has_staleness_budget,
         "stale_reply_ms": STALE_REPLY_MS,
         "has_checks": site.has_checks,

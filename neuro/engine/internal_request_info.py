@@ -64,10 +64,5 @@ def make_anonymous_request(key: bytes) -> RequestInfo:
     )
 
 
-def is_background_request(info: AnyRequest) -> bool:
-    """Whether this is an anonymous background request of this node or a peer, not a client's."""
-    return info.client_address == ANONYMOUS_ADDRESS
-
-
 if TYPE_CHECKING:
     AnyRequest = RequestEvent | RequestInfo

@@ -16,19 +16,10 @@ class LearnedValues:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
 
-    def set_preload_links(self, key: bytes, body_hash: bytes, header_lines: bytes) -> None:
-        """Set the `Link` header lines of a version of a page, or remove them if they are empty."""
-        value = body_hash + header_lines if header_lines else b""
-        self._engine.control(Control.SET_PRELOAD_LINKS, key + value, number=len(key))
-
     def set_hit_count(self, key: bytes, hits: int, since_s: float, expires_s: float) -> None:
         """Set an object's hits in the lifetime that ends at `expires_s`. 0 removes the entry."""
         value = encode((int(expires_s), hits, int(since_s * 1_000))) if hits else b""
         self._engine.control(Control.SET_HIT_COUNT, key + value, number=len(key))
-
-    def count_early_hints(self) -> int:
-        """Return the number of 103 Early Hints responses that the engine has generated."""
-        return max(0, self._engine.control(Control.COUNT_EARLY_HINTS))
 
     def count_demand_fetches(self) -> int:
         """Return the number of origin requests for the cache that were not prefetches."""

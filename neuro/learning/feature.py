@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from neuro.edge.feature import Feature
 from neuro.engine import write_requests
-from neuro.learning.actions import early_hints, speculation_rules
+from neuro.learning.actions import speculation_rules
 from neuro.learning.actions.fetcher import PrefetchFetcher
 from neuro.learning.page_views import PageViewCounter
 from neuro.learning.pipeline import Pipeline
@@ -88,8 +88,6 @@ class PredictionFeature(Feature):
         edge.queries.register(write_requests.TOPIC, self.pipeline.checks.record_write)
         edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
         self.pipeline.speculation.view_listeners.append(self._page_views.record_accesses)
-        for topic in early_hints.TOPICS:
-            edge.queries.register(topic, self.pipeline.early_hints.receive)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         pipeline = self.pipeline or contextlib.nullcontext()
@@ -167,7 +165,7 @@ class PredictionFeature(Feature):
         if not (error := status["parser_error"]):
             return []
         text = (
-            f"pages get no Early Hints or speculation rules, because the parser worker {error}; "
+            f"pages get no speculation rules, because the parser worker {error}; "
             "it needs seccomp and permission to start a process"
         )
         return make_alerts("", [("warning", text, "neurocache doctor")])

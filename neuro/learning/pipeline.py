@@ -11,7 +11,6 @@ from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.explain_query import ExplainInvalid
 from neuro.engine.learned_values import LearnedValues
-from neuro.learning.actions.early_hints import EarlyHints
 from neuro.learning.actions.owner_relay import Offer, RemoteRequest
 from neuro.learning.actions.scheduler import PrefetchScheduler
 from neuro.learning.actions.speculation_rules import SpeculationRules
@@ -113,21 +112,12 @@ class Pipeline(Service):
             store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up
         )
         self.speculation.view_listeners.append(self.checks.record_accesses)
-        self.early_hints = EarlyHints(
-            store.slab,
-            fetcher,
-            parser,
-            learned,
-            settings.patterns.exclude or (),
-            self.predictor.is_skipped,
-        )
         self._navigation = self.predictor.navigation
         self._table_bytes, self._object_count_max = settings.table_bytes, 0
         self._feed = feed
         self._cpu = feed.cpu
         self._slab = store.slab
         self._clock = clock
-        self._learned = learned
         self._tick_s = max(TICK_S_MIN, TICK_S / settings.config.time_scale)
         self._records = feed.subscribe(RECORDS_MAX, self._count_block)
 
@@ -153,7 +143,7 @@ class Pipeline(Service):
         """Return the counters, budgets and state of all stages as JSON data."""
         state = self.scheduler.describe()
         state["refresh"] = self.expiring.describe()
-        state["hints"] = {"early": self._learned.count_early_hints(), **self.speculation.counts}
+        state["hints"] = self.speculation.counts.copy()
         state["cpu"] = self._cpu.describe()
         state["parsing"] = self.parser.describe()
         if self.predictor.is_enabled:
@@ -221,7 +211,6 @@ class Pipeline(Service):
         self._forget_pages(tuple(scheme + start for scheme in SITE_PREFIXES for start in starts))
 
     def _forget_pages(self, prefixes: tuple[bytes, ...]) -> None:
-        self.early_hints.forget(prefixes)
         self.speculation.forget_pages()
         self.predictor.documents.forget(prefixes)
 

@@ -20,7 +20,7 @@ from neuro.parsing.references import LINKS_MAX, SUBRESOURCES_MAX, URL_LENGTH_MAX
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator
 
 ELEMENTS_MAX: Final = 4 * SUBRESOURCES_MAX
 """Elements with a possible subresource that are examined, since a gallery can have hundreds."""
@@ -28,12 +28,6 @@ _LINK: Final = re.compile(r"<([^<>]{1,512})>([^<]*)")
 _RELATIONS: Final = re.compile(r';\s*rel="?([^";,]+)', re.IGNORECASE)
 _WANTED: Final = frozenset(("stylesheet", "preload", "modulepreload", "prefetch"))
 _NEXT: Final = frozenset(("next",))
-_NOT_PRELOADED: Final = frozenset(
-    ("async", "disabled", "nomodule", "integrity", "nonce", "referrerpolicy")
-)
-"""Attributes of elements that do not block rendering, or whose request a hint would not match."""
-_ANY_SCREEN: Final = ("", "all", "screen")
-_CLASSIC_SCRIPTS: Final = ("", "text/javascript", "application/javascript")
 _PLAIN_PATH: Final = re.compile(r"(?=/)(?:/[\w-][\w.-]*+)*/?(?:\?[\w=&.-]++)?", re.ASCII)
 """The usual kind of reference, which needs neither normalization nor encoding."""
 # Characters that browsers do not encode. A differently encoded URL would never be hit.
@@ -81,7 +75,6 @@ def find_references(url: str, link_headers: list[str], markup: Markup) -> Refere
     return References(
         _take_distinct(_resolve_all(url, _find_anchors(url, markup)), LINKS_MAX),
         _take_distinct(subresources, SUBRESOURCES_MAX),
-        list(_find_preloads(url, markup)),
         [["", following]] if following else [],
     )
 
@@ -121,34 +114,6 @@ def _find_targets(
                 yield markup.base, attributes.get("href", "")
         elif relations is _WANTED:
             yield markup.base, attributes.get("src", "")
-
-
-def _find_preloads(url: str, markup: Markup) -> Iterator[tuple[str, str]]:
-    for tag, attributes in markup.elements:
-        if tag != "img" and (parameters := _describe_preload(tag, attributes)):
-            reference = attributes.get("href" if tag == "link" else "src", "")
-            if target := _resolve(url, markup.base, reference):
-                yield target, parameters
-
-
-def _describe_preload(tag: str, attributes: Mapping[str, str]) -> str:
-    """Return the `Link` parameters that make the same request as an element, or "" for none."""
-    values = {name: value.strip().lower() for name, value in attributes.items()}
-    if not _NOT_PRELOADED.isdisjoint(values) or values.get("media", "") not in _ANY_SCREEN:
-        return ""
-    relations, mode = set(values.get("rel", "").split()), values.get("crossorigin")
-    if (tag, values.get("type")) == ("script", "module") or relations == {"modulepreload"}:
-        kind, mode = "script", mode or ""  # Modules always use CORS.
-    elif tag == "script" and values.get("type", "") in _CLASSIC_SCRIPTS:
-        kind = "script"
-    elif relations == {"stylesheet"}:
-        kind = "style"
-    elif relations == {"preload"} and values.get("as") in ("script", "style", "font"):
-        kind = values["as"]
-    else:
-        return ""
-    cors = "; crossorigin=use-credentials" if mode == "use-credentials" else "; crossorigin"
-    return f"rel=preload; as={kind}{'' if mode is None else cors}"
 
 
 def _find_links(value: str, relations: frozenset[str]) -> list[str]:

@@ -54,7 +54,6 @@ RESULT_BYTES_MAX: Final = 2 << 20
 _TASK_ITEMS_MAX: Final = 1_024
 _REASON_LENGTH_MAX: Final = 200
 _PATH: Final = re.compile(r"/[!-;=?-~]*")
-_PARAMETERS: Final = re.compile(r"[a-z=; -]{1,64}")
 
 OnParsed = Callable[[References | None], None]
 
@@ -82,11 +81,6 @@ class Parser(Service):
         self._failed: OrderedDict[int, float] = OrderedDict()  # When to retry, by hash of the body.
         self._retry_s = 0.0
         self._counts = {"parsed": 0, "dropped": 0, "failed": 0}
-
-    @property
-    def has_started(self) -> bool:
-        """Whether any document has been submitted."""
-        return self._task is not None
 
     def submit(self, site: str, document: Document, on_parsed: OnParsed) -> None:
         """Queue a document. Those of one site are parsed in the order of their arrival.
@@ -237,7 +231,7 @@ def decode_result(url: str, data: bytes) -> tuple[float, References]:
         return is_local and _PATH.fullmatch(each, len(origin)) is not None
 
     try:
-        cpu_s, links, subresources, preloads, chains = msgpack.unpackb(
+        cpu_s, links, subresources, chains = msgpack.unpackb(
             data, max_array_len=max(LINKS_MAX, SEGMENTS_MAX), max_map_len=0
         )
         if sum(map(len, chains)) > SEGMENTS_MAX:
@@ -245,11 +239,6 @@ def decode_result(url: str, data: bytes) -> tuple[float, References]:
         return min(CPU_S_MAX, max(0.0, cpu_s)), References(
             [*filter(is_own, links)],
             [*filter(is_own, subresources[:SUBRESOURCES_MAX])],
-            [
-                (each, rest)
-                for each, rest in preloads
-                if is_own(each) and _PARAMETERS.fullmatch(rest)
-            ],
             [[each or url for each in chain if each == "" or is_own(each)] for chain in chains],
         )
     except (TypeError, AttributeError) as error:

@@ -43,7 +43,5 @@ class References(NamedTuple):
     links: list[str]
     """The distinct targets of `a` and `area` elements."""
     subresources: list[str]
-    preloads: list[tuple[str, str]]
-    """The scripts, styles and fonts that block rendering, with their `Link` parameters."""
     chains: list[list[str]]
     """URLs that are requested in this order: segments, or a page and its `rel=next`."""

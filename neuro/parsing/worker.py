@@ -66,7 +66,7 @@ def _read_page(url: str, link_headers: tuple[bytes, ...], body: _Body) -> Refere
 @lru_cache(RECENT_MAX)
 def _read_manifest(url: str, body: _Body) -> References:
     chains = [["" if each == url else each for each in c] for c in read_manifest(url, body.text)]
-    return References([], [], [], chains)
+    return References([], [], chains)
 
 
 def _run_task(data: bytes, name: str, arguments: Any) -> bytes:

@@ -13,12 +13,10 @@ from tests.support.waiting import DEADLINE_S
 
 
 async def get_over_http2(
-    edge: Edge, target: bytes, *lines: bytes, address: str = "127.0.0.1", method: bytes = b"GET"
+    edge: Edge, target: bytes, *lines: bytes, method: bytes = b"GET"
 ) -> tuple[list[bytes], Reply]:
     """Return the `Link` values of the interim responses, and the final response."""
-    reader, writer = await asyncio.open_connection(
-        "127.0.0.1", edge.service.port, local_addr=(address, 0)
-    )
+    reader, writer = await asyncio.open_connection("127.0.0.1", edge.service.port)
     start = (b":method: " + method, b":scheme: http", b":authority: site.test", b":path: " + target)
     connection = h2.connection.H2Connection()
     connection.initiate_connection()

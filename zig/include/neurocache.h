@@ -27,7 +27,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 27u
+#define NC_ABI_VERSION 28u
 
 uint32_t nc_abi_version(void);
 
@@ -1167,9 +1167,7 @@ enum {
     NC_CONTROL_CHECK_CREDENTIALS,    /* returns -1 if nc_engine_set_credentials would reject `key` */
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */
-    NC_CONTROL_SET_PRELOAD_LINKS,
     NC_CONTROL_SET_HIT_COUNT,
-    NC_CONTROL_COUNT_EARLY_HINTS,    /* returns the 103 responses that the engine has generated */
     NC_CONTROL_COUNT_DEMAND_FETCHES, /* returns the origin fetches for the cache, except prefetches */
     NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */
     NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */

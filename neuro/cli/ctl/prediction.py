@@ -108,7 +108,6 @@ def describe(state: "Prediction") -> Iterator[str]:
     yield from _describe_training(state.get("training", []))
     if any((hints := state.get("hints", {})).values()):
         yield "browser hints"
-        yield f"  103 Early Hints: {hints['early']} sent"
         yield f"  speculation rules: {hints['rules']} sent"
         yield f"  pages prefetched by browsers: {hints['prefetched']}, used: {hints['used']}"
     if counts := state.get("requests"):

@@ -406,17 +406,9 @@ class SiteConfig(OriginsConfig, _CachesProperties):
     )
     predictive_delivery: bool = option(
         BOOLEAN,
-        "Send browsers what they will need next: likely next pages by speculation rules, Early "
-        "Hints, and deltas against files that they already have (compression dictionaries)",
+        "Send browsers what they will need next: likely next pages by speculation rules, and "
+        "deltas against files that they already have (compression dictionaries)",
         default=False,
-        effect=CacheEffect.NONE,
-        is_public=True,
-    )
-    early_hints: bool | None = option(
-        BOOLEAN,
-        "Announce a page's stylesheets and scripts in a `103 Early Hints` response and in the "
-        "page's `Link` headers. Requires prediction",
-        default_text="the value of `predictive_delivery`",
         effect=CacheEffect.NONE,
         is_public=True,
     )
@@ -475,12 +467,6 @@ class SiteConfig(OriginsConfig, _CachesProperties):
     def has_checks(self) -> bool:
         """Whether background checks keep the site's pages cached and current."""
         return self.prediction and self.checks.origin_percent > 0
-
-    @property
-    def sends_early_hints(self) -> bool:
-        """The effective value of `early_hints`."""
-        hints = self.early_hints
-        return self.prediction and (self.predictive_delivery if hints is None else hints)
 
     @property
     def sends_speculation_rules(self) -> bool:

@@ -134,11 +134,6 @@ class PrefetchFetcher:
         request = make_anonymous_request(key)
         return None if self._find_site(request) is None else peek(self._engine, request, headers)
 
-    def has_keyed_variants(self, authority: bytes) -> bool:
-        """Whether a site's cache key includes cookies or headers. True for an unknown site."""
-        site = self.get_sites().find(authority)
-        return site is None or bool(site.rules.selecting_names)
-
     def can_serve_stale_after_expiry(self, key: bytes) -> bool:
         """Whether an object could be served stale for one more TTL after it expires.
 

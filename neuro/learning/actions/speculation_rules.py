@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.candidates.page_reader import Links
     from neuro.learning.predictor import Predictor
-    from neuro.learning.status.prediction import SpeculationHints
+    from neuro.learning.status.prediction import Hints
     from neuro.native import NextPages, Slab, Url
     from neuro.sites.site import Site
     from neuro.util.clock import Clock
@@ -200,7 +200,7 @@ class SpeculationRules(Service):
         self._is_busy = False
         self._busy_ms = 0
         self._sites: object = None
-        self.counts: SpeculationHints = {
+        self.counts: Hints = {
             "rules": 0,
             "prefetched": 0,
             "declined": 0,

@@ -219,7 +219,7 @@ class PageReader:
                 is_html(pinned.headers),
                 headers.get(b"content-encoding"),
                 tuple(headers.get_all(b"link")),
-                read_start(pinned, DOCUMENT_BYTES_MAX),
+                _read_start(pinned),
             )
         except EntryMalformed:
             return None
@@ -275,9 +275,9 @@ class PageReader:
             self._link_bytes -= len(key) + links.size_bytes
 
 
-def read_start(pinned: Object, bytes_max: int) -> bytes:
-    """Return the first `bytes_max` bytes of a stored body."""
+def _read_start(pinned: Object) -> bytes:
+    """Return the first `DOCUMENT_BYTES_MAX` bytes of a stored body."""
     start = b""
-    while piece := pinned.chunk(len(start))[: bytes_max - len(start)]:
+    while piece := pinned.chunk(len(start))[: DOCUMENT_BYTES_MAX - len(start)]:
         start += piece
     return start

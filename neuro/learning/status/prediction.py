@@ -152,8 +152,8 @@ class FetchQueue(TypedDict):
     origins: list[PrefetchOrigin]
 
 
-class SpeculationHints(TypedDict):
-    """The fields of `Hints` that count speculation rules."""
+class Hints(TypedDict):
+    """Counts of the speculation rules sent to browsers, and of the prefetches that they caused."""
 
     rules: Annotated[int, "Page views whose rules named at least one predicted page"]
     prefetched: Annotated[
@@ -176,14 +176,6 @@ class SpeculationHints(TypedDict):
     ]
     used_bytes: Annotated[
         int, Counter("browser_prefetch_used_bytes", "Prefetched bytes then displayed")
-    ]
-
-
-class Hints(SpeculationHints):
-    """Counts of Early Hints (`early`) and of speculation rules sent to browsers."""
-
-    early: Annotated[
-        int, Counter("early_hints", "103 Early Hints responses that the node has generated")
     ]
 
 

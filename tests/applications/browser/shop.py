@@ -11,7 +11,6 @@ import socket
 import ssl
 import struct
 import threading
-import time
 import zlib
 from collections import defaultdict
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -165,7 +164,6 @@ class _Handler(BaseHTTPRequestHandler):
     def _send_page(self, path: str, cookies: str) -> None:
         if path == "/account":
             caching = "no-store"
-            time.sleep(0.1)  # Meanwhile, a browser follows the Early Hints.
         elif "session=" in cookies or "cart=" in cookies:
             caching = "private, no-cache"
         else:

@@ -22,7 +22,7 @@ from tests.applications.browser.visits import (
 from tests.support.program import find_single_binary
 from tests.support.repository import ROOT
 
-FEATURES = {"challenge", "navigational-prefetch", "dcz", "early-hints"}
+FEATURES = {"challenge", "navigational-prefetch", "dcz"}
 TOUR = Visit("tour", Site("predictive"), ("open /account", "click /", "hover /cart", "click /cart"))
 TOURS_MAX = 40
 
@@ -31,7 +31,7 @@ TOURS_MAX = 40
 async def test_visits_show_only_permitted_differences(tmp_path: Path) -> None:
     async with open_comparison(tmp_path, [str(find_single_binary())], 1) as comparison:
         await comparison.run([*SCENARIOS, *map(generate_visit, range(24))])
-        for _ in range(TOURS_MAX):  # On a busy host, a prefetch or a hint may come too late.
+        for _ in range(TOURS_MAX):  # On a busy host, a prefetch may come too late.
             if FEATURES - comparison.counts.keys():
                 await comparison.run([TOUR])
         for proxy in PROXIES:

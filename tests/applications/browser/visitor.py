@@ -27,7 +27,6 @@ _READ = """() => document.readyState === "complete" && !document.isOld && {
     color: getComputedStyle(document.body).color,
     cookies: origin === "null" ? "" : document.cookie,
     timing: performance.getEntriesByType("navigation")[0].toJSON(),
-    resources: performance.getEntriesByType("resource").map((each) => each.initiatorType),
 }"""
 _CLICK = """(id) => {
     const element = document.getElementById(id), withoutHash = (url) => url.split("#")[0];
@@ -131,7 +130,6 @@ class Visitor:
                 await frame.evaluate(_WAIT_FOR_WORKER)
         if name in ("open", "click"):
             self._events |= {page["timing"].get(key) for key in ("deliveryType", "contentEncoding")}
-            self._events |= {"early-hints"}.intersection(page["resources"])
         return Observation(
             url=page["url"],
             headings=tuple(each["heading"] for each in (page, *frames)),

@@ -16,7 +16,7 @@ DELIVERY = {
     "plain": {"predictive_delivery": False},
     "predictive": {"predictive_delivery": True},
     "rules": {"predictive_delivery": False, "speculation_rules": True},
-    "hints": {"predictive_delivery": True, "speculation_rules": False},
+    "deltas": {"predictive_delivery": True, "speculation_rules": False},
 }
 CHALLENGES = ("off", "all", "misses")
 WORKERS = (

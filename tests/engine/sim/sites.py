@@ -39,7 +39,6 @@ request_directives = {directives}
 hosts = ["site.test"]
 origins = ["http://a.test", "http://b.test"]
 x_cache = true
-early_hints = true
 predictive_delivery = true
 compression = {{ encodings = ["zstd", "gzip"] }}
 images = {{ path = ["*.png"], widths = [16], formats = ["webp"], timeout = "1s" }}

@@ -442,6 +442,6 @@ async def test_reduced_learning_begins_with_repeated_requests(
         assert find(b"http://site.test/a.png") is None
         await visit(2)
         assert find(b"http://site.test/a.png") is not None
-        assert not pipeline.parser.has_started
+        assert pipeline.parser._task is None
         await visit(3)
         assert await view(edge, 4, "/a") == ["/b"]

@@ -1,9 +1,8 @@
-"""Early Hints follow the page, and speculative requests stay within the cache and their budget."""
+"""Speculative requests stay within the cache and their budget."""
 
 from __future__ import annotations
 
 import asyncio
-import gzip
 import itertools
 import json
 import re
@@ -21,8 +20,7 @@ from neuro.engine.cpu_budget import Allowance, CpuBudget
 from neuro.peers.settings import LEARNED_BYTES_MAX
 from tests.engine.access.configured_edge import open_edge
 from tests.support.edge import poll_until
-from tests.support.http2_client import get_over_http2
-from tests.support.parsing import parse_page, wait_for_parser
+from tests.support.parsing import parse_page
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
 from tests.support.site_toml import read_site, reload_site
@@ -56,15 +54,6 @@ async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
     return reply
 
 
-async def get_hints(edge: Any, visitor: int, *lines: bytes) -> list[bytes]:
-    """Navigate to /page, and return the targets of the 103 response."""
-    await poll_until(lambda: edge.begun_count == 0)  # This also delivers the previous sample.
-    await wait_for_parser(edge.service.prediction.parser)
-    head = (AGENT, b"Sec-Fetch-Mode: navigate", b"Accept-Encoding: gzip", *lines)
-    hints, _ = await get_over_http2(edge, b"/page", *head, address=f"127.{visitor}.0.1")
-    return [link[1 : link.index(b">")] for link in hints]
-
-
 async def get_rules(edge: Any, visitor: int, page: bytes, *lines: bytes) -> dict[str, list[str]]:
     """Return the URLs in the rules of a page, by eagerness."""
     reply = await get(edge, visitor, b"/.neurocache/next/" + quote(page, "").encode(), *lines)
@@ -88,102 +77,13 @@ async def cache_linked_pages(origin: Any, edge: Any) -> None:
         await get(edge, 90 + len(page), page)
 
 
-# -- Early Hints
-
-
-@pytest.mark.parametrize(
-    ("element", "expected"),
-    [
-        ("<script defer src=a>", "script"),
-        ("<script type=module src=a>", "script; crossorigin"),
-        ("<link rel=modulepreload href=a>", "script; crossorigin"),
-        ("<LINK crossorigin REL=Stylesheet href=a href=b>", "style; crossorigin"),
-        ("<script crossorigin=use-credentials src=a>", "script; crossorigin=use-credentials"),
-        ("<link rel=preload as=font crossorigin href=a>", "font; crossorigin"),
-        ("<script nomodule src=a>", None),
-        ("<script type=text/plain src=a>", None),
-        ("<script nonce=1 src=a>", None),
-        ("<script integrity=sha256-1 src=a>", None),
-        ("<script src=//other.test/a>", None),
-        ("<link rel=stylesheet media=print href=a>", None),
-        ("<link rel='alternate stylesheet' href=a>", None),
-        ("<link rel=prefetch href=a>", None),
-    ],
-)
-def test_preload_matches_the_request_of_its_element(element: str, expected: str | None) -> None:
-    found = parse_page("https://site.test/", element.encode()).preloads
-    assert found == ([("https://site.test/a", f"rel=preload; as={expected}")] if expected else [])
-
-
-@given(st.text(), st.text())
-def test_markup_cannot_break_out_of_a_link_header(target: str, mode: str) -> None:
-    html = f'<script src="{target}" crossorigin="{mode}">'.encode()
-    for url, parameters in parse_page("https://site.test/", html).preloads:
-        assert re.fullmatch(r"https://site\.test/[!-;=?-~]*", url)
-        assert re.fullmatch(r"[a-z=; -]+", parameters)
-
-
-async def test_new_version_of_a_page_drops_the_previous_links(origin: Any, edge: Any) -> None:
-    links = []
-    for script in (b"/old.js", b"/old.js", b"/new.js", b"/new.js"):
-        origin.gives(b"/page", b"<script src=%b></script>" % script, HTML, CACHED)
-        await edge.request(b"POST", b"/page")  # This invalidates the page.
-        await get_hints(edge, 1)
-        links.append((await edge.get(b"/page", b"Accept-Encoding: gzip")).get(b"link"))
-    old, new = (b"</%b.js>; rel=preload; as=script; neurocache" % name for name in (b"old", b"new"))
-    assert links == [None, old, None, new]
-
-
-@pytest.mark.parametrize(
-    ("response", "request_lines", "expected"),
-    [
-        ((b"Cache-Control: no-store",), (), [b"/all.js"]),
-        ((b"Cache-Control: no-cache", b"Content-Encoding: gzip"), (), [b"/all.js"]),
-        ((b'Cache-Control: no-cache, max-age=600\r\nETag: "1"',), (), [b"/all.js"]),
-        ((b"Cache-Control: private",), (), []),
-        ((b"Cache-Control: no-store",), (b"Cookie: sid=1",), []),
-        ((b"Cache-Control: no-store",), (b"Authorization: Bearer 1",), []),
-        ((b"Cache-Control: no-store",), (b"X-Api-Key: 1",), []),
-    ],
-)
-async def test_uncacheable_page_hints_only_at_what_is_public(
-    origin: Any, edge: Any, response: Any, request_lines: Any, expected: list[bytes]
-) -> None:
-    for script in (b"/all.js", b"/user1.js", b"/user2.js"):
-        origin.gives(script, b"", CACHED)
-        await edge.get(script)
-    for visitor in (1, 1, 2):
-        scripts = (b"all", b"uncached", b"user%d" % visitor)
-        html = b"".join(b"<script src=/%b.js></script>" % name for name in scripts) + b" " * 300_000
-        origin.gives(b"/page", gzip.compress(html) if len(response) > 1 else html, HTML, *response)
-        assert await get_hints(edge, visitor, *request_lines) == []
-    assert await get_hints(edge, 3) == expected
-
-
-async def test_revalidation_confirms_the_links_for_a_second_client(origin: Any, edge: Any) -> None:
-    lines = (HTML, b"Cache-Control: no-cache", b'ETag: "1"')
-    origin.gives(b"/a.js", b"", CACHED)
-    origin.gives(b"/page", b"<script src=/a.js></script>", *lines)
-    await edge.get(b"/a.js")
-    await get_hints(edge, 1)
-    origin.gives(b"/page", b"", *lines, status=b"304 Not Modified")
-    for _ in range(2):
-        assert [await get_hints(edge, visitor) for visitor in (1, 2, 3)] == [[], [], [b"/a.js"]]
-        await edge.service.prediction.forget_urls("http://site.test/")
-
-
-async def test_another_site_does_not_hint_at_the_links_of_its_predecessor(
+async def test_another_site_does_not_name_the_links_of_its_predecessor(
     origin: Any, edge: Any
 ) -> None:
-    origin.gives(b"/page", b"<script src=/a.js></script>", HTML, CACHED)
-    await get_hints(edge, 1)
-    await edge.request(b"POST", b"/page")
-    assert await get_hints(edge, 1) == [b"/a.js"]
+    await cache_linked_pages(origin, edge)
+    assert await get_rules(edge, 1, b"/")
     await reload_site(edge, f'name = "other"\n{SITE}')
-    assert await get_hints(edge, 1) == []
-
-
-# -- Speculation rules
+    assert await get_rules(edge, 1, b"/") == {}
 
 
 async def test_speculative_request_gets_a_cached_page_or_is_declined(
@@ -229,8 +129,9 @@ async def test_speculation_causes_no_errors_and_uses_no_miss_limit(
 
 
 @pytest.mark.slow
-async def test_each_node_of_a_cluster_hints_and_declines(origin: Any, start_edge: Any) -> None:
-    origin.gives(b"/page", b"<script src=/a.js></script>", HTML, CACHED)
+async def test_each_node_of_a_cluster_declines_an_uncached_prefetch(
+    origin: Any, start_edge: Any
+) -> None:
     async with run_cluster(
         start_edge,
         origin.url,
@@ -241,9 +142,6 @@ async def test_each_node_of_a_cluster_hints_and_declines(origin: Any, start_edge
         for node in (1, 2, 3):
             edge = cluster[node].edge
             assert (await get(edge, 1, b"/logout", *SPECULATIVE)).status == 300
-            await get_hints(edge, 1)
-            await edge.request(b"POST", b"/page")
-            assert await get_hints(edge, 1) == [b"/a.js"]
     assert not origin.counts[b"/logout"]
 
 
@@ -285,10 +183,10 @@ async def test_rules_do_not_reveal_restricted_pages(origin: Any, edge: Any) -> N
     assert await get_rules(edge, 9, b"/internal") == {}
 
 
-async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any, edge: Any) -> None:
+async def test_forward_authentication_hides_learned_rules(origin: Any, edge: Any) -> None:
     origin.gives(b"/verify", b"", status=b"401 Unauthorized")
     for visitor, page in itertools.product((1, 2), (b"/a", b"/page", b"/b")):
-        html = b"<script src=/a.js></script><a href=/page></a><a href=/b>"
+        html = b"<a href=/page></a><a href=/b>"
         origin.gives(page, html, HTML, CACHED)
         await get(edge, visitor, page)
     assert "/page" in await wait_for_prediction(edge, b"/a")
@@ -302,12 +200,6 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
     await edge.service.reload(protected)
     assert "/page" not in str(await get_rules(edge, 9, b"/a"))
     assert await get_rules(edge, 9, b"/page") == {}
-    await edge.service.reload(public)
-    assert await get_hints(edge, 3) == []  # Removing a restriction discards what was learned.
-    for settings, hints in ((public, [b"/a.js"]), (protected, [])):
-        await edge.request(b"POST", b"/page")  # Only a miss gets hints.
-        await edge.service.reload(settings)
-        assert await get_hints(edge, 3) == hints
 
 
 @pytest.mark.slow

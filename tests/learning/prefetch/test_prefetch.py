@@ -19,8 +19,7 @@ from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.learning.actions import prefetch_budget
 from tests.support.edge import poll_until
 from tests.support.explain import explain
-from tests.support.http2_client import get_over_http2
-from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, expire, request_many
+from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, request_many
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -79,23 +78,16 @@ async def test_urls_of_a_single_client_are_not_prefetched(origin: Any, start_edg
 
 
 @pytest.mark.slow
-async def test_what_a_page_names_is_fetched_and_hinted_at(origin: Any, start_edge: Any) -> None:
+async def test_what_a_page_names_is_fetched(origin: Any, start_edge: Any) -> None:
     html = b"<html><link rel=stylesheet href=/a.css><script src='/b.js'></script><img src=/c.png>"
     lines = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
     origin.gives(b"/page", html, *lines)
     for part in (b"/a.css", b"/b.js", b"/c.png"):
         origin.gives(part, b"part", b"Cache-Control: max-age=600")
-    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), early_hints=True)
-    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
         await edge.get(b"/page", AGENT)
         await poll_until(lambda: edge.service.prediction.describe()["subresources"]["fetched"] == 3)
-        expire(edge, b"/page")
-        hints, reply = await get_over_http2(edge, b"/page", AGENT, b"Sec-Fetch-Mode: navigate")
         part = await edge.get(b"/a.css", AGENT)
-        assert edge.service.prediction.describe()["hints"]["early"] == 1
-    assert hints == [b"</a.css>; rel=preload; as=style", b"</b.js>; rel=preload; as=script"]
-    links = [value for name, value in reply.lines if name == b"link"]
-    assert links == [hint + b"; neurocache" for hint in hints]
     assert b"; hit" in part.cache_status
     assert all(origin.counts[part] == 1 for part in (b"/a.css", b"/b.js", b"/c.png"))
 

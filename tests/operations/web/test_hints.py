@@ -1,9 +1,7 @@
-"""A real browser uses the node's hints: early subresources and a prefetched next page."""
+"""A real browser uses the node's speculation rules to prefetch the next page."""
 
 from __future__ import annotations
 
-import asyncio
-import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
@@ -11,20 +9,17 @@ import pytest
 
 from tests.operations.web.browser import NEAR, find_key_digest, open_browser
 from tests.support.edge import poll_until
-from tests.support.node_process import DEADLINE_S, request, served, wait_until
-from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.support.node_process import request, served, wait_until
+from tests.support.recording_origin import RecordingOrigin, build_response
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-    from playwright.async_api import Browser, Page
 
     from tests.support.node_process import ServedNode
 
 pytestmark = pytest.mark.slow
 
 AGENT = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
-THINKS_S = 0.5
 PAGE = b"<!doctype html><link rel=stylesheet href=/a.css><a id=next href=/next>next</a>"
 NEXT = b"<!doctype html><p>next"
 CONFIGURATION = """
@@ -36,22 +31,16 @@ predictive_delivery = true
 [site.key]
 scheme = false
 """
-EARLY = """performance.getEntriesByType('resource')
-    .filter(each => each.initiatorType === 'early-hints').length"""
 DELIVERY = "performance.getEntriesByType('navigation')[0].deliveryType"
 
 
 @pytest.fixture
 def origin() -> Any:
-    def respond_slowly(requested: RecordedRequest) -> None:
-        time.sleep(THINKS_S)  # Simulate origin think time, during which the hinted resources load.
-        # The page must not expire before its rules are requested, because they need its links.
-        requested.send(
-            build_response(PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=600")
-        )
-
     with RecordingOrigin() as running:
-        running.responses[b"/page"] = respond_slowly
+        # The page must not expire before its rules are requested, because they need its links.
+        running.responses[b"/page"] = build_response(
+            PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=600"
+        )
         lines = (b"Content-Type: text/css", b"Cache-Control: max-age=600")
         running.responses[b"/a.css"] = build_response(b"a {}", *lines)
         running.responses[b"/next"] = build_response(
@@ -63,19 +52,6 @@ def origin() -> Any:
 
 def read_counts(node: ServedNode) -> dict[str, int]:
     return dict(node.get_json("/api/v1/prediction")[1]["hints"])
-
-
-async def _open_hinted(browser: Browser, node: ServedNode, url: str, headers: Any) -> Page:
-    """Return a page that fetched a hinted subresource while waiting for the document."""
-    while True:
-        page = await browser.new_page()  # Start with an empty browser cache.
-        # Hints need a miss. The purge comes last, because the node soon fetches the page again.
-        assert request(node.edge, "PURGE", "/page", headers=headers)[0] == HTTPStatus.OK
-        await page.goto(url)
-        # The next purge would leave this page without rules.
-        await poll_until(lambda: read_counts(node)["prefetched"] >= len(browser.contexts))
-        if await page.evaluate(EARLY):
-            return page
 
 
 @pytest.mark.needs("chromium")
@@ -102,10 +78,9 @@ async def test_a_browser_uses_what_the_node_hints_at(
         trust = f"--ignore-certificate-errors-spki-list={find_key_digest(node.edge)}"
         async with open_browser(trust, NEAR, "--disable-quic") as browser:
             url = f"https://localhost:{node.edge.port}"
-            token = (tmp_path / "data" / "token").read_text().strip()
-            purging = {**headers, "Authorization": f"Bearer {token}"}
-            async with asyncio.timeout(DEADLINE_S):
-                page = await _open_hinted(browser, node, f"{url}/page", purging)
+            page = await browser.new_page()
+            await page.goto(f"{url}/page")
+            await poll_until(lambda: read_counts(node)["prefetched"] >= 1)
             await page.evaluate("setTimeout(() => next.click())")  # Without a hover.
             await page.wait_for_url(f"{url}/next")
             assert await page.evaluate(DELIVERY) == "navigational-prefetch"
@@ -117,4 +92,3 @@ async def test_a_browser_uses_what_the_node_hints_at(
             await page.evaluate("void fetch('/login', {method: 'POST'}).then(() => next.click())")
             await page.wait_for_url(f"{url}/next")
             assert await page.evaluate(DELIVERY) != "navigational-prefetch"
-        assert read_counts(node)["early"] >= 1

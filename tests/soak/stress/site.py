@@ -132,7 +132,6 @@ def make_site_settings(rng: random.Random, origins: list[str]) -> str:
 hosts = ["{HOST}"]
 origins = {choose(([first], [first, second]))}
 x_cache = true
-early_hints = true
 predictive_delivery = {choose(("true", "false"))}
 timeouts = {{ first_byte = "2s", between_bytes = "2s" }}
 request_buffering = [{{ mode = "{choose(("auto", "always", "off"))}" }}]

@@ -546,7 +546,7 @@ export interface FreshnessTerm {
   how: string;
 }
 
-/** Counts of Early Hints (`early`) and of speculation rules sent to browsers. */
+/** Counts of the speculation rules sent to browsers, and of the prefetches that they caused. */
 export interface Hints {
   /** Page views whose rules named at least one predicted page */
   rules: number;
@@ -558,7 +558,6 @@ export interface Hints {
   used: number;
   prefetched_bytes: number;
   used_bytes: number;
-  early: number;
 }
 
 /** Request rates and latencies of the last 5 minutes, hour and day. Survives restarts. */

@@ -118,12 +118,11 @@ function Sources({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
 
 /** What browsers have gained and wasted. It appears once a site has used predictive delivery. */
 function PredictiveDelivery({ live: { prediction: { hints }, status: { edge } } }: { live: LiveEvent }) {
-  if (!hints || hints.prefetched + hints.early + edge.delta_responses === 0) return null;
+  if (!hints || hints.prefetched + edge.delta_responses === 0) return null;
   const tiles: Tile[] = [
     ["Clicks served from the browser", count(hints.used), `of ${count(hints.prefetched)} pages sent before a click`],
     ["Bytes saved", bytes(edge.delta_saved_bytes), `by ${count(edge.delta_responses)} deltas, including prefetches`],
     ["Bytes wasted", bytes(hints.prefetched_bytes - hints.used_bytes), "sent to browsers and not displayed so far"],
-    ["Early Hints", count(hints.early), "sent while a page was fetched"],
   ];
   return <Tiles tiles={tiles.filter(([, value]) => parseFloat(value) > 0)} />;
 }

@@ -23,7 +23,6 @@ const forward_auth = @import("drivers/forward_auth.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const slicing = @import("drivers/slicing.zig");
 const navigation_retry = @import("../rules/access/navigation_retry.zig");
-const early_hints = @import("learning/early_hints.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("state/error.zig").Error;
 const Headers = http_headers.Headers;
@@ -167,9 +166,6 @@ fn knownLength(length: u64) ?u64 {
 
 /// Send the response from the object that this miss has stored or is filling, and wake the waiters.
 pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: Reason) void {
-    if (command.response.outcome == abi_types.Outcome.revalidated and miss.mayLearnLinks()) {
-        early_hints.recordRevalidation(&miss.input, object);
-    }
     const loop = miss.loop();
     attachBody(&miss.input, command, object);
     report.recordResponse(miss, command, reason);

@@ -11,7 +11,6 @@ const abi_types = @import("../shared/abi_types.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
 const client_limit = @import("client_limit.zig");
 const control_plane = @import("messages/control_plane.zig");
-const early_hints = @import("learning/early_hints.zig");
 const memory_account = @import("../memory_account.zig");
 const peers_request = @import("peers/request.zig");
 const request_events = @import("../proxy/request_events.zig");
@@ -328,17 +327,6 @@ pub const Miss = struct {
     /// Pass the bytes that have arrived through `body`, and queue for compression if needed.
     pub fn readBody(self: *Miss) void {
         if (self.body.read(&self.input, self.upstream().?)) self.enqueue(&self.misses.compressing);
-    }
-
-    /// Whether preload links may be learned from the response.
-    pub fn mayLearnLinks(self: *const Miss) bool {
-        return early_hints.mayLearn(&self.input, &self.cache) and self.slices.layout == null;
-    }
-
-    /// Start collecting the response for its preload links. Call after `body.open`.
-    pub fn samplePage(self: *Miss, kind: early_hints.Sample.Kind) void {
-        if (!self.mayLearnLinks()) return;
-        self.body.sample.begin(&self.input, self.fetch.?, kind, self.body.complete != null);
     }
 
     /// Destroy the fetch and release its slot at the origin.

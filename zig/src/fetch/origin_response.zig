@@ -22,7 +22,6 @@ const cache_entry = @import("storing/cache_entry.zig");
 const cache_fill = @import("storing/cache_fill.zig");
 const client_response = @import("client_response.zig");
 const failure = @import("failure.zig");
-const early_hints = @import("learning/early_hints.zig");
 const long_lived = @import("long_lived.zig");
 const image = @import("storing/image.zig");
 const origin_request = @import("origin_request.zig");
@@ -49,9 +48,6 @@ const Transformed = response_rules.Transformed;
 /// A cacheable body that arrives within this time and size is stored in one step. That is cheaper
 /// than a streaming fill, and gives the first client a Content-Length.
 const buffer_timeout_ms = 20;
-/// The buffering timeout for a page whose preload links are checked against its body. It applies if
-/// nothing of a declared body has arrived, as when the origin waits for a delayed ACK.
-const hinted_buffer_timeout_ms = 100;
 const buffered_bytes_max = upstream_fetch.window_bytes;
 const content_headers = http_headers.staticNames(&.{
     "content-encoding",
@@ -284,10 +280,7 @@ fn startBuffering(miss: *Miss, fetch: *Fetch) bool {
     }
     miss.enter(.buffering);
     fetch.window = buffered_bytes_max + 1;
-    const is_hinted = fetch.reading.head.content_length != null and
-        fetch.reading.body.items.len == 0 and
-        early_hints.hasLinks(&miss.input);
-    fetch.setAlarm(if (is_hinted) hinted_buffer_timeout_ms else buffer_timeout_ms);
+    fetch.setAlarm(buffer_timeout_ms);
     fetch.wake();
     return true;
 }
@@ -359,13 +352,8 @@ fn store(
         if (miss.input.is_background) return miss.finish();
         return pass(miss, scratch, response, .incomplete, false);
     }
-    const hint_lines = (try speculation_rules.addHeader(
-        &miss.input,
-        scratch,
-        fetch.reading.head.status,
-        entry,
-        try early_hints.linksFor(&miss.input, fetch, scratch),
-    )).lines;
+    const status = fetch.reading.head.status;
+    const hint_lines = try speculation_rules.makeHeaders(&miss.input, scratch, status, entry);
     var hinted = entry.*;
     hinted.headers = try entry.headers.extend(scratch, hint_lines);
     var meta = Metadata{};

@@ -55,7 +55,6 @@ pub fn begin(
         content_type.isLiveStream(response.headers);
     if (is_live and !long_lived.admitStream(miss)) return failure.respond(miss, scratch, .busy);
     if (has_body) try miss.body.open(&miss.input, miss.fetch.?, response.body);
-    if (has_body) miss.samplePage(.passed);
     const detail = if (miss.cache.forward == .method)
         ""
     else

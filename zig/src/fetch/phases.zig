@@ -24,7 +24,6 @@ const adaptive_ttl = @import("learning/adaptive_ttl.zig");
 const admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const client_response = @import("client_response.zig");
-const early_hints = @import("learning/early_hints.zig");
 const long_lived = @import("long_lived.zig");
 const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
@@ -105,18 +104,7 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     miss.input.request.message.requests_per_s =
         try adaptive_ttl.findRequestRate(&miss.input, &miss.cache, scratch);
     try staleness_budget.beginFetch(&miss.staleness, &miss.input, &miss.cache, scratch);
-    try sendEarlyHints(miss, scratch);
     try peering.begin(miss, scratch);
-}
-
-fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Error!void {
-    const client = miss.client() orelse return;
-    const lines = try early_hints.findHints(&miss.input, client, &miss.cache, scratch) orelse
-        return;
-    const command = try miss.command(.inform, lines);
-    command.status = 103;
-    miss.execute(command);
-    _ = miss.loop().shared.learned.early_hints_sent.fetchAdd(1, .monotonic);
 }
 
 /// Retry a failed attempt, or decide what to do with the origin's response once enough has arrived.

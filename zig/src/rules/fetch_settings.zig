@@ -38,7 +38,6 @@ pub const FetchSettings = struct {
     is_behind_proxies: bool,
     /// Whether heuristic lifetimes depend on request rates (fetch/learning/adaptive_ttl.zig).
     has_adaptive_ttl: bool,
-    has_early_hints: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
     /// How long a request waits for the decision of the staleness budget.

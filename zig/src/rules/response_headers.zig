@@ -16,10 +16,6 @@ pub const Response = @import("condition.zig").Response;
 /// fixed parts of CORS, HSTS and `PrefetchEdits`, and a restored query.
 pub const added_bytes_max = 32768 + 1024 + redirect_query.added_bytes_max;
 
-/// Ends the `Link` headers that the node adds to a page, so that they differ from the origin's.
-/// Clients ignore unknown parameters (RFC 8288 section 3.4.2).
-pub const own_link_suffix = "; neurocache";
-
 /// The starts of the header lines that only describe the node.
 const own_diagnostics = [_][]const u8{
     "Alt-Svc: h3=", "Via: 1.0 neurocache\r", "Via: 1.1 neurocache\r", "Cache-Status: NeuroCache",
@@ -104,9 +100,8 @@ pub fn removeOptional(
 ) usize {
     var head = Head{ .buffer = buffer, .length = length };
     while (head.length > options.bytes_max) {
-        const line = head.findLastOwnLink() orelse
-            (if (options.has_own_dictionary) head.find("use-as-dictionary") else null) orelse
-            head.findOwnRules() orelse break;
+        const dictionary = if (options.has_own_dictionary) head.find("use-as-dictionary") else null;
+        const line = dictionary orelse head.findOwnRules() orelse break;
         head.replace(line.start, line.end, "");
     }
     var diagnostic_bytes: usize = 0;
@@ -202,16 +197,6 @@ const Head = struct {
             if (std.mem.startsWith(u8, self.buffer[line.start..line.end], start)) return line;
         }
         return null;
-    }
-
-    fn findLastOwnLink(self: *const Head) ?Line {
-        var last: ?Line = null;
-        var next = self.firstHeader();
-        while (next) |line| : (next = self.lineAt(line.end)) {
-            if (!char_scan.equalsIgnoringCase(line.name, "link")) continue;
-            if (std.mem.endsWith(u8, line.value, own_link_suffix)) last = line;
-        }
-        return last;
     }
 
     fn status(self: *const Head) u16 {

@@ -14,8 +14,6 @@ const table_bytes_max = 8 << 20;
 const entry_overhead_bytes = 64;
 
 pub const LearnedValues = struct {
-    /// The `Link` header lines of a page, by primary key (fetch/learning/early_hints.zig).
-    preload_links: Table = .{},
     /// The hits during an object's last freshness lifetime, by its key
     /// (fetch/learning/adaptive_ttl.zig).
     hit_counts: Table = .{},
@@ -23,12 +21,11 @@ pub const LearnedValues = struct {
     acme_targets: Table = .{},
     /// The expired objects that Python may have charged to a staleness budget.
     stale_queries: HandleSet = .{},
-    early_hints_sent: std.atomic.Value(u64) = .init(0),
     /// Origin fetches for the cache that clients have caused. They refill the prefetch budget.
     demand_fetches: std.atomic.Value(u64) align(64) = .init(0),
 
     pub fn deinit(self: *LearnedValues) void {
-        for ([_]*Table{ &self.preload_links, &self.hit_counts, &self.acme_targets }) |table| {
+        for ([_]*Table{ &self.hit_counts, &self.acme_targets }) |table| {
             for (table.entries.values()) |value| allocator.free(value);
             table.entries.deinit(allocator);
         }

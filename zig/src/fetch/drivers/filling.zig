@@ -51,8 +51,6 @@ pub fn begin(
     };
     miss.enter(.{ .filling = fill });
     if (fill.admit(isNeeded(miss))) |rejection| return restart(miss, rejection);
-    const has_ttl = objects.response.expires > objects.response.born;
-    if (source == null) miss.samplePage(if (has_ttl) .stored else .passed);
     try advance(miss, fill);
 }
 

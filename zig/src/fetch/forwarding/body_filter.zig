@@ -15,7 +15,6 @@ const Input = @import("../state/input.zig").Input;
 const Mode = @import("../../compression/encoder.zig").Mode;
 const PeerCheck = @import("peer_check.zig").PeerCheck;
 const ResponseSample = @import("../learning/response_sample.zig").ResponseSample;
-const Sample = @import("../learning/early_hints.zig").Sample;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
@@ -46,13 +45,11 @@ pub const BodyFilter = struct {
     flush_at_ms: ?u64 = null,
     /// Checks the origin's bytes, before any compression.
     verifier: ?*caching_digest.Verifier = null,
-    sample: Sample = .{},
     advice: ?*ResponseSample = null,
     state: State = .open,
 
     pub fn deinit(self: *BodyFilter) void {
         if (self.encoder) |encoder| encoder.destroy();
-        self.sample.deinit();
         if (self.advice) |advice| advice.deinit();
         memory_account.freeList(&self.output);
         self.* = .{};
@@ -131,7 +128,6 @@ pub const BodyFilter = struct {
         if (is_drained and fetch.phase == .done) self.state = .ended;
         if (is_drained and fetch.phase == .failed) self.state = .failed;
         if (self.state == .ended) {
-            self.sample.end(input);
             if (self.advice) |advice| advice.end(input, fetch, advice.body.items);
         }
         if (self.state == .open and fetch.reading.body.items.len < had_bytes) fetch.wake();
@@ -144,7 +140,6 @@ pub const BodyFilter = struct {
 
     fn observe(self: *BodyFilter, input: *const Input, fetch: *Fetch, bytes: []const u8) void {
         if (self.verifier) |verifier| verifier.update(bytes);
-        self.sample.append(input, fetch, bytes);
         if (self.advice) |advice| advice.append(input, fetch, bytes);
     }
 

@@ -14,6 +14,7 @@ const message_budgets = @import("../messages/message_budgets.zig");
 const control_plane = @import("../messages/control_plane.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../state/error.zig").Error;
+const Header = http_headers.Header;
 const Headers = http_headers.Headers;
 const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
@@ -30,16 +31,15 @@ pub fn admitQuery(input: *const Input, access: *const abi_types.Access, headers:
         control_plane.admit(input, &message_budgets.speculationRules(@intFromPtr(snapshot.site)));
 }
 
-/// Append `Speculation-Rules` to `added` if the response that is about to be stored is a public
-/// page without its own.
-pub fn addHeader(
+/// Return a `Speculation-Rules` header if the response that is about to be stored is a public page
+/// without its own, and otherwise no header.
+pub fn makeHeaders(
     input: *const Input,
     scratch: *Scratch,
     status: u16,
     entry: *const Entry,
-    added: Headers,
-) Error!Headers {
-    if (!isEnabled(input) or status != 200) return added;
+) Error![]const Header {
+    if (!isEnabled(input) or status != 200) return &.{};
     const url = input.primaryKey();
     const media_type = entry.headers.first("content-type") orelse "";
     if (!std.ascii.startsWithIgnoreCase(media_type, "text/html") or
@@ -48,14 +48,16 @@ pub fn addHeader(
         input.request.message.has_implicit_vary or
         try sensitive_urls.find(scratch, url) != null)
     {
-        return added;
+        return &.{};
     }
     const target = url[std.mem.indexOfScalarPos(u8, url, "https://".len, '/') orelse url.len ..];
     const value = try scratch.print(
         "\"" ++ browser_prefetch.rules_path ++ "{f}\"",
         .{std.fmt.alt(std.Uri.Component{ .raw = target }, .formatEscaped)},
     );
-    return added.extend(scratch, &.{.{ .name = "Speculation-Rules", .value = value }});
+    const headers = try scratch.alloc(Header, 1);
+    headers[0] = .{ .name = "Speculation-Rules", .value = value };
+    return headers;
 }
 
 fn isEnabled(input: *const Input) bool {

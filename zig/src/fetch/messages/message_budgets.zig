@@ -29,8 +29,6 @@ pub const comparisons = perNode("comparisons", 200, 512);
 pub const stale_projections = perNode("stale projections", 5, 128);
 pub const edits = fair("edits", 10, 256);
 
-pub const pages = perNode("pages", 5, 256) ++ perClient("pages", 1, 16);
-
 /// The CPU budget of learning decides which queries get rules. These limits only bound the cost of
 /// empty replies. One site can use half of them.
 pub fn speculationRules(site_id: u64) [3]Limit {
