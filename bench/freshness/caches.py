@@ -10,14 +10,14 @@ from random import Random
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from bench.freshness.site import DAY_S, RENDER_S, TTL_S, count_days, list_sitemap
+from bench.simulation.scenario_simulation import Features, Simulation
+from bench.simulation.simulated_cache import CacheCounters
 from neuro.learning.stale.change_history import PAGE
-from neuro.learning.train.simulation.scenario_simulation import Features, Simulation
-from neuro.learning.train.simulation.simulated_cache import CacheCounters
 
 if TYPE_CHECKING:
-    from neuro.learning.train.simulation.prediction_annotated_trace import Request
-    from neuro.learning.train.simulation.scenario_simulation import Scenario
-    from neuro.learning.train.simulation.simulated_checks import Edit
+    from bench.simulation.prediction_annotated_trace import Request
+    from bench.simulation.scenario_simulation import Scenario
+    from bench.simulation.simulated_checks import Edit
 
 
 class Result(NamedTuple):

@@ -21,7 +21,7 @@ from neuro.learning.stale.change_history import PAGE_AGE_S_MAX
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from neuro.learning.train.simulation.scenario_simulation import Scenario
+    from bench.simulation.scenario_simulation import Scenario
 
 EDITS_FILE: Final = Path(__file__).with_name("wordpress_edits.json")
 EDITS_A_DAY: Final = (3, 30)

@@ -10,17 +10,17 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.prediction import log_formats
+from bench.simulation.log_clients import LogClients, is_probably_listed
+from bench.simulation.log_scenario import make_scenario
+from bench.simulation.prediction_annotated_trace import Access
+from bench.simulation.simulated_checks import Edit
 from neuro.learning.sessions.access_log_parser import AccessLogReader
 from neuro.learning.stale.change_history import PAGE
-from neuro.learning.train.simulation.log_clients import LogClients, is_probably_listed
-from neuro.learning.train.simulation.log_scenario import make_scenario
-from neuro.learning.train.simulation.prediction_annotated_trace import Access
-from neuro.learning.train.simulation.simulated_checks import Edit
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from neuro.learning.train.simulation.scenario_simulation import Scenario
+    from bench.simulation.scenario_simulation import Scenario
 
 SITES: Final = ("epa", "nasa", "nasa-august", "semicomplete", "wordpress-2016")
 """The public logs that have timestamps and response sizes."""

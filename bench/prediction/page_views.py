@@ -8,7 +8,7 @@ import re
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.learning.train.simulation.log_clients import SCANNER, looks_like_html
+from bench.simulation.log_clients import SCANNER, looks_like_html
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -127,7 +127,7 @@ def print_version() -> None:
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
 )
 def run_train_job(
-    job: Literal["estimate", "eviction", "gpt"],
+    job: Literal["eviction", "gpt"],
     args: Annotated[list[str] | None, typer.Argument()] = None,
 ) -> None:
     """Run a training job in this process, passing the remaining arguments to it.
@@ -135,8 +135,7 @@ def run_train_job(
     A node and `ctl` start their training processes this way.
     """
     importlib.import_module("neuro.learning.train.job_reporting").make_expendable()
-    modules = {"estimate": "estimate.job", "eviction": "train.eviction_job", "gpt": "train.gpt_job"}
-    module = importlib.import_module(f"neuro.learning.{modules[job]}")  # May load PyTorch.
+    module = importlib.import_module(f"neuro.learning.train.{job}_job")  # May load PyTorch.
     raise typer.Exit(int(module.main(args or [])))
 
 

@@ -24,8 +24,8 @@ Pages are parsed in a separate process (`neuro.parsing`). All learning shares on
 `ppo` has the reinforcement learning of per-object decisions. `eviction` trains the actor that
 decides admission and eviction in the engine. `stale` enforces the staleness budget.
 
-`train` runs the jobs that adapt the shipped models to a site, and simulates a cache for `estimate`
-and the benchmarks. Jobs are separate processes, so a node never imports torch.
+`train` runs the jobs that adapt the shipped models to a site. Jobs are separate processes, so a
+node never imports torch.
 
 `feature` and `training_feature` connect all of this to a node.
 """

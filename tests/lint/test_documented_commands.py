@@ -33,7 +33,6 @@ LEFT_OUT = {
         for verb in ("get", "push", "history", "diff", "rollback")
     },
     "ctl warm": "needs an origin; tests/learning/prefetch/test_warming.py runs it",
-    "ctl predict estimate": "needs old logs",
     "ctl predict model train": "needs old logs",
     "ctl predict model activate": "needs a trained model",
     "ctl cluster restore": "needs a stopped node; tests/operations/cli/test_backup.py runs it",

@@ -23,7 +23,7 @@ FILE_LINES_MAX = 1000
 """Generous, because splitting a cohesive file only for length makes it harder to read."""
 
 FUNCTION_LINES_MAX = 70
-COMMANDS_MAX = 68
+COMMANDS_MAX = 67
 SETTINGS_MAX = 284
 INTERNAL_COMMANDS = {"neurocache train-job", "neurocache test role"}
 """Entry points of the program's own child processes."""

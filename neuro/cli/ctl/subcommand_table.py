@@ -139,7 +139,6 @@ class _PredictGroup(Group):
     lazy = {
         "Commands": {
             **dict.fromkeys(("status", "next"), "ctl.prediction"),
-            "estimate": "ctl.estimate",
             "patterns": "ctl.node_commands",
             "model": "ctl.prediction_models",
         }

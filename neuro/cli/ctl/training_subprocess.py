@@ -1,4 +1,4 @@
-"""Running the jobs of `ctl predict model train` and `ctl predict estimate`.
+"""Running the job of `ctl predict model train`.
 
 Training needs PyTorch and takes minutes, so it runs in a child process (see neuro.learning) that
 reports its progress as JSON lines.
@@ -79,11 +79,11 @@ def run_training(
         AdminError: The sessions cannot be read from the node.
     """
     if logs:
-        return run_job("gpt", [*args, "--", *map(str, logs)], steps, nice)
+        return _run_job([*args, "--", *map(str, logs)], steps, nice)
     with tempfile.TemporaryDirectory(prefix="neurocache-sessions-") as directory:
         log = Path(directory) / "sessions"
         write_sessions(node, log)
-        return run_job("gpt", [*args, "--", str(log)], steps, nice)
+        return _run_job([*args, "--", str(log)], steps, nice)
 
 
 def fail_training(last: Mapping[str, Any]) -> NoReturn:
@@ -92,8 +92,8 @@ def fail_training(last: Mapping[str, Any]) -> NoReturn:
     fail(message, _HINTS.get(last.get("code", ""), ""), exit_codes.FAILED)
 
 
-def run_job(job: str, args: Sequence[str], steps: Mapping[str, str], nice: int) -> dict[str, Any]:
-    """Run a job with a progress bar, and return its last message; see `run_training`."""
+def _run_job(args: Sequence[str], steps: Mapping[str, str], nice: int) -> dict[str, Any]:
+    """Run the job with a progress bar, and return its last message; see `run_training`."""
     from neuro.learning.train.job_process import JobProcess  # noqa: PLC0415 (keeps `ctl` fast)
 
     with _showing_progress(steps) as show:
@@ -104,7 +104,7 @@ def run_job(job: str, args: Sequence[str], steps: Mapping[str, str], nice: int) 
             elif "warning" in message:
                 print_detail(message["warning"])
 
-        return JobProcess(job, args, nice).wait(display)
+        return JobProcess("gpt", args, nice).wait(display)
 
 
 @contextlib.contextmanager

@@ -4,6 +4,8 @@ import random
 
 import pytest
 
+from bench.simulation.prediction_annotated_trace import Request, TraceObject
+from bench.simulation.simulated_cache import SimulatedCache
 from neuro.learning.actions.prefetch_budget import (
     STARTING_TOKENS,
     THRESHOLD_EMPTY,
@@ -14,8 +16,6 @@ from neuro.learning.actions.prefetch_budget import (
     PrefetchRecord,
     Reason,
 )
-from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
-from neuro.learning.train.simulation.simulated_cache import SimulatedCache
 
 
 def admit(

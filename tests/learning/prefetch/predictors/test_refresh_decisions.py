@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from bench.simulation.prediction_annotated_trace import Request, TraceObject
+from bench.simulation.simulated_cache import SimulatedCache
 from neuro.learning.actions.prefetch_budget import STARTING_TOKENS
-from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
-from neuro.learning.train.simulation.simulated_cache import SimulatedCache
 
 if TYPE_CHECKING:
     from neuro.learning.ppo.learner import Mode

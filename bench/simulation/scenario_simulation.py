@@ -12,16 +12,16 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bench.simulation.simulated_cache import SimulatedCache
+from bench.simulation.simulated_checks import CheckedCache, Edit
 from neuro.config.sections.policy import PolicyConfig
 from neuro.engine.settings import PrefetchParameters
-from neuro.learning.train.simulation.simulated_cache import SimulatedCache
-from neuro.learning.train.simulation.simulated_checks import CheckedCache, Edit
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.learning.train.simulation.prediction_annotated_trace import Traffic
-    from neuro.learning.train.simulation.simulated_cache import Changes
+    from bench.simulation.prediction_annotated_trace import Traffic
+    from bench.simulation.simulated_cache import Changes
 
 WINDOW: Final = 250
 _WINDOW_S_MIN: Final = 6.0
@@ -98,17 +98,14 @@ class Scenario:
 class Simulation:
     """One run of a scenario, stepped window by window."""
 
-    def __init__(
-        self, scenario: Scenario, features: Features = ALL, disabled: tuple[str, ...] = ()
-    ) -> None:
-        """Prepare the run. `disabled` may contain `refresh` and `prefetch`."""
+    def __init__(self, scenario: Scenario, features: Features = ALL) -> None:
         traffic, ttls_s, changes = scenario.traffic, scenario.lifetimes_s, scenario.changes
         self.cache = (
             CheckedCache(traffic, ttls_s, changes, scenario.edits)
             if features.checks
             else SimulatedCache(traffic.objects, ttls_s, changes)
         )
-        self._disabled = disabled if features.prefetch else ("refresh", "prefetch")
+        self._disabled = () if features.prefetch else ("refresh", "prefetch")
         self._features = features
         self._scenario = scenario
         self._conditions = scenario.conditions[0]

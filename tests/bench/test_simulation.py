@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
+from bench.simulation.prediction_annotated_trace import Access, Traffic, annotate
+from bench.simulation.scenario_simulation import OFF, Conditions
+from bench.simulation.simulated_origin import SimulatedOrigin
 from neuro.learning.train.confidence_interval import find_bounds
-from neuro.learning.train.simulation.prediction_annotated_trace import Access, Traffic, annotate
-from neuro.learning.train.simulation.scenario_simulation import OFF, Conditions
-from neuro.learning.train.simulation.simulated_origin import SimulatedOrigin
-from tests.learning.train.scenario_sampler import KINDS, sample_scenario, sample_times
+from tests.bench.scenario_sampler import KINDS, sample_scenario, sample_times
 
 
 def _visit_site() -> list[Access]:

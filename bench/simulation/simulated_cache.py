@@ -12,20 +12,20 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from bench.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
 from neuro.learning.checks.expiry import ExpiryPolicy
 from neuro.learning.checks.request_history import ObjectState
 from neuro.learning.stale.budget import StalenessBudget, StalenessState
 from neuro.learning.stale.change_history import PAGE
-from neuro.learning.train.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from bench.simulation.prediction_annotated_trace import Request, TraceObject
     from neuro.learning.actions.prefetch_budget import PrefetchRecord
     from neuro.learning.checks.expiry import DueRefresh
     from neuro.learning.stale.change_history import CachedCopy
-    from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
 
 Changes = tuple[float, ...] | None
 """Sorted times at which an object changes, or None if it changes on every request."""
@@ -89,8 +89,6 @@ class SimulatedCache:
         changes: Sequence[Changes],
     ) -> None:
         self.counters = CacheCounters()
-        self.grace_s = 0
-        """The window of stale-while-revalidate. Use it only without the other mechanisms."""
         self.origin = SimulatedOrigin()
         self.prefetch_budget = PrefetchBudget()
         self.staleness = StalenessState()
@@ -117,10 +115,6 @@ class SimulatedCache:
             or (self._may_use_budget(request) and self._serve_stale(stored, now_s))
         ):
             self._count(stored, now_s)
-        elif stored and self.grace_s and now_s < stored.cached.expires_s + self.grace_s:
-            self.counters.outdated += self._has_changed(stored, now_s)
-            if number not in self._fetches:
-                self._fetch(Fetch(number, is_background=True), now_s)
         else:
             has_waited = True
             self.counters.page_waits += self._objects[number].kind == PAGE

@@ -13,23 +13,23 @@ from itertools import chain
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bench.simulation.log_clients import is_probably_listed, looks_like_html
+from bench.simulation.simulated_cache import Fetch, SimulatedCache
 from neuro.learning.checks.listing import PAGES_MAX, Listing
 from neuro.learning.checks.queue import Check, Reason
 from neuro.learning.checks.saved_plans import SavedPlan
 from neuro.learning.checks.site_checker import SITEMAP_S
 from neuro.learning.checks.site_plan import Copy, SitePlan
 from neuro.learning.stale.change_history import PAGE
-from neuro.learning.train.simulation.log_clients import is_probably_listed, looks_like_html
-from neuro.learning.train.simulation.simulated_cache import Fetch, SimulatedCache
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from bench.simulation.prediction_annotated_trace import Request, Traffic
+    from bench.simulation.simulated_cache import Changes, Stored
     from neuro.learning.checks.expiry import DueRefresh
     from neuro.learning.checks.site_plan import Page
     from neuro.learning.stale.change_history import CachedCopy
-    from neuro.learning.train.simulation.prediction_annotated_trace import Request, Traffic
-    from neuro.learning.train.simulation.simulated_cache import Changes, Stored
 
 ORIGIN_SHARE: Final = 0.05
 """The `origin_percent` of the content recipes, as a fraction."""

@@ -8,16 +8,16 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from bench.simulation.prediction_annotated_trace import HORIZONS_S, Request, Traffic
+from bench.simulation.scenario_simulation import OFF, WINDOW, Conditions, Scenario
 from neuro.config.sections.policy import ORIGIN_COST_PRESETS
 from neuro.learning.stale.change_history import CODE, PAGE
-from neuro.learning.train.simulation.prediction_annotated_trace import HORIZONS_S, Request, Traffic
-from neuro.learning.train.simulation.scenario_simulation import OFF, WINDOW, Conditions, Scenario
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from random import Random
 
-    from neuro.learning.train.simulation.simulated_cache import Changes
+    from bench.simulation.simulated_cache import Changes
 
 KINDS: Final = ("steady", "changing", "slow")
 """Scenario kinds: one constant site; a different site, cost and TTL in each quarter; and an origin

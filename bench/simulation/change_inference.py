@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from neuro.learning.train.simulation.prediction_annotated_trace import Access
+    from bench.simulation.prediction_annotated_trace import Access
 
 NOISE_BYTES: Final = 16
 _SAME_CODING: Final = 1.5

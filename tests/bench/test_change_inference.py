@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.learning.train.simulation.change_inference import infer_changes
-from neuro.learning.train.simulation.prediction_annotated_trace import Access
+from bench.simulation.change_inference import infer_changes
+from bench.simulation.prediction_annotated_trace import Access
 
 EDIT_S = 99
 
