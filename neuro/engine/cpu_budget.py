@@ -25,6 +25,8 @@ from math import inf
 from time import monotonic, thread_time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.util.token_bucket import TokenBucket
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -58,13 +60,14 @@ _ALL_WORK: Final = Allowance()
 class CpuBudget:
     """A token bucket of CPU time. A `with` block, which must not await, is charged to it."""
 
-    def __init__(self) -> None:
-        self.cores = min(CORES_MAX, HOST_SHARE * len(os.sched_getaffinity(0)))
+    def __init__(self, cores: float | None = None) -> None:
+        """Create a budget. Without `cores`, its size follows from the host's cores."""
+        self.cores = cores or min(CORES_MAX, HOST_SHARE * len(os.sched_getaffinity(0)))
         self.spent_s = 0.0
         """CPU time that was charged since the start."""
         self.is_cache_full = False
-        self._repaid_s = 0.0  # When the income will have paid for all work so far.
-        self._busy_repaid_s = 0.0  # The same for `BUSY_SHARE` of the income.
+        self._bucket = TokenBucket(self.cores, debt_s_max=DEBT_S_MAX)
+        self._busy_bucket = TokenBucket(BUSY_SHARE * self.cores, debt_s_max=DEBT_S_MAX)
         self._depth = 0
         self._entered_s = 0.0
 
@@ -81,19 +84,18 @@ class CpuBudget:
     def charge(self, cpu_s: float) -> None:
         """Record CPU time that learning has used."""
         self.spent_s += cpu_s
-        now_s, income_s = monotonic(), cpu_s / self.cores
-        limit_s = now_s + DEBT_S_MAX
-        self._repaid_s = min(limit_s, max(now_s, self._repaid_s) + income_s)
-        self._busy_repaid_s = min(limit_s, max(now_s, self._busy_repaid_s) + income_s / BUSY_SHARE)
+        now_s = monotonic()
+        self._bucket.charge(cpu_s, now_s)
+        self._busy_bucket.charge(cpu_s, now_s)
 
     @property
     def is_reduced(self) -> bool:
         """Whether the cache is full and learning keeps using `BUSY_SHARE` of the budget."""
-        return self.is_cache_full and self._busy_repaid_s - monotonic() >= BURST_S
+        return self.is_cache_full and self._busy_bucket.compute_debt_s(monotonic()) >= BURST_S
 
     def get_allowance(self, *, is_protected: bool = False) -> Allowance:
         """Return the work that is allowed now."""
-        if (debt_s := self._repaid_s - monotonic()) < BURST_S / 4:
+        if (debt_s := self._bucket.compute_debt_s(monotonic())) < BURST_S / 4:
             return _ALL_WORK
         debt_s -= is_protected * 1.5 * BURST_S
         share = 0.5 ** (max(0.0, debt_s - BURST_S) / HALVING_S)

@@ -17,6 +17,8 @@ from random import Random
 from time import monotonic
 from typing import Final, Literal
 
+from neuro.util.token_bucket import TokenBucket
+
 Consumer = Literal["staleness", "top_lists", "page_views", "popular_keys"]
 LIMITS: Final[dict[Consumer, tuple[int, int]]] = {
     "staleness": (48, 1_024),
@@ -38,7 +40,7 @@ class WorkBudget:
         self.consumer = consumer
         self._per_s, self._burst = LIMITS[consumer]
         self._halving = self._per_s * HALVING_S
-        self._repaid_s = 0.0  # When the income will have paid for all events so far.
+        self._bucket = TokenBucket(self._per_s)
         self.event_count = 0
         """Events that were charged since the start."""
 
@@ -55,7 +57,7 @@ class WorkBudget:
         debt = self._debt
         debt_max = min(max(debt, self._burst), self._burst + HALVINGS_MAX * self._halving)
         count = max(0, min(count, round(debt_max + self._halving - debt)))
-        self._repaid_s = monotonic() + (debt + count) / self._per_s
+        self._bucket.charge(count, monotonic())
         self.event_count += count
         return count
 
@@ -71,4 +73,4 @@ class WorkBudget:
 
     @property
     def _debt(self) -> float:
-        return max(0.0, self._repaid_s - monotonic()) * self._per_s
+        return self._bucket.compute_debt_s(monotonic()) * self._per_s

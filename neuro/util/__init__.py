@@ -1,5 +1,5 @@
 """Small building blocks without knowledge of caching.
 
-They cover clocks, units, tasks, listeners, file descriptors and the locations and
+They cover clocks, units, tasks, rate limits, listeners, file descriptors and the locations and
 replacement of files.
 """

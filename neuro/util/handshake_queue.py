@@ -13,6 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from time import thread_time
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from neuro.util.token_bucket import TokenBucket
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator
 
@@ -130,7 +132,7 @@ class _Lane:
         self._is_busy = False
         self._thread_step: asyncio.Future[object] | None = None
         self._started_cpu_s = 0.0
-        self._repaid_s = 0.0  # When the share will have paid for all steps so far.
+        self._cpu_bucket = TokenBucket(LOOP_SHARE)
 
     async def wait_for_turn(self, source: Hashable) -> None:
         loop = asyncio.get_running_loop()
@@ -178,7 +180,7 @@ class _Lane:
     def _end_turn(self) -> None:
         loop = asyncio.get_running_loop()
         cpu_s = thread_time() - self._started_cpu_s
-        self._repaid_s = max(self._repaid_s, loop.time()) + cpu_s / LOOP_SHARE
+        self._cpu_bucket.charge(cpu_s, loop.time())
         running, self._thread_step = self._thread_step, None
         if running is None:
             self._schedule_turn()
@@ -187,5 +189,5 @@ class _Lane:
 
     def _schedule_turn(self) -> None:
         loop = asyncio.get_running_loop()
-        pause_s = self._repaid_s - loop.time() - BURST_S / LOOP_SHARE
+        pause_s = self._cpu_bucket.compute_debt_s(loop.time()) - BURST_S / LOOP_SHARE
         loop.call_later(max(0.0, pause_s), self._start_turn)

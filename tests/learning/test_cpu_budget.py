@@ -29,8 +29,7 @@ class Node:
     """A predictor whose CPU time is computed, with two sites of a few pages."""
 
     def __init__(self, clock: ManualClock) -> None:
-        self.clock, self.cpu, self.random = clock, CpuBudget(), Random(0)
-        self.cpu.cores = CORES
+        self.clock, self.cpu, self.random = clock, CpuBudget(CORES), Random(0)
         slab: Any = KeyHasher()
         self.predictor = Predictor(
             PredictionSettings(), slab, self.cpu, Parser(self.cpu), lambda key: key[7:8].decode()
