@@ -220,7 +220,7 @@ class Topology:
         self.members = {
             node.id: node.content_address
             for node in self._metadata.nodes()
-            if node.is_alive and node.content_address and node.id != own
+            if node.content_address and node.id != own
         }
         epochs = {node.content_address: node.epoch for node in self._metadata.nodes()}
         for address, target in self._targets.items():

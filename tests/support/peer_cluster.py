@@ -57,7 +57,7 @@ class FakeMetadata:
 
     def nodes(self) -> tuple[NodeInfo, ...]:
         return tuple(
-            NodeInfo(node, address, epoch=1, is_alive=True)
+            NodeInfo(node, address, epoch=1)
             for node, address in sorted(self.addresses.items())
             if node not in self.dead
         )

@@ -279,7 +279,7 @@ class ClusterControlPlane(Service):
 
 
 def _describe(record: NodeRecord) -> NodeInfo:
-    return NodeInfo(record.node, record.address, record.epoch, record.is_alive)
+    return NodeInfo(record.node, record.address, record.epoch)
 
 
 # -- Sharing of access patterns through the log. Every replica keeps a bounded history.

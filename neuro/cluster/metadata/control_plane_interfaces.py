@@ -72,13 +72,12 @@ class CacheEntry:
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """A registered node. Peers fetch objects from `content_address`, unless it is empty."""
+    """A node with a lease. Peers fetch objects from `content_address`, unless it is empty."""
 
     id: int
     content_address: str
     epoch: int
     """ID of the node's lease, which changes each time it registers."""
-    is_alive: bool
 
 
 class Metadata(Protocol):

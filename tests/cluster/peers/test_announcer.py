@@ -33,7 +33,7 @@ class FakeMetadata:
         self.epoch = 1
         self.node_count = 1
         self.withdrawn = 0
-        self.own: NodeInfo | None = NodeInfo(1, "", 1, is_alive=True)
+        self.own: NodeInfo | None = NodeInfo(1, "", 1)
         self._listeners: list[Callable[[int], None]] = []
 
     def find(self, key_hash: bytes) -> CacheEntry | None:
@@ -54,7 +54,7 @@ class FakeMetadata:
     def count_access(self, key_hash: bytes, count: int = 1) -> None: ...
 
     def nodes(self) -> tuple[NodeInfo, ...]:
-        return (NodeInfo(1, "", 1, is_alive=True),) * self.node_count
+        return (NodeInfo(1, "", 1),) * self.node_count
 
     def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
         return lambda: None

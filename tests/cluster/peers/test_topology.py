@@ -96,7 +96,7 @@ def test_groups_are_bounded_disjoint_regional_and_stable() -> None:
 
 
 def test_a_node_knows_all_members_but_uses_only_its_group() -> None:
-    nodes = [NodeInfo(node, f"host{node}:1", epoch=1, is_alive=True) for node in range(1, 301)]
+    nodes = [NodeInfo(node, f"host{node}:1", epoch=1) for node in range(1, 301)]
     metadata: Any = SimpleNamespace(nodes=lambda: nodes)
     reports = {node.id: MemberReport(region=str(node.id % 10)) for node in nodes}
     topology = Topology(1, metadata, Changes(), read_reports=lambda _: reports)

@@ -12,7 +12,7 @@ from neuro.learning.train.gpt_task import GptTask
 
 
 async def test_role_passes_on_when_the_trainer_is_unable_or_down(tmp_path: Path) -> None:
-    live = {number: NodeInfo(number, "", 7, is_alive=True) for number in (1, 2, 3)}
+    live = {number: NodeInfo(number, "", 7) for number in (1, 2, 3)}
     able, store = {2, 3}, LocalTable(tmp_path)
 
     def make_task(node: NodeInfo) -> GptTask:
