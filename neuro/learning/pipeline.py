@@ -22,6 +22,7 @@ from neuro.learning.predictor import Predictor
 from neuro.learning.sessions.variants import BROWSER_HEADERS
 from neuro.learning.status.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
+from neuro.util.scaled_clock import to_real_s
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import Watcher, run_in_slices, sleep_until_tick
 
@@ -95,7 +96,7 @@ class Pipeline(Service):
             on_remote_request=self._record_remote,
         )
         self.expiring = ExpiringObjects(
-            settings, store.slab, fetcher, self.scheduler, learned, agent.learner(REFRESH)
+            store.slab, fetcher, self.scheduler, learned, agent.learner(REFRESH)
         )
         self.checks = CheckService(
             edge,
@@ -118,7 +119,7 @@ class Pipeline(Service):
         self._cpu = feed.cpu
         self._slab = store.slab
         self._clock = clock
-        self._tick_s = max(TICK_S_MIN, TICK_S / settings.config.time_scale)
+        self._tick_s = max(TICK_S_MIN, to_real_s(TICK_S))
         self._records = feed.subscribe(RECORDS_MAX, self._count_block)
 
     async def _lifespan(self) -> AsyncIterator[None]:

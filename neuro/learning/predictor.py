@@ -14,6 +14,7 @@ from neuro.learning.counts.table_file import TableFile
 from neuro.learning.gpt.active_model import ActiveModel
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.sessions.object_reader import ObjectReader
+from neuro.util.scaled_clock import get_time_scale
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -46,7 +47,7 @@ class Predictor:
         excluded, directory = settings.patterns.exclude or (), settings.models
         self.is_enabled = settings.config.next_pages
         self.navigation = navigation = native.Navigation(
-            settings.table_bytes, settings.horizon_s, settings.config.time_scale
+            settings.table_bytes, settings.horizon_s, get_time_scale()
         )
         navigation.with_cookies, navigation.seed = settings.patterns.cookies, secrets.randbits(64)
         self.objects = ObjectReader(slab, navigation.urls, excluded, name_site, on_read)

@@ -96,7 +96,6 @@ class TrainingFeature(Feature):
             clock,
             is_enabled=settings.training,
             missing=explain_missing("torch"),
-            time_scale=settings.time_scale,
         )
         self._services.append(self.models)
         if settings.next_pages:
@@ -106,9 +105,7 @@ class TrainingFeature(Feature):
             self._services += [self.erasure, gpt]
             if plane is not None:
                 navigation, cpu = pipeline.predictor.navigation, self._edge.access.cpu
-                self._publisher = PatternPublisher(
-                    navigation, plane.patterns, cpu, clock, settings.time_scale
-                )
+                self._publisher = PatternPublisher(navigation, plane.patterns, cpu, clock)
                 self._services.append(self._publisher)
         self._training.register(EvictionTask(self._eviction))
         self._services.append(self._training)

@@ -24,7 +24,7 @@ FILE_LINES_MAX = 1000
 
 FUNCTION_LINES_MAX = 70
 COMMANDS_MAX = 67
-SETTINGS_MAX = 284
+SETTINGS_MAX = 283
 INTERNAL_COMMANDS = {"neurocache train-job", "neurocache test role"}
 """Entry points of the program's own child processes."""
 

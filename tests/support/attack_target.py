@@ -6,6 +6,7 @@ import contextlib
 import itertools
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -120,10 +121,12 @@ def start_target(tmp_path: Path) -> Callable[..., contextlib.AbstractContextMana
     """Return a factory for attacks that need a node with custom options."""
 
     @contextlib.contextmanager
-    def start(*args: str) -> Iterator[Target]:
+    def start(*args: str, **options: Any) -> Iterator[Target]:
         with (
             RecordingOrigin() as origin,
-            served(tmp_path, "--origin", origin.url, *OBJECTS_ON_ALL_HOSTS, *args) as node,
+            served(
+                tmp_path, "--origin", origin.url, *OBJECTS_ON_ALL_HOSTS, *args, **options
+            ) as node,
         ):
             yield Target(node, origin)
             assert origin.faults == []

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.testbed.detached_processes import awaiting_children
+from neuro.util import scaled_clock
 from neuro.util.linux_process import find_worker_pid, signal_with_children
 from neuro.util.units import Address, parse_address
 from tests.support.cpu_time import count_orphans
@@ -101,6 +102,7 @@ class ServedNode:
         memory: Cache memory; empty uses the node's default.
         launcher: Command prefix.
         program: The source tree or the single binary.
+        time_scale: How many times faster than real time the node's learning runs.
     """
 
     def __init__(
@@ -111,6 +113,7 @@ class ServedNode:
         memory: str = "16MiB",
         launcher: tuple[str, ...] = (),
         program: Sequence[str] = SOURCES,
+        time_scale: int = 1,
     ) -> None:
         self.log_file = directory / "log.jsonl"
         self.output_file = directory / "output.txt"
@@ -127,9 +130,12 @@ class ServedNode:
             command += ["--content-bind", "127.0.0.1:0"]
         if open_files:
             command = ["prlimit", f"--nofile={open_files}:{open_files}", *command]
+        environment = clean_environment()
+        if time_scale != 1:
+            environment[scaled_clock.VARIABLE] = str(time_scale)
         with self.log_file.open("wb") as log, self.output_file.open("wb") as output:
             self.process = NodeProcess(
-                command, cwd=directory, env=clean_environment(), stdout=output, stderr=log
+                command, cwd=directory, env=environment, stdout=output, stderr=log
             )
         self.edge = self.admin = Address("127.0.0.1", 0)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from neuro.config.option_declaration import option
-from neuro.config.value_types import BOOLEAN, INTEGER, URL_PATTERNS
+from neuro.config.value_types import BOOLEAN, URL_PATTERNS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,16 +36,6 @@ class PredictionConfig:
         "better. If false, models that are already active stay in use",
         reason="training has the lowest CPU priority, and starts only if enough memory is free",
         default=True,
-        is_public=True,
-    )
-    time_scale: int = option(
-        INTEGER,
-        "Speed-up factor of the traffic relative to real time, for benchmarks that replay an "
-        "access log",
-        reason="subresources are attributed to a page by the time between requests",
-        default=1,
-        minimum=1,
-        maximum=1_000,
         is_public=True,
     )
 

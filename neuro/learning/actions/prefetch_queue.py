@@ -20,6 +20,7 @@ from neuro.engine.cache.key import primary_of
 from neuro.learning.stale.change_history import url_pattern
 from neuro.util.key_parts import split_key
 from neuro.util.record_table import RecordTable
+from neuro.util.scaled_clock import to_real_s
 
 if TYPE_CHECKING:
     from neuro.learning.status.prediction import FetchQueue
@@ -104,9 +105,8 @@ class _TokenBucket:
 class PrefetchQueue:
     """A node's priority queue of background requests, paced per origin."""
 
-    def __init__(self, time_scale: int = 1) -> None:
-        """Create an empty queue. `time_scale` is the speedup factor when a log is replayed."""
-        self._client_window_s = CLIENT_WINDOW_S / time_scale
+    def __init__(self) -> None:
+        self._client_window_s = to_real_s(CLIENT_WINDOW_S)
         self._requests = _TokenBucket()
         self._bytes = _TokenBucket()
         self._refilled_s = 0.0

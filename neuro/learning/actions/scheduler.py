@@ -102,7 +102,7 @@ class PrefetchScheduler(Service):
         self._demand_fetches = 0
         self.relay = OwnerRelay(store.slab, self.hit_counters, cpu, peers, on_remote_request)
         self.budget = PrefetchBudget()
-        self.queue = PrefetchQueue(settings.config.time_scale)
+        self.queue = PrefetchQueue()
         self._jobs: dict[bytes, Job] = {}
         self._is_stopped = False
         self.apply_settings(settings.parameters)

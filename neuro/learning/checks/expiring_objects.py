@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from neuro.engine.learned_values import LearnedValues
-    from neuro.engine.settings import PredictionSettings
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.actions.scheduler import PrefetchScheduler
     from neuro.learning.ppo.learner import Learner
@@ -38,7 +37,6 @@ class ExpiringObjects:
 
     def __init__(
         self,
-        settings: PredictionSettings,
         slab: Slab,
         fetcher: PrefetchFetcher,
         scheduler: PrefetchScheduler,
@@ -51,7 +49,6 @@ class ExpiringObjects:
             self,
             scheduler.budget,
             learner,
-            time_scale=settings.config.time_scale,
             objects_max=scheduler.objects_max,
             is_covered=fetcher.can_serve_stale_after_expiry,
             on_hit_count=learned.set_hit_count,

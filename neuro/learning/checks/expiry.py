@@ -24,6 +24,7 @@ from neuro.learning.actions.prefetch_budget import Outcomes
 from neuro.learning.checks.request_history import REFRESH, REPEATS_MAX, RequestHistory
 from neuro.learning.ppo.learner import Learner
 from neuro.util.record_table import RecordTable
+from neuro.util.scaled_clock import to_real_s
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -160,7 +161,6 @@ class ExpiryPolicy:
         budget: PrefetchBudget,
         learner: Learner | None = None,
         *,
-        time_scale: int = 1,
         objects_max: int = OBJECTS_MAX,
         is_covered: Callable[[bytes], bool] = lambda _: False,
         on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None,
@@ -168,14 +168,12 @@ class ExpiryPolicy:
         """Create an empty tracker.
 
         Args:
-            time_scale: The speedup factor when a log is replayed.
             is_covered: Whether the staleness budget would serve a key without a wait.
             on_hit_count: Receives a key, its hits, and the start and end of the lifetime that is
                 about to end. It also receives 0 hits when the key is no longer tracked.
         """
         self.table = RefreshTable()
         self.learner = learner or Learner(REFRESH)
-        self._time_scale = time_scale
         self._objects_max = objects_max
         self.outcomes = Outcomes()
         self.hits_min = 0
@@ -357,7 +355,7 @@ class ExpiryPolicy:
         if tracked.hits and age_s and is_decided:
             self._settle(tracked, tracked.hits, now_s)
         end_s = min(state.expires_s, tracked.begins_s + LIFETIME_S_MAX) - self._lead_s(state, now_s)
-        check_s = now_s + max(USAGE_CHECK_S / self._time_scale, age_s)
+        check_s = now_s + max(to_real_s(USAGE_CHECK_S), age_s)
         tracked.is_watched = tracked.record is not None and check_s < end_s
         self._schedule(tracked, check_s if tracked.is_watched else end_s)
 
@@ -520,8 +518,8 @@ class ExpiryPolicy:
 
     def _lead_s(self, state: ObjectState, now_s: float) -> float:
         jitter = crc32(state.key) % 256 / 256
-        least_s = max(LEAD_S_LEAST, LEAD_S_MIN / self._time_scale)
-        lead_s = min(LEAD_S_MAX / self._time_scale, (state.expires_s - now_s) * LEAD_SHARE)
+        least_s = max(LEAD_S_LEAST, to_real_s(LEAD_S_MIN))
+        lead_s = min(to_real_s(LEAD_S_MAX), (state.expires_s - now_s) * LEAD_SHARE)
         lead_s = least_s if lead_s <= least_s else lead_s * (1 + jitter)
         return max(lead_s, least_s + min(self.delay_s, state.ttl_s / 4))
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.learning.candidates.page_reader import COUNTED_LINKS_MAX
 from neuro.learning.checks.queue import Check, Reason
+from neuro.util.scaled_clock import get_time_scale, to_real_s, to_traffic_s
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -42,9 +43,8 @@ class _View(NamedTuple):
 class ListedLinks:
     """The page views whose links have yet to be ranked."""
 
-    def __init__(self, predictor: Predictor, slab: Slab, cpu: CpuBudget, time_scale: int) -> None:
+    def __init__(self, predictor: Predictor, slab: Slab, cpu: CpuBudget) -> None:
         self._predictor, self._slab, self._cpu = predictor, slab, cpu
-        self._time_scale = time_scale
         self._views: dict[SiteChecker, deque[_View]] = {}
 
     def __bool__(self) -> bool:
@@ -53,7 +53,7 @@ class ListedLinks:
     def record_view(self, checker: SiteChecker, key_hash: int, handle: int, now_s: float) -> None:
         """Record a person's view of a cached page."""
         if checker.has_uncached_pages:
-            views = self._views.setdefault(checker, deque(maxlen=VIEWS_MAX * self._time_scale))
+            views = self._views.setdefault(checker, deque(maxlen=VIEWS_MAX * get_time_scale()))
             views.append(_View(key_hash, handle, now_s))
 
     def queue_links(self, now_s: float) -> Iterator[None]:
@@ -84,10 +84,10 @@ class ListedLinks:
                 found.append((view.at_s, missing, pages))
             yield
         yield from predictor.model.predict_in_steps([pages for _, _, pages in found])
-        deadline_s = now_s + DEADLINE_S / self._time_scale
+        deadline_s = now_s + to_real_s(DEADLINE_S)
         for viewed_s, missing, pages in found:
             # Raising the priority of newer links is equivalent to lowering that of all others.
-            recency = viewed_s * self._time_scale / HALF_LIFE_S
+            recency = to_traffic_s(viewed_s) / HALF_LIFE_S
             for url, p in pages.rank(PROBABILITY_MIN):
                 if url.key in missing:
                     queue.add(Check(Reason.LINK, -log2(p) - recency, url.key, deadline_s))

@@ -31,6 +31,7 @@ from neuro.learning.checks.sitemap import SitemapReader
 from neuro.learning.stale.fetch_report import Finding
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
 from neuro.util.key_parts import split_key
+from neuro.util.scaled_clock import get_time_scale
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import finish_in_thread, run_in_slices
 
@@ -100,15 +101,13 @@ class CheckService(Service):
             scheduler,
             expiring,
             self._index,
-            Coordination(edge.peers, self._receive, settings.config.time_scale),
+            Coordination(edge.peers, self._receive, get_time_scale()),
             SitemapReader(fetcher, parser),
             PurgeCounts(),
             edge.access.cpu,
             lambda: stale.now_s,
         )
-        self._links = ListedLinks(
-            predictor, stale.slab, edge.access.cpu, settings.config.time_scale
-        )
+        self._links = ListedLinks(predictor, stale.slab, edge.access.cpu)
         self._sites: dict[str, _Site] = {}
         self._event_s: dict[str, float] = {}
         self._round: Iterator[str] = iter(())

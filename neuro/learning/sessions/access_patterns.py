@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.cluster.metadata.access_patterns import CLIENT_ID_BYTES, TICKS_PER_S, AccessPattern
+from neuro.util.scaled_clock import to_real_s, to_traffic_s
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import run_in_slices, sleep_until_tick
 
@@ -73,13 +74,11 @@ class PatternPublisher(Service):
         patterns: Patterns,
         cpu: CpuBudget,
         clock: Clock,
-        time_scale: int = 1,
     ) -> None:
         self._navigation = navigation
         self._patterns = patterns
         self._cpu = cpu
         self._clock = clock
-        self._time_scale = time_scale
         self._pseudonyms = Pseudonyms()
         self._share = 1.0
         self._kept_share = 1.0  # Of the last batch's sample, after the privacy filters.
@@ -111,7 +110,7 @@ class PatternPublisher(Service):
         while self._navigation.end_sessions(now_s):
             yield
         due = list(filter(_count_waiting, self._navigation.pop_ended_sessions()))
-        due_views, begun_s = sum(map(_count_waiting, due)), now_s * self._time_scale - EARLY_AGE_S
+        due_views, begun_s = sum(map(_count_waiting, due)), to_traffic_s(now_s) - EARLY_AGE_S
         waiting, waiting_views = [], 0
         for session in self._navigation.list_sessions():
             if session.first_s <= begun_s and (count := _count_waiting(session)):
@@ -140,7 +139,7 @@ class PatternPublisher(Service):
 
     async def _run(self) -> None:
         while True:
-            await sleep_until_tick(max(1.0, PUBLISH_INTERVAL_S / self._time_scale))
+            await sleep_until_tick(max(1.0, to_real_s(PUBLISH_INTERVAL_S)))
             self._patterns.share(await self.collect(self._clock.wall_ms() / 1_000))
 
     def _describe(self, session: native.Session) -> AccessPattern | None:

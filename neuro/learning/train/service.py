@@ -20,6 +20,7 @@ from neuro.config.cache_sizing import read_available_memory_bytes
 from neuro.errors import NeuroCacheError
 from neuro.learning.train.job_process import NICE_MAX, JobProcess
 from neuro.util.atomic_files import replace_file
+from neuro.util.scaled_clock import to_real_s
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import finish_in_thread, sleep_until_tick
 from neuro.util.units import format_size_rounded
@@ -105,10 +106,10 @@ class _LastJob:
     setbacks: int = 0
     """Consecutive jobs that have failed or lost."""
 
-    def compute_wait_s(self, now_s: int, time_scale: int) -> int:
+    def compute_wait_s(self, now_s: int) -> int:
         """Return the time until the next job may start. A clock step cannot prolong it much."""
         delay_s = BACKOFF_S[min(self.setbacks, len(BACKOFF_S)) - 1] if self.setbacks else RETRAIN_S
-        return max(0, delay_s // time_scale - abs(now_s - self.ended_s))
+        return max(0, int(to_real_s(delay_s)) - abs(now_s - self.ended_s))
 
 
 class TrainingService(Service):
@@ -121,15 +122,12 @@ class TrainingService(Service):
         *,
         is_enabled: bool = True,
         missing: str | None = None,
-        time_scale: int = 1,
     ) -> None:
         """Create the service.
 
         Args:
             missing: Why this installation cannot train, if so.
-            time_scale: Speedup factor of replayed traffic, which shortens the delays between jobs.
         """
-        self._time_scale = time_scale
         self._missing = missing
         self._file = data_dir / FILE_NAME
         self._directory = data_dir.absolute() / DIRECTORY_NAME
@@ -186,13 +184,13 @@ class TrainingService(Service):
 
     async def _run(self) -> None:
         await self._remove_directory()  # A crash may have left it behind.
-        await asyncio.sleep(START_DELAY_S / self._time_scale)
+        await asyncio.sleep(to_real_s(START_DELAY_S))
         while True:
             await self.run_due_jobs()
             await sleep_until_tick(POLL_S)
 
     def _compute_wait_s(self, last: _LastJob) -> int:
-        return last.compute_wait_s(self._clock.wall_s(), self._time_scale)
+        return last.compute_wait_s(self._clock.wall_s())
 
     async def _remove_directory(self) -> None:
         if self._directory.exists():

@@ -14,7 +14,7 @@ def test_links_of_a_new_view_displace_those_that_have_waited() -> None:
     predictor, slab, checker = MagicMock(), MagicMock(), MagicMock()
     slab.acquire.return_value = None
     checker.plan.queue = queue = CheckQueue()
-    links = ListedLinks(predictor, slab, CpuBudget(), time_scale=1)
+    links = ListedLinks(predictor, slab, CpuBudget())
     for now_s in range(10):
         checker.listing.entries = keys = [b"/%d/%d" % (now_s, place) for place in range(100)]
         predictor.documents.get_links().list_first.return_value = keys

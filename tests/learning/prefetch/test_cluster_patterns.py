@@ -44,11 +44,12 @@ def patterns_at(node: ServedNode) -> list[dict[str, Any]]:
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
-    with start_tagging_origin() as origin:
-        args = ("--origin", origin.url, "--set", "prediction.time_scale=450")
-        with Cluster(tmp_path, *args, count=len(NODES)) as cluster:
-            cluster.start()
-            yield cluster.nodes
+    with (
+        start_tagging_origin() as origin,
+        Cluster(tmp_path, "--origin", origin.url, count=len(NODES), time_scale=450) as cluster,
+    ):
+        cluster.start()
+        yield cluster.nodes
 
 
 @pytest.mark.slow

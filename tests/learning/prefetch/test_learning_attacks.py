@@ -35,8 +35,7 @@ ATTACKS: tuple[tuple[str, bytes, dict[str, str]], ...] = (
 
 def test_nothing_private_is_learnt_from_clients(start_target: Start) -> None:
     """Every client requests all private URLs several times, between two public pages."""
-    args = ("--set", "prediction.time_scale=450", "--set", "patterns.exclude=*/excluded/*")
-    with start_target(*args) as target:
+    with start_target("--set", "patterns.exclude=*/excluded/*", time_scale=450) as target:
         for path in ("/first", "/last"):
             target.origin.responses[path.encode()] = build_response(b"page", FRESH)
         for path, line, _ in ATTACKS:

@@ -35,7 +35,6 @@ if not BINARY:
 
 PAGES = [f"/page/{number}" for number in range(60)]
 DEADLINE_S = 400
-FAST = ("--set", "prediction.time_scale=6")
 HEADERS = {"Host": "site.test", "User-Agent": "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0"}
 
 
@@ -95,7 +94,7 @@ def test_cluster_fine_tunes_and_activates_a_model_despite_a_killed_job(tmp_path:
     with (
         running_origin() as origin,
         Cluster(
-            tmp_path, "--origin", origin.url, *FAST, count=2, memory="64MiB", program=PROGRAM
+            tmp_path, "--origin", origin.url, count=2, memory="64MiB", program=PROGRAM, time_scale=6
         ) as cluster,
     ):
         cluster.start()
