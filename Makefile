@@ -54,8 +54,8 @@ torch: $(TOOLS_STAMP) ## install the CPU build of torch into .venv
 	@$(INSTALL) train
 
 models: native torch $(ONNX) ## pretrain the GPT-2 and PPO weights that ship with the program (10 minutes)
-	@PYTHONPATH=$(ONNX) $(PYTHON) -m neuro.learning.gpt.pretraining
-	@$(PYTHON) -m neuro.learning.eviction.pretraining
+	@PYTHONPATH=$(ONNX) $(PYTHON) -m neuro.features.learning.gpt.pretraining
+	@$(PYTHON) -m neuro.features.learning.eviction.pretraining
 
 ml-bundle: freeze
 	@$(PYTHON) packaging/ml_bundle.py

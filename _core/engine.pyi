@@ -38,7 +38,7 @@ class RequestEvent:
     is_relayed: bool
     is_from_node: bool
     decision: object
-    """Kept for `neuro.sites.rule_table`."""
+    """Kept for `neuro.edge.sites.rule_table`."""
     peer_is_loopback: bool
     peer_address: str
     peer_port: int

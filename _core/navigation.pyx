@@ -3,7 +3,7 @@
 
 `Navigation` reads the engine's access records. It calls Python only for a cached object that it
 has not seen. It does no I/O, has no clock, and is not thread-safe. navigation.pyi documents the
-interface, and `neuro.learning` explains the pipeline.
+interface, and `neuro.features.learning` explains the pipeline.
 """
 
 cimport cython

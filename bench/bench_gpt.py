@@ -12,16 +12,16 @@ import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro import native
-from neuro.learning.gpt.examples import replay
-from neuro.learning.gpt.generated_sites import generate_site
-from neuro.learning.gpt.inference import BATCH_MAX, OnnxModel
-from neuro.learning.gpt.model_file import read_pretrained
+from neuro.features.learning.gpt.examples import replay
+from neuro.features.learning.gpt.generated_sites import generate_site
+from neuro.features.learning.gpt.inference import BATCH_MAX, OnnxModel
+from neuro.features.learning.gpt.model_file import read_pretrained
 
 
 def load_torch_model() -> Callable[[list[native.NextPages]], None]:
     """Return the equivalent of `OnnxModel.predict`."""
     torch = pytest.importorskip("torch", reason="the extra `train` is not installed")
-    from neuro.learning.gpt.training import load_network  # noqa: PLC0415
+    from neuro.features.learning.gpt.training import load_network  # noqa: PLC0415
 
     torch.set_num_threads(1)
     network = load_network(read_pretrained().weights).eval()

@@ -8,7 +8,7 @@ import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro.raft import Entry, EntryKind, LogStore
-from tests.kvstore.raft.reference_log_store import ReferenceLogStore
+from tests.raft.reference_log_store import ReferenceLogStore
 
 ENTRY_COUNT = 10_000
 ENTRIES = tuple(

@@ -15,10 +15,10 @@ import torch
 from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro import native
-from neuro.learning.eviction import traces, training
-from neuro.learning.eviction.generated_traffic import draw_scenario
-from neuro.learning.ppo import ppo, reference
-from neuro.learning.ppo.learner import Decision, Learner
+from neuro.features.learning.eviction import traces, training
+from neuro.features.learning.eviction.generated_traffic import draw_scenario
+from neuro.features.learning.ppo import ppo, reference
+from neuro.features.learning.ppo.learner import Decision, Learner
 
 DECISION = Decision("benchmark", feature_count=27, price_min=0.05, price_max=150)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from tests.kvstore.raft.raft_group import RaftGroup
+from tests.raft.raft_group import RaftGroup
 
 
 @pytest.mark.parametrize("batch", [1, 64])

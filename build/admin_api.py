@@ -1,7 +1,7 @@
 """Generates the dashboard's TypeScript types and the API reference from the admin API's operations.
 
 Run `python build/admin_api.py` to write both. A test checks that they are up to date. The
-descriptions come from `neuro.admin`.
+descriptions come from `neuro.server.admin`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _WORDS: Final = {"integer": "number", "number": "number", "string": "string", "b
 _IDENTIFIER: Final = re.compile(r"[A-Za-z_]\w*")
 
 if TYPE_CHECKING:
-    from neuro.api.routing import AdminRoute
+    from neuro.edge.api.routing import AdminRoute
 
 Schema = dict[str, Any]
 
@@ -31,8 +31,8 @@ Schema = dict[str, Any]
 @cache
 def describe_api() -> tuple[list[AdminRoute], Schema]:
     """Return the endpoints of the admin API and its OpenAPI document."""
-    from neuro.admin import app, openapi  # noqa: PLC0415
-    from neuro.api import routing  # noqa: PLC0415
+    from neuro.edge.api import routing  # noqa: PLC0415
+    from neuro.server.admin import app, openapi  # noqa: PLC0415
 
     api = app.make_app()
     routes = [route for route in api.routes if isinstance(route, routing.AdminRoute)]

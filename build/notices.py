@@ -61,7 +61,7 @@ class Component(TypedDict):
 
 def describe_wheel(package: Path) -> list[Component]:
     """Return the engine's libraries and the dashboard's packages, from a built package `neuro`."""
-    files = (package / "_core/libraries.json", package / "admin/static/packages.json")
+    files = (package / "_core/libraries.json", package / "server/admin/static/packages.json")
     return [component for file in files for component in json.loads(file.read_bytes())]
 
 

@@ -4,19 +4,19 @@ import sys
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["image-worker"]:
-        from neuro.images import worker
+        from neuro.features.images import worker
 
         sys.exit(worker.main())
     if sys.argv[1:] == ["parser-worker"]:
-        from neuro.parsing import worker as parser_worker
+        from neuro.edge.parsing import worker as parser_worker
 
         sys.exit(parser_worker.main())
     if sys.argv[1:] == ["file-server"]:
-        from neuro.files import worker as file_server
+        from neuro.edge.files import worker as file_server
 
         sys.exit(file_server.main())
     if sys.argv[1:] == ["dns-challenge"]:
-        from neuro.tls import dns_challenge_worker
+        from neuro.features.tls import dns_challenge_worker
 
         sys.exit(dns_challenge_worker.main())
     from neuro.cli.main import main

@@ -41,7 +41,7 @@ analysis = Analysis(
 # Docstrings stay in a node's memory. `-OO` would also remove assertions, the help of the commands and the API reference.
 # Those of classes are kept, because settings and schemas use them.
 UNDOCUMENTED = {*sys.stdlib_module_names, "neuro", "anyio", "click", "fastapi", "pydantic", "pydantic_core", "typer"}
-DOCUMENTED = ("neuro.admin", "neuro.cli", "neuro.learning.train")
+DOCUMENTED = ("neuro.server.admin", "neuro.cli", "neuro.features.learning.train")
 
 compiled = CONF["code_cache"][id(analysis.pure)]
 for name, source, _ in analysis.pure:

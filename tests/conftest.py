@@ -43,7 +43,7 @@ STARTS_NODES = (
     r"|cluster|nginx|node_process|pebble|program|peer_cluster|revisions|sharing)\b"
     r"|tests\.engine\.engine_driver"
 )
-IMPORTS_EDGE = r"tests\.(support\.(edge|peer_cluster|crowded_site)|engine\.\w+\.invariants)"
+IMPORTS_EDGE = r"tests\.(support\.(edge|peer_cluster|crowded_site)|(engine|edge)\.\w+\.invariants)"
 SLOW_MODULE = r"(?m)^pytestmark = .*mark\.(slow|release)"
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are applied if the file name contains them."""

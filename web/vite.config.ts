@@ -5,7 +5,7 @@ import { defineConfig } from "vite";
 export default defineConfig({
   base: "./",
   build: {
-    outDir: "../neuro/admin/static",
+    outDir: "../neuro/server/admin/static",
     emptyOutDir: true,
     assetsInlineLimit: 0,
     modulePreload: false,

@@ -1,7 +1,7 @@
 //! A coverage-guided fuzzer for the targets in test/rules_fuzz.zig.
 //!
 //! Usage: `fuzz TARGET RUNS SEED guided|blind < SITE_TABLE`; see
-//! tests/engine/rules/test_engine_fuzz.py.
+//! tests/edge/sites/test_engine_fuzz.py.
 //!
 //! `-ffuzz` gives each edge of the control flow graph an 8-bit counter. As in AFL, a mutated input
 //! joins the corpus if it runs an edge a number of times that is new, in powers of two. `blind`

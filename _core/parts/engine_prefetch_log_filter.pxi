@@ -27,8 +27,8 @@ cdef class ClientQuota:
 
 # -- Per-object request counts, computed from access records in C.
 #
-# The table has a size limit, so hits cost Python nothing. neuro/learning/actions reads an object's
-# count when the object is about to expire.
+# The table has a size limit, so hits cost Python nothing. neuro/features/learning/actions reads an
+# object's count when the object is about to expire.
 
 cdef enum:
     BUCKET_SLOTS = 8 # slots per bucket: three cache lines

@@ -1,4 +1,5 @@
-# Binding of one site's rules. neuro/sites/rule_table.py encodes the queries and reads the results.
+# Binding of one site's rules. neuro/edge/sites/rule_table.py encodes the queries and reads the
+# results.
 
 from libc.stdlib cimport free
 

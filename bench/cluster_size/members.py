@@ -30,7 +30,7 @@ from neuro.cluster.lifecycle.etcd_control_plane import EtcdControlPlane
 from neuro.config import Config, load_config
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.errors import NeuroCacheError
-from neuro.purge.cluster_purge import APPLIED_WAIT_S
+from neuro.features.purge.cluster_purge import APPLIED_WAIT_S
 from neuro.server.lifecycle import GC_THRESHOLDS
 from neuro.server.reports.member_monitor import MemberMonitor
 from neuro.util.clock import SystemClock

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from bench import servers
 from bench.configs.rows import CREDENTIALS, SIGNING_SECRET
 from bench.servers import MEMORY_BYTES, Server
-from neuro.sites.signed_urls import sign
+from neuro.edge.sites.signed_urls import sign
 from tests.support.ports import reserve_port
 
 if TYPE_CHECKING:

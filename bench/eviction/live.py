@@ -21,7 +21,7 @@ import uvloop
 from bench import servers
 from bench.eviction.workloads import LOGS, Workload, load_workload
 from bench.results import write_section
-from neuro.learning.eviction.traces import IS_PAGE
+from neuro.features.learning.eviction.traces import IS_PAGE
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:

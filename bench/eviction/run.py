@@ -21,7 +21,7 @@ from bench.eviction.workloads import LOGS, METRICS, Workload, load_workload, mak
 from bench.prediction.log_formats import read_log
 from bench.results import write_section
 from neuro import native
-from neuro.learning.eviction.traces import Scenario, count_distinct_bytes, simulate
+from neuro.features.learning.eviction.traces import Scenario, count_distinct_bytes, simulate
 from tests.engine.slab import traffic_changes
 from tests.engine.slab.slab_driver import store_fetched
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-    from neuro.learning.eviction.traces import Goal
+    from neuro.features.learning.eviction.traces import Goal
 
 DAY_S: Final = 86_400
 CELLS: Final = tuple(product((0.01, 0.1), ((600, DAY_S), (DAY_S, 30 * DAY_S))))

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from bench.prediction import log_formats
-from neuro.learning.eviction.traces import HAS_QUERY, IS_PAGE, REQUEST
+from neuro.features.learning.eviction.traces import HAS_QUERY, IS_PAGE, REQUEST
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-    from neuro.learning.eviction.traces import Trace
+    from neuro.features.learning.eviction.traces import Trace
 
 LOGS: Final = (
     *("nasa", "nasa-august", "wordpress-2016", "epa", "cran"),

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from bench.freshness.site import DAY_S, RENDER_S, TTL_S, count_days, list_sitemap
 from bench.simulation.scenario_simulation import Features, Simulation
 from bench.simulation.simulated_cache import CacheCounters
-from neuro.learning.stale.change_history import PAGE
+from neuro.features.learning.stale.change_history import PAGE
 
 if TYPE_CHECKING:
     from bench.simulation.prediction_annotated_trace import Request

@@ -16,7 +16,7 @@ from bench.freshness.caches import Nginx, Result, replay_neurocache, skip_warm_u
 from bench.freshness.site import SITES, apply_edits, list_sitemap, load_public, make_site
 from bench.prediction.log_formats import read_log
 from bench.results import print_progress, write_section
-from neuro.learning.stale.change_history import PAGE_AGE_S_MAX
+from neuro.features.learning.stale.change_history import PAGE_AGE_S_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

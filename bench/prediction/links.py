@@ -22,7 +22,7 @@ import numpy as np
 from bench.prediction.next_page import rank_pages
 from bench.prediction.page_views import PageView
 from bench.results import write_section
-from neuro.learning.candidates.page_reader import COUNTED_LINKS_MAX
+from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
 
 GAME_INTERVAL_S: Final = 600.0
 CLICK_INTERVAL_S: Final = 20.0

@@ -18,7 +18,7 @@ from itertools import accumulate, groupby, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from neuro.learning.sessions.access_log_parser import AccessLogReader
+from neuro.features.learning.sessions.access_log_parser import AccessLogReader
 
 _CACHEABLE = {"200", "304"}
 _EPA_LINE = re.compile(r'^(.*?)\s*\[(\d+):(\d+):(\d+):(\d+)\] "(.*)" (\d{3}) (\S+)$')

@@ -19,11 +19,11 @@ import numpy as np
 from bench.prediction import log_formats
 from bench.prediction.page_views import LogLine, PageView, find_page_views, read_page_views
 from bench.results import write_section
-from neuro.learning.actions.speculation_rules import DELTA_PROBABILITIES_MIN, HISTORY_MAX
-from neuro.learning.gpt.examples import View, hash_url, make_examples, replay
-from neuro.learning.gpt.inference import BATCH_MAX, OnnxModel
-from neuro.learning.gpt.model_file import read_pretrained
-from neuro.learning.train import gpt_job
+from neuro.features.learning.actions.speculation_rules import DELTA_PROBABILITIES_MIN, HISTORY_MAX
+from neuro.features.learning.gpt.examples import View, hash_url, make_examples, replay
+from neuro.features.learning.gpt.inference import BATCH_MAX, OnnxModel
+from neuro.features.learning.gpt.model_file import read_pretrained
+from neuro.features.learning.train import gpt_job
 from neuro.native import NextPages
 
 NEXT_MAX: Final = len(DELTA_PROBABILITIES_MIN)

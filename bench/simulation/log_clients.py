@@ -9,10 +9,10 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from neuro.learning.sessions.access_log_parser import is_bot
+from neuro.features.learning.sessions.access_log_parser import is_bot
 
 if TYPE_CHECKING:
-    from neuro.learning.sessions.access_log_parser import AccessRecord
+    from neuro.features.learning.sessions.access_log_parser import AccessRecord
 
 _PAGE: Final = re.compile(r"(/[^./]*|\.x?html?|\.php)$")
 _NOT_A_VIEW: Final = re.compile(r"wp-admin|wp-login|wp-json|/feed|cgi-bin|xmlrpc|relatedposts=")

@@ -10,10 +10,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
 from neuro import native
-from neuro.learning.gpt.inference import OnnxModel
-from neuro.learning.gpt.model_file import read_pretrained
-from neuro.learning.sessions.object_reader import is_page
-from neuro.learning.stale.change_history import CODE, DATA, MEDIA, PAGE, CachedCopy, url_pattern
+from neuro.features.learning.gpt.inference import OnnxModel
+from neuro.features.learning.gpt.model_file import read_pretrained
+from neuro.features.learning.sessions.object_reader import is_page
+from neuro.features.learning.stale.change_history import (
+    CODE,
+    DATA,
+    MEDIA,
+    PAGE,
+    CachedCopy,
+    url_pattern,
+)
 from neuro.util.ml_runtime_loader import MlUnavailable
 
 if TYPE_CHECKING:
@@ -61,7 +68,7 @@ class TraceObject(NamedTuple):
     url: str
     size_bytes: int
     kind: int
-    """Index into `neuro.learning.stale.change_history.KINDS`."""
+    """Index into `neuro.features.learning.stale.change_history.KINDS`."""
 
     def to_cached_copy(self, number: int, now_s: float, ttl_s: float) -> CachedCopy:
         """Describe a copy that is stored now. `number` is the object's index."""

@@ -13,19 +13,19 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
-from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
-from neuro.learning.checks.expiry import ExpiryPolicy
-from neuro.learning.checks.request_history import ObjectState
-from neuro.learning.stale.budget import StalenessBudget, StalenessState
-from neuro.learning.stale.change_history import PAGE
+from neuro.features.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
+from neuro.features.learning.checks.expiry import ExpiryPolicy
+from neuro.features.learning.checks.request_history import ObjectState
+from neuro.features.learning.stale.budget import StalenessBudget, StalenessState
+from neuro.features.learning.stale.change_history import PAGE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bench.simulation.prediction_annotated_trace import Request, TraceObject
-    from neuro.learning.actions.prefetch_budget import PrefetchRecord
-    from neuro.learning.checks.expiry import DueRefresh
-    from neuro.learning.stale.change_history import CachedCopy
+    from neuro.features.learning.actions.prefetch_budget import PrefetchRecord
+    from neuro.features.learning.checks.expiry import DueRefresh
+    from neuro.features.learning.stale.change_history import CachedCopy
 
 Changes = tuple[float, ...] | None
 """Sorted times at which an object changes, or None if it changes on every request."""

@@ -1,8 +1,8 @@
 """A simulated cache with background checks, as on a site with a content recipe.
 
-It drives a node's `SitePlan` and `Listing` as `neuro.learning.checks.service` does. The sitemap
-lists every page without a query, and has no `lastmod`. Each edit invalidates the site's pages.
-Logs have no bodies, so the links of a site that is too large for a plan are not fetched.
+It drives a node's `SitePlan` and `Listing` as `neuro.features.learning.checks.service` does. The
+sitemap lists every page without a query, and has no `lastmod`. Each edit invalidates the site's
+pages. Logs have no bodies, so the links of a site that is too large for a plan are not fetched.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.simulation.log_clients import is_probably_listed, looks_like_html
 from bench.simulation.simulated_cache import Fetch, SimulatedCache
-from neuro.learning.checks.listing import PAGES_MAX, Listing
-from neuro.learning.checks.queue import Check, Reason
-from neuro.learning.checks.saved_plans import SavedPlan
-from neuro.learning.checks.site_checker import SITEMAP_S
-from neuro.learning.checks.site_plan import Copy, SitePlan
-from neuro.learning.stale.change_history import PAGE
+from neuro.features.learning.checks.listing import PAGES_MAX, Listing
+from neuro.features.learning.checks.queue import Check, Reason
+from neuro.features.learning.checks.saved_plans import SavedPlan
+from neuro.features.learning.checks.site_checker import SITEMAP_S
+from neuro.features.learning.checks.site_plan import Copy, SitePlan
+from neuro.features.learning.stale.change_history import PAGE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bench.simulation.prediction_annotated_trace import Request, Traffic
     from bench.simulation.simulated_cache import Changes, Stored
-    from neuro.learning.checks.expiry import DueRefresh
-    from neuro.learning.checks.site_plan import Page
-    from neuro.learning.stale.change_history import CachedCopy
+    from neuro.features.learning.checks.expiry import DueRefresh
+    from neuro.features.learning.checks.site_plan import Page
+    from neuro.features.learning.stale.change_history import CachedCopy
 
 ORIGIN_SHARE: Final = 0.05
 """The `origin_percent` of the content recipes, as a fraction."""

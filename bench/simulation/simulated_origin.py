@@ -6,7 +6,7 @@ times.
 
 from __future__ import annotations
 
-from neuro.learning.actions.prefetch_queue import SLOWER_BY_S, SLOWER_THAN
+from neuro.features.learning.actions.prefetch_queue import SLOWER_BY_S, SLOWER_THAN
 
 BASELINE_LATENCY_S = 0.1
 """Latency of the unloaded origin."""

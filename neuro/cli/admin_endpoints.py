@@ -1,6 +1,7 @@
 """The admin API endpoints that the CLI calls, each with the type of its response.
 
-The types are imported only for mypy. A test compares this list with the routes of `neuro.admin`.
+The types are imported only for mypy. A test compares this list with the routes of
+`neuro.server.admin`.
 """
 
 from __future__ import annotations
@@ -9,12 +10,12 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from urllib.parse import urlencode
 
 if TYPE_CHECKING:
-    from neuro.advice.status import AdviceList
     from neuro.cli.node_status import Status
-    from neuro.explain.status import ExplainResponse
-    from neuro.learning.status.page_views import PageViewReport
-    from neuro.learning.status.policy import Policy
-    from neuro.learning.status.prediction import (
+    from neuro.features.advice.status import AdviceList
+    from neuro.features.explain.status import ExplainResponse
+    from neuro.features.learning.status.page_views import PageViewReport
+    from neuro.features.learning.status.policy import Policy
+    from neuro.features.learning.status.prediction import (
         ActiveModel,
         Forgotten,
         KnownModel,
@@ -24,8 +25,8 @@ if TYPE_CHECKING:
         Successors,
         WarmResult,
     )
-    from neuro.purge.status import PurgeReport
-    from neuro.rollout.status import Difference, Pushed, Revisions, RevisionText
+    from neuro.features.purge.status import PurgeReport
+    from neuro.features.rollout.status import Difference, Pushed, Revisions, RevisionText
     from neuro.telemetry.schemas.cache import ObjectList
     from neuro.telemetry.schemas.members import NodeList
     from neuro.telemetry.schemas.sessions import Code

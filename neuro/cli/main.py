@@ -134,8 +134,10 @@ def run_train_job(
 
     A node and `ctl` start their training processes this way.
     """
-    importlib.import_module("neuro.learning.train.job_reporting").make_expendable()
-    module = importlib.import_module(f"neuro.learning.train.{job}_job")  # May load PyTorch.
+    importlib.import_module("neuro.features.learning.train.job_reporting").make_expendable()
+    module = importlib.import_module(
+        f"neuro.features.learning.train.{job}_job"
+    )  # May load PyTorch.
     raise typer.Exit(int(module.main(args or [])))
 
 

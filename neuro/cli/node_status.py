@@ -1,9 +1,9 @@
 """The type of a node's status, with the fields that its features add. Only mypy imports this."""
 
-from neuro.dns.status import DnsFields
-from neuro.rollout.status import RolloutFields
+from neuro.features.dns.status import DnsFields
+from neuro.features.rollout.status import RolloutFields
+from neuro.features.tls.status import TlsFields
 from neuro.server.reports import schemas
-from neuro.tls.status import TlsFields
 
 
 class Status(schemas.Status, DnsFields, RolloutFields, TlsFields):

@@ -307,7 +307,7 @@ def _run_template(
     loaded: LoadedConfig, load: Callable[[], LoadedConfig], channel: "Channel"
 ) -> int:
     with _loading():
-        from neuro.admin.server import AdminServer  # noqa: PLC0415 (loads uvicorn)
+        from neuro.server.admin.server import AdminServer  # noqa: PLC0415 (loads uvicorn)
         from neuro.server.lifecycle import run_node  # noqa: PLC0415 (loads the server)
         from neuro.server.node import import_lazy_modules  # noqa: PLC0415
         from neuro.server.supervisor.template import fork_workers  # noqa: PLC0415

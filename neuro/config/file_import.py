@@ -2,8 +2,8 @@
 
 This is a three-way comparison of the file, the active revision, and the file as the node last
 imported it. A change on one side wins, and a change on both is a conflict. `ImportRecord` holds all
-that the comparison needs from the cluster. `neuro.rollout.file_importer` keeps it current, so the
-loader reaches the same result without a quorum.
+that the comparison needs from the cluster. `neuro.features.rollout.file_importer` keeps it current,
+so the loader reaches the same result without a quorum.
 """
 
 from __future__ import annotations

@@ -1,6 +1,14 @@
-"""The caching proxy of a node, and the interface through which features extend it.
+"""The control side of the caching proxy, and the interface through which features extend it.
 
-`service` owns the engine, the sites and the origin pools. `feature` defines what a feature can
-contribute. `router` passes on the requests that the node serves itself, `engine_fetches` configures
-and records the engine's fetches, and `geo_databases` loads the GeoIP files.
+In the order in which a request passes through them:
+
+- `sites` compiles the site table and its rules.
+- `router` passes on the requests that the node serves itself.
+- `peers` fetches a miss from another node, and `origins` from an origin. `files` serves a directory
+  as an origin.
+- `engine_fetches` configures and records the engine's fetches.
+- `parsing` reads pages and sitemaps in a sandboxed worker.
+
+`service` owns the engine, the sites and the origin pools, and `geo_databases` loads the GeoIP
+files. `feature` defines what a feature can contribute, and `api` how it declares an admin route.
 """

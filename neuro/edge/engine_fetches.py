@@ -10,6 +10,7 @@ import logging
 import weakref
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.edge.sites.site_identity import SiteIdentity
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
 from neuro.engine.background_fetches import BackgroundFetches
 from neuro.engine.cache import WORDS, Outcome
@@ -18,21 +19,20 @@ from neuro.engine.http.headers import Headers
 from neuro.engine.queries import Queries, Query
 from neuro.engine.request_spans import record_span
 from neuro.errors import UpstreamBusy, UpstreamOpen
-from neuro.sites.site_identity import SiteIdentity
 from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.spans import get_recorder
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from neuro.edge.origins.pool import Upstreams
+    from neuro.edge.origins.url_origin_stats import OriginCosts
+    from neuro.edge.sites.cache_decision_log import DecisionLog
+    from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.queries import Query
     from neuro.engine.settings import EdgeSettings
     from neuro.native import FetchEvent, RequestEvent
-    from neuro.origins.pool import Upstreams
-    from neuro.origins.url_origin_stats import OriginCosts
-    from neuro.sites.cache_decision_log import DecisionLog
-    from neuro.sites.site import Site
-    from neuro.sites.site_table import SiteTable
 
 _log = logging.getLogger("neuro.edge")
 STALE_REPLY_MS: Final = 250

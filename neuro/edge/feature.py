@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
     from neuro.config import Config
     from neuro.config.site_dependencies import SiteFault
+    from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.settings import EdgeSettings, SiteSettings
-    from neuro.sites.site import Site
-    from neuro.sites.site_table import SiteTable
     from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
     from neuro.util.service import Commit

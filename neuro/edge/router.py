@@ -18,12 +18,12 @@ from neuro.engine.synthetic_responses import send_text
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
+    from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.internal_request_info import AnyRequest
     from neuro.engine.queries import Queries, Query
     from neuro.engine.request_handler_wrapper import Handler
     from neuro.native import Engine, RequestEvent
-    from neuro.sites.site_table import SiteTable
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")

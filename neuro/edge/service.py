@@ -15,7 +15,21 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.edge.engine_fetches import EngineFetches
 from neuro.edge.geo_databases import GeoDatabases
+from neuro.edge.origins.health_store import HealthStore
+from neuro.edge.origins.origin_set import OriginSet
+from neuro.edge.origins.pool import OriginPool, Upstreams
+from neuro.edge.origins.slot_queries import SlotQueries
+from neuro.edge.origins.stats_summary import collect_origin_stats
+from neuro.edge.origins.url_origin_stats import OriginCosts
+from neuro.edge.peers.service import PeerService
 from neuro.edge.router import Router
+from neuro.edge.sites.cache_decision_log import DecisionLog
+from neuro.edge.sites.challenge_page import derive_keys
+from neuro.edge.sites.site import Site
+from neuro.edge.sites.site_identity import SiteIdFile
+from neuro.edge.sites.site_origins import SiteOrigins
+from neuro.edge.sites.site_policy_builder import make_policy
+from neuro.edge.sites.site_table import SiteTable
 from neuro.engine.abi_constants import Control, HistoryPart
 from neuro.engine.access_log import AccessLogWriter
 from neuro.engine.access_log_feed import AccessFeed
@@ -24,20 +38,6 @@ from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.engine.event_dispatcher import Dispatcher
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.synthetic_responses import text_headers
-from neuro.origins.health_store import HealthStore
-from neuro.origins.origin_set import OriginSet
-from neuro.origins.pool import OriginPool, Upstreams
-from neuro.origins.slot_queries import SlotQueries
-from neuro.origins.stats_summary import collect_origin_stats
-from neuro.origins.url_origin_stats import OriginCosts
-from neuro.peers.service import PeerService
-from neuro.sites.cache_decision_log import DecisionLog
-from neuro.sites.challenge_page import derive_keys
-from neuro.sites.site import Site
-from neuro.sites.site_identity import SiteIdFile
-from neuro.sites.site_origins import SiteOrigins
-from neuro.sites.site_policy_builder import make_policy
-from neuro.sites.site_table import SiteTable
 from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.service import Service
 from neuro.util.tasks import wait_until
@@ -54,6 +54,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.edge.feature import Features
+    from neuro.edge.peers.service import PeerServiceParts
+    from neuro.edge.sites.site_identity import SiteIds
+    from neuro.edge.sites.site_rules import SiteRules
     from neuro.engine.settings import (
         EdgeSettings,
         ListenSettings,
@@ -62,9 +65,6 @@ if TYPE_CHECKING:
         SiteSettings,
     )
     from neuro.engine.storage import ObjectStore
-    from neuro.peers.service import PeerServiceParts
-    from neuro.sites.site_identity import SiteIds
-    from neuro.sites.site_rules import SiteRules
     from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
     from neuro.util.clock import Clock
     from neuro.util.service import Commit

@@ -37,7 +37,7 @@ class Plan(NamedTuple):
 
     Attributes:
         forward: The `fwd` parameter of Cache-Status, if the request goes to the origin.
-        reason: A code of `neuro.explain.reason_codes`.
+        reason: A code of `neuro.features.explain.reason_codes`.
         may_collapse: Whether other requests may wait for this one.
     """
 

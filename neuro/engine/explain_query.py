@@ -1,6 +1,6 @@
 """Parsing and validation of the hypothetical request that `ctl explain` evaluates.
 
-`neuro.explain.request_dry_run` produces the explanation.
+`neuro.features.explain.request_dry_run` produces the explanation.
 """
 
 from __future__ import annotations

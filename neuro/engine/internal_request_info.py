@@ -48,7 +48,7 @@ class RequestInfo:
     location: Location | None = NO_LOCATION
     """If None, rules that test the country or the ASN are skipped."""
     decision: object = field(default=None, compare=False, repr=False)
-    """Kept for `neuro.sites.site_rules.SiteRules.decide`."""
+    """Kept for `neuro.edge.sites.site_rules.SiteRules.decide`."""
 
 
 def make_anonymous_request(key: bytes) -> RequestInfo:

@@ -202,7 +202,7 @@ class OriginsSettings:
 class SiteSettings:
     """Effective settings of one site, after inheriting from the node's sections.
 
-    `neuro.sites.cache_rules_hash` hashes several attributes by name if they differ from their
+    `neuro.edge.sites.cache_rules_hash` hashes several attributes by name if they differ from their
     defaults here. The hash is stored with cached objects, so those names and defaults must not
     change.
     """
@@ -211,7 +211,7 @@ class SiteSettings:
     routes: tuple[OriginsSettings, ...] = ()  # The rest of `rules.origin_sets`.
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None applies only RFC 9111. Its hosts replace `hosts`.
-    profile: str = "strict"  # Or "permissive"; see neuro.sites.site_policy_builder.
+    profile: str = "strict"  # Or "permissive"; see neuro.edge.sites.site_policy_builder.
     default_ttl_s: int = 0  # See docs/development/decisions/0011.
     negative_ttl_s: int = 0
     heuristic_percent: int = 10  # Of the time since `Last-Modified`; 0 disables the heuristic.

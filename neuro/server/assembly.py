@@ -9,17 +9,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.advice.feature import AdviceFeature
-from neuro.dns.feature import DnsFeature
-from neuro.explain.feature import ExplainFeature
-from neuro.images.feature import ImageFeature
-from neuro.learning.feature import PredictionFeature
-from neuro.learning.training_feature import TrainingFeature
-from neuro.objects.feature import ObjectFeature
-from neuro.purge.feature import PurgeFeature
-from neuro.rollout.feature import RolloutFeature
-from neuro.tls.acme_challenges import DnsChallenges
-from neuro.tls.feature import TlsFeature
+from neuro.features.advice.feature import AdviceFeature
+from neuro.features.dns.feature import DnsFeature
+from neuro.features.explain.feature import ExplainFeature
+from neuro.features.images.feature import ImageFeature
+from neuro.features.learning.feature import PredictionFeature
+from neuro.features.learning.training_feature import TrainingFeature
+from neuro.features.objects.feature import ObjectFeature
+from neuro.features.purge.feature import PurgeFeature
+from neuro.features.rollout.feature import RolloutFeature
+from neuro.features.tls.acme_challenges import DnsChallenges
+from neuro.features.tls.feature import TlsFeature
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.edge.feature import Feature, Features
+    from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
-    from neuro.peers.member_queries import MemberQueries
     from neuro.server.edge_settings import EdgeSettingsBuilder
     from neuro.server.reload import Reloader
 

@@ -2,7 +2,7 @@
 
 Runs object announcements, cache warming and the measurement of peers, and reports their status and
 effect on readiness. The transport is in `neuro.cluster`, and
-`neuro.peers.object_directory_announcer` chooses what to announce.
+`neuro.edge.peers.object_directory_announcer` chooses what to announce.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
-from neuro.peers.cache_warming import PeerCopier
-from neuro.peers.object_directory_announcer import Announcer
-from neuro.peers.warmup_scheduler import WarmupGate
+from neuro.edge.peers.cache_warming import PeerCopier
+from neuro.edge.peers.object_directory_announcer import Announcer
+from neuro.edge.peers.warmup_scheduler import WarmupGate
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import keep_running
 
@@ -146,8 +146,8 @@ class SharedCache(Service):
 
 # -- Startup wait for the cluster. A cluster without a leader may be down for hours, and its last
 # node must serve meanwhile. That node serves nothing purged, because objects from before the
-# restart stay hidden (neuro.purge.cluster_purge). If the cluster is reachable, the node waits
-# however long catching up takes.
+# restart stay hidden (neuro.features.purge.cluster_purge). If the cluster is reachable, the node
+# waits however long catching up takes.
 
 
 class StartupReadinessGate(Service):

@@ -26,6 +26,8 @@ from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
 from neuro.config.sites.rules import RespondRule
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
+from neuro.edge.sites.signed_urls import PARAMETERS as SIGNATURE_PARAMETERS
+from neuro.edge.sites.site_policy_builder import PERMISSIVE
 from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
 from neuro.engine.settings import (
     BETWEEN_BYTES_MS,
@@ -44,8 +46,6 @@ from neuro.engine.settings import (
 )
 from neuro.server.auth_token_loader import NodeTokens
 from neuro.server.config_file_digests import CaDigests, digest_origin_cas
-from neuro.sites.signed_urls import PARAMETERS as SIGNATURE_PARAMETERS
-from neuro.sites.site_policy_builder import PERMISSIVE
 from neuro.util.fd_limits import (
     ORIGIN_DIVISOR,
     SPILL_DIVISOR,

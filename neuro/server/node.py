@@ -17,14 +17,14 @@ from neuro import native
 from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.config.file_snapshot import config_files
 from neuro.edge.feature import Feature, Features
-from neuro.edge.service import EdgeService
-from neuro.engine.storage.data_format import check_data_format
-from neuro.errors import RestartFailed
-from neuro.peers.member_queries import MemberQueries
-from neuro.peers.node_requests import (
+from neuro.edge.peers.member_queries import MemberQueries
+from neuro.edge.peers.node_requests import (
     ACCESS_LOG_PATH,
     REQUEST_HISTORY_PATH,
 )
+from neuro.edge.service import EdgeService
+from neuro.engine.storage.data_format import check_data_format
+from neuro.errors import RestartFailed
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.assembly import FEATURES, NodeParts, start_features
 from neuro.server.auth_token_loader import load_tokens
@@ -75,7 +75,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.server")
 
-_CLUSTER_MODULES = ("neuro.server.cache_sharing_service", "neuro.peers.listener")
+_CLUSTER_MODULES = ("neuro.server.cache_sharing_service", "neuro.edge.peers.listener")
 HANDOVER_GRACE_S = 0.5
 """How long requests in flight keep the cache at a restart, while new connections wait."""
 HANDOVER_COPY_BYTES_MAX = 1 << 30
@@ -85,7 +85,7 @@ RESTORE_WAIT_S = 1.0
 
 
 class AdminPort(Protocol):
-    """The interface of `neuro.admin.server.AdminServer`, which is in a higher layer."""
+    """The interface of `neuro.server.admin.server.AdminServer`, which is in a higher layer."""
 
     def bind(self, address: Address) -> socket.socket: ...
     def serve(
@@ -254,7 +254,7 @@ class Node(Service):
         """Start the control plane and enable cache sharing, if the node has a cluster."""
         if not self._config.cluster.enabled or self._directory.is_read_only:
             return None
-        from neuro.peers.listener import PeerListener  # noqa: PLC0415  (cluster only)
+        from neuro.edge.peers.listener import PeerListener  # noqa: PLC0415  (cluster only)
 
         listener = PeerListener(self._config)
         self._service_stack.callback(listener.close)

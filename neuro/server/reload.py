@@ -3,7 +3,7 @@
 Compares the new configuration with the active one, applies the options that can change without a
 restart, and logs an audit event. A reload is atomic: everything is prepared before it is used, and
 a failure keeps the old configuration. Changed shared sections then become a revision, unless they
-conflict with one; see `neuro.rollout.file_importer`.
+conflict with one; see `neuro.features.rollout.file_importer`.
 """
 
 from __future__ import annotations

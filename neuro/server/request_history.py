@@ -89,7 +89,7 @@ class RequestHistory(Service):
     async def query(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
         """Yield an empty string, and then the result's tables and an error as a JSON array.
 
-        This is the form that `neuro.peers.access_log_relay` carries between nodes.
+        This is the form that `neuro.edge.peers.access_log_relay` carries between nodes.
 
         Args:
             parameters: `selection` is a `Selection` as a JSON array.

@@ -20,8 +20,7 @@ if TYPE_CHECKING:
 HOST: Final = "127.0.0.1"
 TIMEOUT_S: Final = 10.0
 HIT_TRIES: Final = 3
-"""Requests needed to see a hit: one more than a node needs to cache a copy (neuro.peers.settings).
-"""
+"""Requests needed to see a hit: one more than a node needs to cache a peer's copy."""
 
 
 @dataclass(frozen=True)

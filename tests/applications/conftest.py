@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.applications.harness import Site, open_site
-from tests.operations.web.browser import open_browser
+from tests.web.browser import open_browser
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator

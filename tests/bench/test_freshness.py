@@ -10,7 +10,7 @@ from bench.freshness.caches import Nginx, replay_neurocache, skip_warm_up
 from bench.freshness.site import apply_edits, make_site
 from bench.prediction.log_formats import generated
 from bench.simulation.log_clients import LogClients
-from neuro.learning.sessions.access_log_parser import AccessRecord
+from neuro.features.learning.sessions.access_log_parser import AccessRecord
 
 
 def test_checks_avoid_first_waits_and_follow_edits_that_a_plugin_misses() -> None:

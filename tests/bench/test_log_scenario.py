@@ -7,7 +7,7 @@ from bench.simulation.log_scenario import make_scenario
 from bench.simulation.prediction_annotated_trace import Access
 from bench.simulation.scenario_simulation import OFF, Features, Scenario, Simulation
 from bench.simulation.simulated_cache import CacheCounters
-from neuro.learning.sessions.access_log_parser import AccessRecord
+from neuro.features.learning.sessions.access_log_parser import AccessRecord
 
 
 def make_site() -> Scenario:

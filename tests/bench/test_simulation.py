@@ -10,7 +10,7 @@ import pytest
 from bench.simulation.prediction_annotated_trace import Access, Traffic, annotate
 from bench.simulation.scenario_simulation import OFF, Conditions
 from bench.simulation.simulated_origin import SimulatedOrigin
-from neuro.learning.train.confidence_interval import find_bounds
+from neuro.features.learning.train.confidence_interval import find_bounds
 from tests.bench.scenario_sampler import KINDS, sample_scenario, sample_times
 
 

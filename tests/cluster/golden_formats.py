@@ -22,12 +22,12 @@ from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.features.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.kvstore.log import snapshot_format, wal_format
 from neuro.kvstore.replica.feature_versions import FIRST_VERSION
 from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.kvstore.state_machine import commands as keys
 from neuro.kvstore.transport import codec, frames
-from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from neuro.raft import messages as kinds
 

@@ -15,6 +15,7 @@ import pytest
 from neuro.cluster.metadata import commands as metadata_commands
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.engine.cache.purge_rule import Purge
+from neuro.features.purge.log import LocalPurgeLog
 from neuro.framing import FrameDecoder
 from neuro.kvstore.log import snapshot_format, wal_format
 from neuro.kvstore.log.snapshot_format import SnapshotCorrupt, SnapshotReader
@@ -25,7 +26,6 @@ from neuro.kvstore.state_machine import snapshot_codec
 from neuro.kvstore.state_machine.state import State
 from neuro.kvstore.transport import frames
 from neuro.kvstore.transport.channel import MessageMalformed
-from neuro.purge.log import LocalPurgeLog
 from neuro.raft import Configuration, HardState
 from neuro.raft.types import SnapshotMeta
 from tests.cluster import golden_formats as former

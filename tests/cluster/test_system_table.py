@@ -12,10 +12,10 @@ from neuro.cluster.metadata import owners
 from neuro.cluster.metadata.limits import SYSTEM_VALUE_BYTES_MAX
 from neuro.cluster.metadata.system_table import ANY_REVISION, SystemValues
 from neuro.cluster.system.cluster_table import ClusterTable
+from neuro.features.learning.gpt.model_file import MODEL_BYTES_MAX
+from neuro.features.learning.train.model_sync import MODELS_MAX
+from neuro.features.rollout.state_machine import KEPT_BYTES_MAX
 from neuro.kvstore.state_machine.command_result import CommandRejected
-from neuro.learning.gpt.model_file import MODEL_BYTES_MAX
-from neuro.learning.train.model_sync import MODELS_MAX
-from neuro.rollout.state_machine import KEPT_BYTES_MAX
 
 
 @pytest.mark.parametrize("size_bytes", [1, SYSTEM_VALUE_BYTES_MAX])

@@ -18,9 +18,9 @@ from pathlib import Path
 
 import pytest
 
+from neuro.edge.peers.settings import SharingRules
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.kvstore.replica.feature_versions import FIRST_VERSION, VARIABLE, VERSION
-from neuro.peers.settings import SharingRules
 from neuro.testbed.http_client import fetch
 from tests.support.balancer import HOST, Balancer, Page, is_hit, purge, run_balanced_cluster
 from tests.support.cluster import Cluster

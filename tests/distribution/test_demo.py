@@ -15,12 +15,12 @@ import pytest
 from playwright.async_api import Browser, Page, expect
 
 from neuro.testbed.http_client import fetch
-from tests.operations.web import browser as web
 from tests.support.demo import RunningDemo, running_demo
 from tests.support.node_process import DEADLINE_S, SLOW_POLL_S, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.program import find_single_binary
 from tests.support.programs import environment_program
+from tests.web import browser as web
 
 pytestmark = pytest.mark.slow
 

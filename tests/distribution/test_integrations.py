@@ -10,9 +10,9 @@ import httpx
 import pytest
 import yaml
 
-from neuro.admin.app import make_app
-from neuro.api.routing import AdminRoute
 from neuro.cli.main import main
+from neuro.edge.api.routing import AdminRoute
+from neuro.server.admin.app import make_app
 from tests.distribution.scripts import load
 from tests.support.node_process import request, running_origin, served, wait_until
 from tests.support.ports import own_address

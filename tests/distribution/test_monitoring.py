@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.operations.cli.parsing import parse
-from tests.operations.telemetry.samples import collect_all, make_metrics
+from tests.cli.parsing import parse
 from tests.support.repository import ROOT
+from tests.telemetry.samples import collect_all, make_metrics
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from curl_cffi import CurlHttpVersion, requests
 
-from tests.engine.images.samples import PHOTO, SITE, decode
+from tests.features.images.samples import PHOTO, SITE, decode
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import DEADLINE_S, served
 from tests.support.program import find_single_binary

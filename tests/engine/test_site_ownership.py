@@ -16,11 +16,11 @@ import pytest
 import pytest_asyncio
 
 from neuro.config.load import load_config
+from neuro.edge.sites.site_identity import FILE_NAME
 from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
 from neuro.native import Slab
 from neuro.server.edge_settings import EdgeSettingsBuilder, make_edge_settings
-from neuro.sites.site_identity import FILE_NAME
 from tests.engine.engine_driver import listen_settings
 from tests.support.assembled_edge import AssembledEdge
 from tests.support.edge import MIB, Edge, poll_until

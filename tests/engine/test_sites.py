@@ -19,6 +19,8 @@ from hypothesis import strategies as st
 from neuro.config.sites.rules import BypassRule, CorsConfig, RewriteRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.edge.sites.host_routing import HostTable, encode_sites
+from neuro.edge.sites.site_rules import SiteRules
 from neuro.engine.cache.key import site_key, target_of
 from neuro.engine.dry_run import dry_run
 from neuro.engine.http.headers import Headers
@@ -26,8 +28,6 @@ from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import InvalidArgument
 from neuro.native import ANY_COOKIE
-from neuro.sites.host_routing import HostTable, encode_sites
-from neuro.sites.site_rules import SiteRules
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.http.caching_rules import ignores_all
 from tests.support.edge import site_rules

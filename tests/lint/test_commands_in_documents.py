@@ -10,11 +10,11 @@ import typer
 
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS
+from tests.cli.parsing import parse_context
 from tests.lint.document_commands import (
     DOCUMENTS,
     find_commands,
 )
-from tests.operations.cli.parsing import parse_context
 from tests.support.repository import name_of
 
 if TYPE_CHECKING:

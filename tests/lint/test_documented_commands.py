@@ -26,16 +26,16 @@ LEFT_OUT = {
     "ctl log": "follows until it is ended",
     "ctl site top": "follows, or looks for ten seconds",
     "ctl members": "needs other machines",
-    "ctl join-token": "needs a cluster with a managed CA; tests/operations/cli/test_join.py runs it",
-    "ctl ca issue --client": "needs a cluster with a managed CA; tests/operations/cli/test_backup.py runs it",
+    "ctl join-token": "needs a cluster with a managed CA; tests/cli/test_join.py runs it",
+    "ctl ca issue --client": "needs a cluster with a managed CA; tests/cli/test_backup.py runs it",
     **{
-        f"ctl config {verb}": "needs a cluster configuration; covered in tests/cluster/rollout"
+        f"ctl config {verb}": "needs a cluster configuration; covered in tests/features/rollout"
         for verb in ("get", "push", "history", "diff", "rollback")
     },
-    "ctl warm": "needs an origin; tests/learning/prefetch/test_warming.py runs it",
+    "ctl warm": "needs an origin; tests/features/learning/prefetch/test_warming.py runs it",
     "ctl predict model train": "needs old logs",
     "ctl predict model activate": "needs a trained model",
-    "ctl cluster restore": "needs a stopped node; tests/operations/cli/test_backup.py runs it",
+    "ctl cluster restore": "needs a stopped node; tests/cli/test_backup.py runs it",
     "ctl cluster verify": "needs a member that is stopped",
 }
 """Skipped commands, keyed by their first arguments, with the reason."""

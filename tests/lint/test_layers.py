@@ -22,29 +22,33 @@ from tests.support.repository import ROOT, name_of, sources
 NEURO = ROOT / "neuro"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
-ADMIN_API = {"admin", "api", *(str(file.relative_to(NEURO)) for file in NEURO.glob("*/*routes.py"))}
+ADMIN_API = {
+    "server/admin",
+    "edge/api",
+    *(str(file.relative_to(NEURO)) for file in NEURO.glob("features/*/*routes.py")),
+}
 
 ALLOWED_IMPORTERS = {
     "neuro._core": {"native.py", "framing.py"},
-    "dns": {"cli/local/dns_delegation.py", "tls/dns_challenge_worker.py"},
+    "dns": {"cli/local/dns_delegation.py", "features/tls/dns_challenge_worker.py"},
     "fastapi": ADMIN_API,
-    "lexicon": {"tls/dns_challenge_worker.py"},
-    "onnx": {"learning/gpt/pretraining.py"},
+    "lexicon": {"features/tls/dns_challenge_worker.py"},
+    "onnx": {"features/learning/gpt/pretraining.py"},
     "onnxruntime": set(),
     "prometheus_client": {"telemetry/metrics.py", "telemetry/metrics_docs_generator.py"},
-    "pydantic": {*ADMIN_API, "advice/report.py"},
-    "pydantic_core": {"admin", "api"},
-    "pyvips": {"images/worker.py"},
+    "pydantic": {*ADMIN_API, "features/advice/report.py"},
+    "pydantic_core": {"server/admin", "edge/api"},
+    "pyvips": {"features/images/worker.py"},
     "rich": {"cli"},
-    "starlette": {"admin", "api", "files/responses.py", "files/versions.py"},
+    "starlette": {"server/admin", "edge/api", "edge/files/responses.py", "edge/files/versions.py"},
     "torch": {
-        "learning/eviction/training.py",
-        "learning/gpt",
-        "learning/ppo/ppo.py",
-        "learning/ppo/reference.py",
-        "learning/train",
+        "features/learning/eviction/training.py",
+        "features/learning/gpt",
+        "features/learning/ppo/ppo.py",
+        "features/learning/ppo/reference.py",
+        "features/learning/train",
     },
-    "uvicorn": {"admin", "files/worker.py", "server"},
+    "uvicorn": {"edge/files/worker.py", "server"},
     "uvloop": {"server", "cli", "testbed"},
 }
 """For each package, the only modules in neuro/ that may import it."""
@@ -141,7 +145,9 @@ def test_dependencies_are_declared_and_used() -> None:
     for requirement in (*PROJECT["project"]["dependencies"], *optional):
         name = re.split(r"[<>=!~\[; ]", requirement)[0]
         declared.add(PUBLIC_PACKAGES.get(name, name))
-    used = defaultdict(set, onnxruntime={"neuro/learning/gpt/onnx_runtime.py"})  # As a C library.
+    used = defaultdict(
+        set, onnxruntime={"neuro/features/learning/gpt/onnx_runtime.py"}
+    )  # As a C library.
     for file, names in find_product_imports().items():
         for name in names:
             top = name.split(".")[0]
@@ -183,7 +189,7 @@ sys.exit(f"loaded: {{heavy}}" if heavy else 0)
 
 def test_features_start_without_loading_their_routes() -> None:
     code = (
-        "import sys, neuro.admin.server, neuro.server.lifecycle\n"
+        "import sys, neuro.server.admin.server, neuro.server.lifecycle\n"
         "assert not {'fastapi', 'pydantic'} & set(sys.modules)"
     )
     subprocess.run([sys.executable, "-c", code], check=True)

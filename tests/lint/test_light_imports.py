@@ -28,9 +28,8 @@ HEAVY = [
     "neuro.native",
     "neuro._core",
     "neuro.server",
-    "neuro.admin",
     "neuro.engine",
-    "neuro.sites",
+    "neuro.edge.sites",
     "neuro.config",
     "neuro.raft",
     "cryptography",
@@ -67,7 +66,7 @@ def test_a_light_command_loads_nothing_heavy(args: list[str], needed: set[str]) 
     assert loaded[0] == "modules"
     assert "neuro.cli.main" in loaded
     assert not (set(HEAVY) - needed) & set(loaded)
-    assert not [name for name in loaded if re.fullmatch(r"neuro\.\w+\.status", name)]
+    assert not [name for name in loaded if re.fullmatch(r"neuro\.features\.\w+\.status", name)]
 
 
 def test_the_check_would_see_a_heavy_module() -> None:

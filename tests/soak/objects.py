@@ -28,7 +28,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from neuro.objects.stored_objects import format_etag
+from neuro.features.objects.stored_objects import format_etag
 from neuro.util.units import Address
 from tests.support.cluster import Cluster
 from tests.support.etcd_server import enter_etcd

@@ -39,7 +39,7 @@ frozen-disk) # serve hits and misses while the file system is frozen for FREEZE_
     FREEZE_S=${FREEZE_S:-60} pytest -k while_the_disk_is_frozen tests/engine/disk/test_faults.py
     ;;
 purge-lag) # check that a node without a quorum, or with a frozen disk, revalidates and serves hits for FAULT_S (60) seconds; needs root
-    FAULT_S=${FAULT_S:-60} pytest -m slow tests/engine/purge/test_forced_revalidation.py
+    FAULT_S=${FAULT_S:-60} pytest -m slow tests/features/purge/test_forced_revalidation.py
     ;;
 ranges) # send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
     $python -m tests.soak.stress ranges --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
@@ -57,7 +57,7 @@ protocols) # fuzz QUIC, HTTP/3 and HTTP/2 as state machines in the engine simula
     ;;
 rules) # fuzz the site rules and origin responses with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
     NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_FUZZ_RUNS=${FUZZ_RUNS:-5000000} pytest -s -m slow \
-        tests/engine/rules/test_engine_fuzz.py
+        tests/edge/sites/test_engine_fuzz.py
     ;;
 sharing) # test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
     $python -m tests.soak.stress sharing --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}

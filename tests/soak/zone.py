@@ -29,11 +29,11 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from neuro.dns.zone import messages
+from neuro.features.dns.zone import messages
 from neuro.testbed.detached_processes import find_orphans
 from neuro.util.linux_process import find_worker_pid
-from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
-from tests.cluster.dns.sample_zone import break_queries
+from tests.features.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
+from tests.features.dns.sample_zone import break_queries
 from tests.soak.join import Machines, Site, find_lines
 from tests.soak.zone_servers import BIND, PACKAGES, PEERS, UNBOUND, World
 from tests.support.networks import NamespaceNetwork

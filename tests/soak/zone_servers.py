@@ -11,8 +11,8 @@ import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from neuro.dns.zone import messages
-from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, send_query
+from neuro.features.dns.zone import messages
+from tests.features.dns.dns_client import WWW, ZONE, pack_query, send_query
 from tests.support.node_process import wait_until
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import httpx
 
-from neuro.admin.server import AdminServer
 from neuro.config import load_config
 from neuro.engine.http.bearer_auth import Tokens
+from neuro.server.admin.server import AdminServer
 from neuro.server.node import Node
 from tests.support.http_client import make_http_client
 

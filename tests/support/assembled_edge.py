@@ -12,18 +12,18 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from neuro.edge.feature import Features
+from neuro.edge.peers.member_queries import MemberQueries
+from neuro.edge.peers.node_requests import POPULAR_KEYS_PATH
+from neuro.edge.peers.service import PeerServiceParts
 from neuro.edge.service import EdgeService
 from neuro.engine.cache import Outcome
 from neuro.engine.client_exchange import ClientExchange
 from neuro.engine.http.headers import Headers
 from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
-from neuro.explain.feature import ExplainFeature
-from neuro.learning.feature import PredictionFeature
-from neuro.peers.member_queries import MemberQueries
-from neuro.peers.node_requests import POPULAR_KEYS_PATH
-from neuro.peers.service import PeerServiceParts
-from neuro.purge.feature import PurgeFeature
+from neuro.features.explain.feature import ExplainFeature
+from neuro.features.learning.feature import PredictionFeature
+from neuro.features.purge.feature import PurgeFeature
 from neuro.server.assembly import FEATURES, NodeParts, start_features
 from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
 from neuro.util.clock import Clock, SystemClock

@@ -18,6 +18,7 @@ import pytest_asyncio
 from neuro.config.schema import ObjectsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.edge.peers.service import PeerServiceParts
 from neuro.engine.settings import (
     EdgeLimits,
     EdgeSettings,
@@ -30,7 +31,6 @@ from neuro.engine.settings import (
 )
 from neuro.engine.storage import ObjectStore
 from neuro.native import Slab
-from neuro.peers.service import PeerServiceParts
 from neuro.telemetry.stat_declarations import read_counter
 from neuro.util.clock import Clock
 from tests.engine.engine_driver import listen_settings
@@ -273,7 +273,7 @@ def start_edge() -> Callable[..., contextlib.AbstractAsyncContextManager[Edge]]:
 @pytest.fixture
 def patient_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lengthen the peer timeouts like `CALM`, so that a stalled loop does not cause a failover."""
-    monkeypatch.setattr("neuro.peers.connections.TIMEOUTS", CALM)
+    monkeypatch.setattr("neuro.edge.peers.connections.TIMEOUTS", CALM)
 
 
 async def poll_until(condition: Callable[[], bool], timeout_s: float = DEADLINE_S) -> None:

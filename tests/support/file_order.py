@@ -13,20 +13,20 @@ from tests.support.repository import ROOT
 BUILD_LOCK = ROOT / "build" / "out" / "program.lock"
 LONGEST_FILES = (
     "tests/applications/differential/test_differential.py",
-    "tests/operations/testbed/test_local_cluster.py",
-    "tests/learning/train/test_model_end_to_end.py",
-    "tests/learning/train/test_training.py",
-    "tests/operations/server/test_handover.py",
-    "tests/operations/tls/test_dns_challenge.py",
+    "tests/testbed/test_local_cluster.py",
+    "tests/features/learning/train/test_model_end_to_end.py",
+    "tests/features/learning/train/test_training.py",
+    "tests/server/test_handover.py",
+    "tests/features/tls/test_dns_challenge.py",
     "tests/cluster/test_faults.py",
-    "tests/operations/server/test_supervisor.py",
+    "tests/server/test_supervisor.py",
     "tests/applications/browser/test_browser_differential.py",
     "tests/cluster/backends/test_control_plane.py",
-    "tests/operations/server/test_changes_during_restart.py",
-    "tests/cluster/peers/test_object_histories.py",
+    "tests/server/test_changes_during_restart.py",
+    "tests/edge/peers/test_object_histories.py",
     "tests/cluster/test_three_nodes.py",
-    "tests/operations/health/test_member_faults.py",
-    "tests/operations/cli/test_backup.py",
+    "tests/server/health/test_member_faults.py",
+    "tests/cli/test_backup.py",
 )
 """By elapsed time, with files that mostly wait between those that need the CPU."""
 

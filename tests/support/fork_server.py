@@ -30,8 +30,8 @@ _MESSAGE_BYTES_MAX = 1 << 18
 _PRELOADED = (
     "neuro.cli.main",
     "neuro.cli.serve",
-    "neuro.admin.app",
-    "neuro.admin.server",
+    "neuro.server.admin.app",
+    "neuro.server.admin.server",
     "neuro.server.lifecycle",
     "neuro.server.supervisor.supervisor",
     "neuro.server.supervisor.template",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from neuro.learning.gpt.model_file import Model, encode_model, read_pretrained
+from neuro.features.learning.gpt.model_file import Model, encode_model, read_pretrained
 
 
 def make_model(label: str) -> bytes:

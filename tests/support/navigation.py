@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from neuro import native
-from neuro.learning.sessions.object_reader import ObjectReader
+from neuro.features.learning.sessions.object_reader import ObjectReader
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from neuro.parsing.html_references import find_references, parse_markup
-from neuro.parsing.parser import Parser
-from neuro.parsing.references import DOCUMENT_BYTES_MAX, References
+from neuro.edge.parsing.html_references import find_references, parse_markup
+from neuro.edge.parsing.parser import Parser
+from neuro.edge.parsing.references import DOCUMENT_BYTES_MAX, References
 from tests.support.waiting import DEADLINE_S
 
 

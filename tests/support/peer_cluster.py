@@ -20,10 +20,10 @@ from neuro import native
 from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, NodeInfo, hash_key
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.edge.peers.service import PeerServiceParts
+from neuro.edge.peers.settings import SharingRules
+from neuro.edge.peers.topology import PeerRoute
 from neuro.engine.cache.rendezvous_hash import rank_nodes
-from neuro.peers.service import PeerServiceParts
-from neuro.peers.settings import SharingRules
-from neuro.peers.topology import PeerRoute
 
 SITE_KEY = b"http://site.test"
 HOLDING_COUNT = 4_194_304  # NC_DIRECTORY_COUNTER_COUNT

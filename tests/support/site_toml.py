@@ -10,9 +10,9 @@ from typing import Any
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import read_sites
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.edge.sites.rule_table import Decision
+from neuro.edge.sites.site_rules import SiteRules
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.sites.rule_table import Decision
-from neuro.sites.site_rules import SiteRules
 
 _HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
 

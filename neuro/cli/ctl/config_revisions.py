@@ -24,7 +24,7 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
-    from neuro.rollout.status import Pushed, RevisionRow, Revisions, RevisionText
+    from neuro.features.rollout.status import Pushed, RevisionRow, Revisions, RevisionText
 
 POLL_S: Final = 0.1
 SUBMIT_TIMEOUT_MS: Final = 360_000

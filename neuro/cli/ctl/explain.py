@@ -13,7 +13,7 @@ from neuro.cli.output_formats import escape, print_json
 from neuro.cli.typer_extensions import App
 
 if TYPE_CHECKING:
-    from neuro.explain.status import (
+    from neuro.features.explain.status import (
         CacheEvent,
         Decision,
         EvictionState,

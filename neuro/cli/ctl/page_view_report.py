@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from neuro.learning.status.checks import SiteChecks
-    from neuro.learning.status.page_views import PageViewReport
+    from neuro.features.learning.status.checks import SiteChecks
+    from neuro.features.learning.status.page_views import PageViewReport
 
 _SHOWN_MAX: Final = 20
 

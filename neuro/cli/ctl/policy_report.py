@@ -5,7 +5,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from neuro.learning.status.policy import (
+    from neuro.features.learning.status.policy import (
         Learning,
         LearningCurvePoint,
         Policy,

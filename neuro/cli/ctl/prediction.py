@@ -16,7 +16,13 @@ from neuro.errors import AdminRejected
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.learning.status.prediction import Next, Outcomes, Prediction, Successor, Training
+    from neuro.features.learning.status.prediction import (
+        Next,
+        Outcomes,
+        Prediction,
+        Successor,
+        Training,
+    )
     from neuro.telemetry.schemas.node_stats import LearningCpu
 
 _COLUMNS: Final = ("share", "state", "url")

@@ -1,7 +1,7 @@
 """`neurocache ctl predict model`: train GPT-2 prediction models and manage those of a cluster.
 
-Training runs locally, in a child process (neuro.learning.train.gpt_job). The other subcommands call
-the admin API of one node, and apply to its whole cluster.
+Training runs locally, in a child process (neuro.features.learning.train.gpt_job). The other
+subcommands call the admin API of one node, and apply to its whole cluster.
 """
 
 import json
@@ -30,7 +30,7 @@ from neuro.errors import AdminError
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.learning.status.prediction import KnownModel
+    from neuro.features.learning.status.prediction import KnownModel
 
 _COLUMNS: Final = (
     "model",

@@ -11,7 +11,7 @@ from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App, fail
 
 if TYPE_CHECKING:
-    from neuro.purge.status import PurgeNodes, PurgeReport
+    from neuro.features.purge.status import PurgeNodes, PurgeReport
 
 
 app = App()

@@ -240,7 +240,7 @@ def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
 
 def _purge_all(directory: Path) -> None:
     """Purge the node's cache, which may hold responses that were purged on other nodes."""
-    from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+    from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 
     path = directory.resolve().parent / PURGE_LOG_NAME
     if path.exists():

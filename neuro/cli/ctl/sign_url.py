@@ -45,7 +45,7 @@ def sign_url(
 ) -> None:
     """Print a signed URL for a site that has `[site.signed]`."""
     from neuro.config.secret import read_secret  # noqa: PLC0415 (slow to import)
-    from neuro.sites.signed_urls import sign  # noqa: PLC0415
+    from neuro.edge.sites.signed_urls import sign  # noqa: PLC0415
 
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname or not parts.path:

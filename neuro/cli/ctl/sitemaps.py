@@ -16,8 +16,8 @@ from typing import IO, Final
 from urllib.parse import urlsplit
 
 import neuro
+from neuro.edge.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, parse_sitemap
 from neuro.errors import NeuroCacheError
-from neuro.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, parse_sitemap
 from neuro.util.url_encoding import HTTP_URL, encode_url
 
 SITEMAPS_MAX: Final = 1_000

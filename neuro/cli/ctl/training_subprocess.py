@@ -1,7 +1,7 @@
 """Running the job of `ctl predict model train`.
 
-Training needs PyTorch and takes minutes, so it runs in a child process (see neuro.learning) that
-reports its progress as JSON lines.
+Training needs PyTorch and takes minutes, so it runs in a child process (see
+neuro.features.learning) that reports its progress as JSON lines.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from neuro.cli.admin_client import AdminClient
-    from neuro.learning.status.prediction import Pattern
+    from neuro.features.learning.status.prediction import Pattern
 
 _HINTS: Final = {
     "too_little": "pass more access logs, or wait until the node has recorded more sessions",
@@ -94,7 +94,7 @@ def fail_training(last: Mapping[str, Any]) -> NoReturn:
 
 def _run_job(args: Sequence[str], steps: Mapping[str, str], nice: int) -> dict[str, Any]:
     """Run the job with a progress bar, and return its last message; see `run_training`."""
-    from neuro.learning.train.job_process import JobProcess  # noqa: PLC0415 (keeps `ctl` fast)
+    from neuro.features.learning.train.job_process import JobProcess  # noqa: PLC0415 (keeps `ctl` fast)
 
     with _showing_progress(steps) as show:
 

@@ -252,7 +252,7 @@ def validate(
             loaded = loaded.with_shared(None).require_dependencies()
     except ConfigError as error:
         _fail_invalid(error)
-    from neuro.tls.certificate_store import validate_certificates  # noqa: PLC0415  (slow import)
+    from neuro.features.tls.certificate_store import validate_certificates  # noqa: PLC0415  (slow import)
 
     try:
         validate_certificates(loaded.config.https)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from dns.rrset import RRset
 
-    from neuro.dns.status import Dns
+    from neuro.features.dns.status import Dns
 
 PORT: Final = 53
 TIMEOUT_S: Final = 3.0

@@ -17,8 +17,8 @@ from email.utils import mktime_tz, parsedate_tz
 from typing import TYPE_CHECKING, Final
 
 from neuro.cli.local.config_loading import TIMEOUT_MS
+from neuro.edge.origins.bucket import encode_bucket
 from neuro.native import call_caching_rule
-from neuro.origins.bucket import encode_bucket
 
 if TYPE_CHECKING:
     from neuro.config.sites.bucket import Credentials

@@ -36,9 +36,9 @@ from neuro.util.units import format_age, format_size_rounded
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from neuro.advice.status import SiteAdvice
     from neuro.cli.node_status import Status
     from neuro.config import Config
+    from neuro.features.advice.status import SiteAdvice
 
 Level = Literal["info", "ok", "warn", "fail"]
 
@@ -378,7 +378,7 @@ def check_origins(config: Config) -> Iterator[CheckResult]:
 def _check_directories(config: Config) -> Iterator[CheckResult]:
     import asyncio  # noqa: PLC0415  (slow import)
 
-    from neuro.files.servers import probe_directory  # noqa: PLC0415  (slow import)
+    from neuro.edge.files.servers import probe_directory  # noqa: PLC0415  (slow import)
 
     for (url, fallback), directory in collect_directories(config).items():
         try:
@@ -543,7 +543,7 @@ def check_https(config: Config) -> Iterator[CheckResult]:
     if isinstance(source, str):
         return
     from neuro.cluster.pki.cert_renewal import is_expiring_soon  # noqa: PLC0415  (slow import)
-    from neuro.tls.pem import read_certificates  # noqa: PLC0415  (slow import)
+    from neuro.features.tls.pem import read_certificates  # noqa: PLC0415  (slow import)
 
     try:
         certificates = read_certificates(source)

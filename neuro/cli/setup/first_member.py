@@ -40,11 +40,11 @@ from neuro.config.revision import (
 )
 from neuro.config.shared_sections import digest_settings
 from neuro.errors import StartError
+from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.features.rollout.revision_store import read_stable_revision, write_files
 from neuro.kvstore.log import offline_recovery
 from neuro.kvstore.log.filesystem_interface import RealDisk
 from neuro.kvstore.replica.interfaces import format_member_address
-from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
-from neuro.rollout.revision_store import read_stable_revision, write_files
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:

@@ -34,8 +34,8 @@ from neuro.cluster.join.join_token import (
 )
 from neuro.cluster.pki.ca import encode_key, read_key
 from neuro.config.revision import is_shared
+from neuro.edge.peers.round_trips import measure_round_trips
 from neuro.engine.settings import OriginSettings
-from neuro.peers.round_trips import measure_round_trips
 from neuro.raft import Options
 from neuro.util.units import format_address, parse_address
 

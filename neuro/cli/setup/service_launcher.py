@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.cli.node_status import Status
+    from neuro.features.tls.status import AcmeOrder
     from neuro.telemetry.schemas.kv_stats import Store
-    from neuro.tls.status import AcmeOrder
 
 UNIT: Final = "neurocache.service"
 USER: Final = "neurocache"

@@ -10,9 +10,9 @@ from neuro.cli.error_output import print_warnings
 from neuro.cli.setup.install_layout import quote, write_file
 from neuro.config import load_config
 from neuro.errors import NeuroCacheError, StartError
+from neuro.features.tls.certificate_store import validate_certificates
 from neuro.server.config_file_digests import digest_named_files
 from neuro.server.supervisor.privileges import change_owner, find_user, switch_user
-from neuro.tls.certificate_store import validate_certificates
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

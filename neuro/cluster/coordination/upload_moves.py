@@ -1,7 +1,7 @@
 """Moves the uploaded objects of a node to other nodes before it is removed or rebuilt.
 
 The node is marked as leaving in the object table. Its copies then no longer count, so
-`neuro.objects.object_repair` replaces them, and new writes store enough copies elsewhere.
+`neuro.features.objects.object_repair` replaces them, and new writes store enough copies elsewhere.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Access patterns: per-client URL sequences that nodes share to train the prefetch model.
 
 This module defines the type, its encoding and the sharing interface.
-`neuro.learning.sessions.access_patterns` removes client identities and private URLs before a
-pattern is created. Like `control_plane_interfaces`, it is shared by the cache and the cluster.
+`neuro.features.learning.sessions.access_patterns` removes client identities and private URLs before
+a pattern is created. Like `control_plane_interfaces`, it is shared by the cache and the cluster.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Schema of the `[https]` section, and the parser for the value of `--tls`.
 
-Certificates themselves are loaded by `neuro.tls`.
+Certificates themselves are loaded by `neuro.features.tls`.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)

@@ -1,7 +1,7 @@
 """Conditions that select the requests and responses to which a site rule applies.
 
-Every kind of rule takes the same conditions. `neuro.sites.compiler` encodes them for the engine,
-which evaluates them in zig/src/rules/condition.zig.
+Every kind of rule takes the same conditions. `neuro.edge.sites.compiler` encodes them for the
+engine, which evaluates them in zig/src/rules/condition.zig.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Schemas of a site's rule tables, such as `[[site.ttl]]` and `[[site.bypass]]`.
 
-`neuro.sites` compiles them and matches requests. Files that a rule references are read once during
-validation, so that a missing file is a configuration error instead of a failed request.
+`neuro.edge.sites` compiles them and matches requests. Files that a rule references are read once
+during validation, so that a missing file is a configuration error instead of a failed request.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)

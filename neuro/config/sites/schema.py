@@ -1,6 +1,7 @@
 """Schema of `[[site]]`: host names, origins, cache key and rules.
 
-A `SiteConfig` is immutable. `neuro.sites` compiles it into the rules that are applied to requests.
+A `SiteConfig` is immutable. `neuro.edge.sites` compiles it into the rules that are applied to
+requests.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)

@@ -32,7 +32,7 @@ def site_key(
 ) -> bytes:
     """Build the primary cache key of a URL that the site's key settings have been applied to.
 
-    `neuro.sites.rule_table.RuleTable.make_key` applies them.
+    `neuro.edge.sites.rule_table.RuleTable.make_key` applies them.
 
     Args:
         authority: Host and optional port, already normalized by the HTTP parser.

@@ -1,10 +1,10 @@
 """Health of the origins as seen from this node, for status output, alerts and the choice of peers.
 
-Circuit breakers and health checks (`neuro.origins`) decide where requests go, and a single origin
-has neither by default. This module therefore watches the request counters. If requests fail without
-any response, it opens test connections until one succeeds, so that the result stays correct after
-the traffic has stopped. An origin without failures is probed only in a cluster: once when it is
-new, and whenever another member reports it down. A new directory is always probed.
+Circuit breakers and health checks (`neuro.edge.origins`) decide where requests go, and a single
+origin has neither by default. This module therefore watches the request counters. If requests fail
+without any response, it opens test connections until one succeeds, so that the result stays correct
+after the traffic has stopped. An origin without failures is probed only in a cluster: once when it
+is new, and whenever another member reports it down. A new directory is always probed.
 
 An origin that is idle and healthy is not sampled, so the work does not grow with their number.
 """

@@ -9,7 +9,7 @@ from collections import Counter
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
-from neuro.peers.node_requests import REQUEST_HISTORY_PATH
+from neuro.edge.peers.node_requests import REQUEST_HISTORY_PATH
 from neuro.telemetry import site_metrics
 from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_period_starts
 from neuro.telemetry.schemas import SCHEMA_VERSION
@@ -21,7 +21,7 @@ from neuro.util.key_parts import split_key
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
 
-    from neuro.peers.member_queries import Replies
+    from neuro.edge.peers.member_queries import Replies
     from neuro.server.reports.services import NodeServices
     from neuro.telemetry.miss_causes import Suggestion
     from neuro.telemetry.request_history_store import Tables

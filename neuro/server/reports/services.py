@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from neuro.edge.feature import Features
+    from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
     from neuro.engine.storage import ObjectStore
-    from neuro.peers.member_queries import MemberQueries
     from neuro.server.access_log_controller import AccessLogController
     from neuro.server.handover_changes import HandoverChanges
     from neuro.server.reload import Reloader

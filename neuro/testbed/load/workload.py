@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urlsplit
 
+from neuro.features.learning.sessions.access_log_parser import AccessLogReader
 from neuro.framing import FrameEncoder
-from neuro.learning.sessions.access_log_parser import AccessLogReader
 from neuro.testbed.errors import LocalClusterError, Unsupported
 
 if TYPE_CHECKING:

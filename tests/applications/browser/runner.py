@@ -21,11 +21,11 @@ from tests.applications.browser.visitor import Observation, Route, perform
 from tests.applications.browser.visits import DOMAINS, DOWNLOAD_SITES, RECIPE_SITES, SITES, Visit
 from tests.applications.differential.deployment import Deployment
 from tests.applications.differential.sites import write_files
-from tests.operations.web.browser import find_key_digest, open_browser
 from tests.support.certificates import make_certificate
 from tests.support.node_process import request
 from tests.support.ports import reserve_ports
 from tests.support.purge_client import purge
+from tests.web.browser import find_key_digest, open_browser
 
 COMPARED = ("url", "headings", "color", "result", "requests")
 CONCURRENT_VISITS = 4

@@ -12,10 +12,10 @@ from neuro.cli.local.doctor_checks import check_buckets
 from neuro.config import Config, load_config
 from neuro.config.revision import find_referenced_files
 from neuro.config.sites.bucket import read_credentials
+from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.errors import ConfigError
 from neuro.native import call_caching_rule
 from neuro.server.edge_settings import make_edge_settings
-from neuro.sites.cache_rules_hash import digest_rules
 from tests.applications.buckets.checks import (
     BucketChecks,
     BucketSite,

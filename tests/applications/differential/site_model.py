@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
-from neuro.sites.signed_urls import sign
+from neuro.edge.sites.signed_urls import sign
 from tests.applications.differential.messages import Request, Response
 from tests.applications.differential.origins import Origins
 from tests.applications.differential.sites import (

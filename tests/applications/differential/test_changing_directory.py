@@ -21,7 +21,7 @@ from tests.applications.differential.deployment import Deployment
 from tests.applications.differential.messages import Request, Response
 from tests.applications.differential.origins import Origins
 from tests.applications.differential.site_model import Site
-from tests.engine.files.trees import point, write
+from tests.edge.files.trees import point, write
 from tests.support.ports import reserve_ports
 from tests.support.program import SOURCES
 

@@ -25,9 +25,9 @@ from neuro.cluster.metadata.control_plane_interfaces import (
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.engine.cache.purge_rule import Purge, parse_selector
+from neuro.features.tls.acme_challenges import ChallengeResponse, ChallengeResponses
 from neuro.kvstore.state_machine import Op as KeyOp
 from neuro.kvstore.state_machine import make_payload
-from neuro.tls.acme_challenges import ChallengeResponse, ChallengeResponses
 from tests.cluster.backends import cluster_fixtures
 from tests.cluster.backends.cluster_fixtures import (
     KEY,

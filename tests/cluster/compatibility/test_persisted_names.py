@@ -23,20 +23,20 @@ from neuro.cluster.join.join_protocol import encode_request
 from neuro.cluster.join.join_token import derive_token_id
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.config import load_config
+from neuro.edge.sites.cache_rules_hash import digest_rules
+from neuro.features.learning.train.model_sync import KnownModel
+from neuro.features.rollout import state_machine
+from neuro.features.rollout.report_exchange import parse_report
+from neuro.features.rollout.revision_store import RevisionStore, pack_record
 from neuro.kvstore.log.member_identity_file import Identity
-from neuro.learning.train.model_sync import KnownModel
-from neuro.rollout import state_machine
-from neuro.rollout.report_exchange import parse_report
-from neuro.rollout.revision_store import RevisionStore, pack_record
 from neuro.server.edge_settings import make_edge_settings
-from neuro.sites.cache_rules_hash import digest_rules
 from tests.support.repository import ROOT
 
 CONSTANTS = {
     # Headers between peers
-    "peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
-    "peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
-    "peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
+    "edge.peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
+    "edge.peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
+    "edge.peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
     "engine.http.caching:RULE_FIELD": b"neurocache-control",
     # Join protocol
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache join response\x00",
@@ -44,25 +44,25 @@ CONSTANTS = {
     # Keys in the Raft log
     "cluster.join.managed_ca:CA_ENTRY": "join/ca",
     "cluster.join.join_server:TOKENS_ENTRY": "join/tokens",
-    "tls.acme_challenges:PREFIX": "acme-challenge/",
-    "tls.acme_challenges:_HTTP": "acme-challenge/http/",
+    "features.tls.acme_challenges:PREFIX": "acme-challenge/",
+    "features.tls.acme_challenges:_HTTP": "acme-challenge/http/",
     "cluster.pki.key_list:FILE_SUFFIX": ".accepted-keys",
     "cluster.metadata.owners:GENERATION.prefix": "generation",
-    "tls.session_tickets:_GENERATION_NAME": "tickets-generation",
-    "tls.acme_challenges:_TLS": "acme-challenge/tls/",
-    "tls.session_tickets:_NAME": "tickets",
-    "rollout.revision_store:_PARTS": "config/part/",
-    "learning.train.model_sync:_KNOWN": "models/catalog/",
-    "learning.counts.erasure:_NAME": "models/erased-prefixes/",
-    "learning.train.gpt_task:_NAME": "models/training",
-    "learning.train.gpt_task:_TRAINER": "models/trainer",
+    "features.tls.session_tickets:_GENERATION_NAME": "tickets-generation",
+    "features.tls.acme_challenges:_TLS": "acme-challenge/tls/",
+    "features.tls.session_tickets:_NAME": "tickets",
+    "features.rollout.revision_store:_PARTS": "config/part/",
+    "features.learning.train.model_sync:_KNOWN": "models/catalog/",
+    "features.learning.counts.erasure:_NAME": "models/erased-prefixes/",
+    "features.learning.train.gpt_task:_NAME": "models/training",
+    "features.learning.train.gpt_task:_TRAINER": "models/trainer",
     # Files in the data directory
-    "origins.health_store:FILE_NAME": "origin-health",
-    "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
-    "learning.train.service:FILE_NAME": "training.json",
-    "learning.ppo.agent:FILE_NAME": "policy.json",
-    "learning.stale.page_comparer:FILE_NAME": "regions.bin",
-    "learning.ppo.agent:FORMAT": "neurocache-policy-1",
+    "edge.origins.health_store:FILE_NAME": "origin-health",
+    "features.rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
+    "features.learning.train.service:FILE_NAME": "training.json",
+    "features.learning.ppo.agent:FILE_NAME": "policy.json",
+    "features.learning.stale.page_comparer:FILE_NAME": "regions.bin",
+    "features.learning.ppo.agent:FORMAT": "neurocache-policy-1",
     "telemetry.request_history_store:FILE_NAME": "requests.sqlite",
     "server.auth_token_loader:TOKEN_NAME": "token",
     "cluster.lifecycle.raft_control_plane:DIRECTORY_NAME": "raft",
@@ -75,14 +75,14 @@ CONSTANTS = {
     "config.revision:DIRECTORY_NAME": "config",
     "config.revision:SAVED_FILE_NAME": "revision",
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
-    "sites.site_identity:FILE_NAME": "site-ids.json",
-    "purge.log:PURGE_LOG_NAME": "purges",
+    "edge.sites.site_identity:FILE_NAME": "site-ids.json",
+    "features.purge.log:PURGE_LOG_NAME": "purges",
     "engine.settings:MODELS_DIRECTORY_NAME": "models",
     "cli.setup.join:_REDEEMED_FILE_NAME": "join-token-id",
     "engine.storage.data_format:FORMAT_FILE_NAME": "format",
     # Format names
     "engine.storage.data_format:FORMAT": "neurocache-data-1",
-    "learning.gpt.model_file:_TAG": b"neurocache-gpt2",
+    "features.learning.gpt.model_file:_TAG": b"neurocache-gpt2",
 }
 JOIN_FIELDS = {
     "cluster/join/join_server.py": (

@@ -22,10 +22,10 @@ from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_list import read_certificate
 from neuro.config import load_config
+from neuro.edge.peers.connections import PeerRejected
+from neuro.edge.peers.listener import identify_node
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context, make_server_context
-from neuro.peers.connections import PeerRejected
-from neuro.peers.listener import identify_node
 from neuro.telemetry.schemas.kv_stats import Store
 from neuro.util.units import Address, parse_address
 from tests.support.certificate_files import write

@@ -23,7 +23,7 @@ from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
     remove,
     running,
 )
-from tests.operations.config.flags import make_flags
+from tests.config.flags import make_flags
 from tests.support.lifecycle import enter_service, exit_service
 from tests.support.waiting import wait_for
 

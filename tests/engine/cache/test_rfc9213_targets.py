@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from neuro.edge.sites.rule_table import Decision, RuleTable
 from neuro.engine.http.caching import response_directives
 from neuro.engine.http.headers import Headers
-from neuro.sites.rule_table import Decision, RuleTable
 from tests.engine.http.caching_rules import Freshness, compute_freshness, evaluate_storability
 
 NOW_S = 1_700_000_000

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.engine.dictionary.dictionary_site import FRESH, HTML, SCRIPT, make_body, run_site
-from tests.operations.web.browser import open_browser
 from tests.support.recording_origin import build_response
+from tests.web.browser import open_browser
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration, pytest.mark.needs("chromium")]
 SIZES = """() => performance.getEntries()

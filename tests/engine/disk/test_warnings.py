@@ -27,12 +27,12 @@ from neuro.server.startup_resources import RestoreLogger, open_store, report_dis
 from neuro.server.supervisor.channel import Channel, Kind
 from neuro.telemetry.stat_declarations import add_stats
 from neuro.util.units import Address
+from tests.config.flags import make_flags
 from tests.engine.slab.slab_driver import MIB, put
-from tests.operations.config.flags import make_flags
-from tests.operations.telemetry.samples import slab_stats
 from tests.support.admin_node import run_admin
 from tests.support.node_process import served, wait_until
 from tests.support.ports import reserve_port
+from tests.telemetry.samples import slab_stats
 
 
 @pytest.fixture

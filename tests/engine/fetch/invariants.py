@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
-from neuro.parsing.content_decoding import decode_start
+from neuro.edge.parsing.content_decoding import decode_start
 from tests.support.edge import run_edge
 from tests.support.site_toml import read_site
 

@@ -6,9 +6,9 @@ import re
 from dataclasses import fields
 
 from neuro.edge.engine_fetches import build_fetch_settings
+from neuro.edge.peers.settings import SharingRules
 from neuro.engine.cache.site_cache_settings import NATIVE_MEMBERS
 from neuro.engine.http.caching import HeuristicRule
-from neuro.peers.settings import SharingRules
 from tests.support.edge import Edge
 from tests.support.repository import ROOT
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, cast
 
+from neuro.edge.sites.rule_table import OriginSettings, RuleTable
 from neuro.engine.cache import SharedCachePolicy
 from neuro.engine.http.caching import (
     DEFAULT_TARGETS,
@@ -12,7 +13,6 @@ from neuro.engine.http.caching import (
 from neuro.engine.http.headers import Header, Headers
 from neuro.engine.http.proxying import IgnoredCookies
 from neuro.native import call_caching_rule
-from neuro.sites.rule_table import OriginSettings, RuleTable
 
 GROUPS_MAX = 64
 GROUP_BYTES_MAX = 128

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from neuro.engine.settings import Certificate
 from neuro.errors import InvalidArgument
-from neuro.tls.pem import make_server_certificate
+from neuro.features.tls.pem import make_server_certificate
 from tests.engine.engine_driver import EngineDriver
 from tests.engine.protocols.tls_transports import (
     Rejected,

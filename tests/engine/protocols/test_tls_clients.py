@@ -13,9 +13,9 @@ from playwright.async_api import Page
 
 from neuro.util.units import Address
 from tests.engine.engine_driver import WAIT_S, EngineDriver
-from tests.operations.web.browser import NEAR, find_key_digest, open_browser
 from tests.support.certificate_files import write
 from tests.support.certificates import make_certificate
+from tests.web.browser import NEAR, find_key_digest, open_browser
 
 OLD, NEW = (make_certificate(subject, "localhost") for subject in ("old.test", "new.test"))
 

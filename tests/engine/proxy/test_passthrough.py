@@ -319,7 +319,7 @@ async def test_handler_that_fails_responses_500_and_the_node_lives_on(
 
     origin.gives(b"/ok", b"fine")
     with monkeypatch.context() as patch:
-        patch.setattr("neuro.objects.object_api.ObjectApi.handle", explode)
+        patch.setattr("neuro.features.objects.object_api.ObjectApi.handle", explode)
         assert (await edge.request(b"DELETE", b"/cache/key")).status == 500
     assert (await edge.get(b"/ok")).body == b"fine"
     assert edge.service.stats()["handler_failures"] == 1

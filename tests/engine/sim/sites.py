@@ -16,13 +16,13 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from neuro.config.load import load_config
 from neuro.edge.engine_fetches import build_fetch_settings
+from neuro.edge.sites.host_routing import encode_sites
+from neuro.edge.sites.site_policy_builder import make_policy, make_rules
 from neuro.engine.abi_constants import encode
 from neuro.server.edge_settings import make_edge_settings
-from neuro.sites.host_routing import encode_sites
-from neuro.sites.site_policy_builder import make_policy, make_rules
 
 if TYPE_CHECKING:
-    from neuro.sites.site import Site
+    from neuro.edge.sites.site import Site
 
 CONFIGURATION_COUNT = 16
 SLICE_BYTES = (8 << 10, 8 << 10, 64 << 10)

@@ -17,7 +17,7 @@ from neuro.kvstore.driver.pending_requests import (
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import Busy, NotLeader
-from tests.kvstore.raft.raft_group import RaftGroup
+from tests.raft.raft_group import RaftGroup
 
 
 def future() -> asyncio.Future[int]:

@@ -17,7 +17,7 @@ const proofStorageKey = () => `proof ${new URL(".", document.baseURI).pathname}`
 
 /**
  * Store the half of the session secret that is not in the cookie. Browsers send cookies to every
- * port of a host, so the cookie alone is not sufficient; see neuro/api/session_store.py.
+ * port of a host, so the cookie alone is not sufficient; see neuro/edge/api/session_store.py.
  */
 export function storeSessionProof(proof: string): void {
   localStorage.setItem(proofStorageKey(), proof);

@@ -1,7 +1,7 @@
 //! The functions of rules/origin that Python calls by name through `nc_caching_call`
 //! (caching_abi.zig).
 //!
-//! They only adapt arguments and results. `Decision.call` in neuro/sites/rule_table.py passes
+//! They only adapt arguments and results. `Decision.call` in neuro/edge/sites/rule_table.py passes
 //! `Evaluated`.
 
 const anonymity = @import("../rules/origin/anonymity.zig");

@@ -25,7 +25,7 @@ pub const Handle = struct { arena: std.heap.ArenaAllocator, site: Site };
 const Bytes = extern struct { data: [*]u8, length: u64 };
 const Error = binary_reader.Error || rule_table.Error || Writer.Error;
 
-/// A request as neuro/sites/rule_table.py encodes it.
+/// A request as neuro/edge/sites/rule_table.py encodes it.
 const EncodedRequest = struct {
     method: []const u8,
     scheme: request_semantics.Scheme,

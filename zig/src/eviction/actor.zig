@@ -1,6 +1,6 @@
 //! The PPO actor: a network with one hidden layer that chooses how long an object may stay.
 //!
-//! neuro/learning/eviction trains it, and `make models` writes pretrained_actor.f32.
+//! neuro/features/learning/eviction trains it, and `make models` writes pretrained_actor.f32.
 
 const std = @import("std");
 

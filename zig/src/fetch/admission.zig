@@ -1,8 +1,8 @@
 //! Gets a connection slot for each attempt at an origin.
 //!
 //! While half of the origin's connections are free, a miss takes a slot directly. Otherwise it
-//! waits in Python's fair queue (neuro/origins/slot_queries.py), which grants a slot or times out.
-//! If Python stalls, only the origin's connection limit applies.
+//! waits in Python's fair queue (neuro/edge/origins/slot_queries.py), which grants a slot or times
+//! out. If Python stalls, only the origin's connection limit applies.
 //!
 //! Every request that Python receives is followed by exactly one release message, so no slot can
 //! leak.

@@ -31,7 +31,7 @@ const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request_semantics.zig").Request;
 const Site = @import("../rules/site_table.zig").Site;
 
-/// These mirror `TAG` and `BUDGET_BYTES` in neuro/learning/actions/speculation_rules.py.
+/// These mirror `TAG` and `BUDGET_BYTES` in neuro/features/learning/actions/speculation_rules.py.
 const tag = "\"neurocache\"";
 const page_bytes_max = 128 << 10;
 

@@ -73,8 +73,8 @@ pub const State = struct {
             @max(request_time_s, object.born()) <= self.round_began_s + round_margin_s;
     }
 
-    /// Return the rules that do not apply; see `Tag` in neuro/sites/compiler.py. The sender has
-    /// admitted the client, and a cacheable request matched no client-specific rule there.
+    /// Return the rules that do not apply; see `Tag` in neuro/edge/sites/compiler.py. The sender
+    /// has admitted the client, and a cacheable request matched no client-specific rule there.
     pub fn skippedTags(self: *const State) u8 {
         const access, const client_specific = .{ 1, 2 };
         return if ((self.operation orelse return 0) == .relay) access else access | client_specific;

@@ -2,7 +2,7 @@
 //!
 //! This is an allowlist: a request is marked `open` only if it is known to be safe to learn from.
 //! It runs in the engine because Python never sees hits. Checks on the response and the URL are in
-//! neuro/learning/sessions.
+//! neuro/features/learning/sessions.
 
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");

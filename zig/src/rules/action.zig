@@ -1,6 +1,6 @@
 //! What a site rule does to a request that matches its conditions.
 //!
-//! neuro/sites/compiler.py encodes each action by its name, followed by its members in order.
+//! neuro/edge/sites/compiler.py encodes each action by its name, followed by its members in order.
 
 const std = @import("std");
 const challenge = @import("access/challenge.zig");

@@ -1,9 +1,9 @@
 //! A site's rules as a flat table, and their evaluation for one request.
 //!
-//! neuro/sites/compiler.py turns the configuration into rows of conditions (condition.zig) and one
-//! action (action.zig). The rows are tested once, in order, until one responds. There are no loops,
-//! variables or allocations, so the cost is bounded by the length of the table. Python calls the
-//! same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
+//! neuro/edge/sites/compiler.py turns the configuration into rows of conditions (condition.zig) and
+//! one action (action.zig). The rows are tested once, in order, until one responds. There are no
+//! loops, variables or allocations, so the cost is bounded by the length of the table. Python calls
+//! the same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
 
 const std = @import("std");
 const rules_action = @import("action.zig");
@@ -35,7 +35,8 @@ pub const Rule = struct {
     /// Of the rules with the same nonzero group, only the first that matches applies. If it is not
     /// certain that an origin parses the request as that rule does, the next applies too.
     group: u5,
-    /// Bits that the caller of `evaluate` can skip rules by; see `Tag` in neuro/sites/compiler.py.
+    /// Bits that the caller of `evaluate` can skip rules by; see `Tag` in
+    /// neuro/edge/sites/compiler.py.
     tags: u8,
     /// Whether the action runs only if the cache cannot serve the request.
     is_for_misses: bool,
@@ -104,7 +105,7 @@ pub const PrefetchEdits = packed struct {
     /// The value of `Clear-Site-Data` that discards prefetched pages.
     pub const cleared_type = "\"prefetchCache\"";
     /// Followed by the escaped target of a page. Mirrors `RULES_PATH` in
-    /// neuro/learning/actions/speculation_rules.py.
+    /// neuro/features/learning/actions/speculation_rules.py.
     pub const speculation_rules_path = "/.neurocache/next/";
 };
 

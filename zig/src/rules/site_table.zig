@@ -1,6 +1,6 @@
 //! The engine's immutable site table: each host's site, with its rules and cache key settings.
 //!
-//! neuro/sites/host_routing.py encodes the table, and engine/config_publish.zig publishes it.
+//! neuro/edge/sites/host_routing.py encodes the table, and engine/config_publish.zig publishes it.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -81,7 +81,7 @@ pub const Host = struct {
     site: *const Site,
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
-    /// The ID with which the site's responses are stored; see neuro/sites/site_identity.py.
+    /// The ID with which the site's responses are stored; see neuro/edge/sites/site_identity.py.
     owner: u32 = 0,
     /// Holds null until Python has opened the site.
     fetch_settings: *const Atomic(?*FetchSettings),

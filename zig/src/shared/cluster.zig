@@ -1,5 +1,5 @@
-//! What the engine knows about the other nodes: the table that neuro/peers/service.py publishes,
-//! and the state that all threads update.
+//! What the engine knows about the other nodes: the table that neuro/edge/peers/service.py
+//! publishes, and the state that all threads update.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -12,7 +12,7 @@ pub const NodeId = u16;
 /// The SHA-256 digest of a certificate.
 pub const Fingerprint = [32]u8;
 
-/// Mirrors `PeerRoute` in neuro/peers/topology.py, which documents the members.
+/// Mirrors `PeerRoute` in neuro/edge/peers/topology.py, which documents the members.
 pub const Route = struct {
     owners: []const NodeId = &.{},
     fallbacks: []const NodeId = &.{},
@@ -21,7 +21,7 @@ pub const Route = struct {
     is_origin_unreachable: bool = false,
 };
 
-/// What a node does with a peer's object. Mirrored by `Handling` in neuro/peers/settings.py.
+/// What a node does with a peer's object. Mirrored by `Handling` in neuro/edge/peers/settings.py.
 pub const Handling = enum(u8) {
     /// Send it to the client without storing it.
     proxy,
@@ -31,7 +31,7 @@ pub const Handling = enum(u8) {
     redirect,
 };
 
-/// Mirrors `SharingRules` in neuro/peers/settings.py, which documents the members.
+/// Mirrors `SharingRules` in neuro/edge/peers/settings.py, which documents the members.
 pub const Rules = struct {
     copy_bytes_max: u64,
     proxy_bytes_max: u64,
@@ -171,7 +171,8 @@ pub const State = struct {
     /// The applied position at which a peer's request has last given up waiting for a purge.
     stalled_position: Atomic(u64) = .init(position_unknown),
     /// The first write of the object API that this node's copies do not reflect yet. With 0, they
-    /// have not been checked, and only Python serves them. See neuro/objects/object_replica.py.
+    /// have not been checked, and only Python serves them. See
+    /// neuro/features/objects/object_replica.py.
     objects_end: Atomic(u64) = .init(std.math.maxInt(u64)),
     /// Whether the node has never had a peer, so that all uploaded objects are in its slab.
     is_standalone: Atomic(bool) = .init(false),

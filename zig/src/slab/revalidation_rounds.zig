@@ -3,7 +3,7 @@
 //! During a round, every object that was stored before the round began must be revalidated once
 //! before it is served. Unlike a soft purge, a round does not change any object. It therefore works
 //! while the disk is frozen, and ending it restores all hits. Outside a round, the check costs one
-//! load per hit. neuro.purge.lag_monitor decides when rounds begin.
+//! load per hit. neuro.features.purge.lag_monitor decides when rounds begin.
 
 const std = @import("std");
 const sys = @import("../sys.zig");

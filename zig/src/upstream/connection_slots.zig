@@ -2,7 +2,7 @@
 //!
 //! Every fetch except a health check holds a slot. It takes a direct slot without Python while the
 //! quota allows that, and otherwise gets its slot from Python's fair queue
-//! (neuro/origins/connection_slots.py).
+//! (neuro/edge/origins/connection_slots.py).
 
 const std = @import("std");
 const Atomic = std.atomic.Value;

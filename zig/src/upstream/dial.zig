@@ -1,7 +1,7 @@
 //! Nonblocking connection setup for origins and peers: TCP, Unix sockets and TLS.
 //!
-//! Python resolves names and publishes the addresses (neuro/origins/pool.py). A dial depends on
-//! Python only if no address is known yet, or to check a peer's new certificate.
+//! Python resolves names and publishes the addresses (neuro/edge/origins/pool.py). A dial depends
+//! on Python only if no address is known yet, or to check a peer's new certificate.
 //!
 //! Source: RFC 8305 (Happy Eyeballs), also applied to addresses of one family.
 

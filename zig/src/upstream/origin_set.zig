@@ -2,7 +2,7 @@
 //!
 //! Engine threads and Python share a set, under one mutex. It lives as long as the engine, so it
 //! needs no reference count. Python runs the health checks and writes the log
-//! (neuro/origins/origin_set.py).
+//! (neuro/edge/origins/origin_set.py).
 
 const std = @import("std");
 const sys = @import("../sys.zig");

@@ -1,7 +1,7 @@
 //! State of one origin or peer node, shared by all threads: limits, counters and connection slots.
 //!
 //! The record lives as long as the engine, so it needs no reference count. Python resolves its
-//! name and runs the health checks (neuro/origins).
+//! name and runs the health checks (neuro/edge/origins).
 
 const std = @import("std");
 const sys = @import("../sys.zig");

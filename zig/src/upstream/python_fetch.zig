@@ -1,8 +1,8 @@
 //! The control plane's own GET and HEAD requests, and its replies to a connection attempt that
 //! needs addresses or a certificate check.
 //!
-//! Python's side is neuro/origins/client.py. A fetch is destroyed with its last event, and later
-//! commands for it are dropped.
+//! Python's side is neuro/edge/origins/client.py. A fetch is destroyed with its last event, and
+//! later commands for it are dropped.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");

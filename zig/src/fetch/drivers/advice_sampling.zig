@@ -1,4 +1,4 @@
-//! Selects the origin responses from which neuro/advice derives the caching advice.
+//! Selects the origin responses from which neuro/features/advice derives the caching advice.
 //!
 //! Only pages and assets that will not become hits are sampled, on the node that has contacted the
 //! origin. Sampling sends no request, and a failure only loses the sample.

@@ -1,5 +1,5 @@
 //! One sampled response for the caching advice: hashes its body, and reports it to
-//! neuro/advice/samples.py. drivers/advice_sampling.zig selects the responses.
+//! neuro/features/advice/samples.py. drivers/advice_sampling.zig selects the responses.
 //!
 //! The hash is keyed with the secret of the cache file, and covers the decoded body, because equal
 //! pages differ after compression: Django pads the gzip header at random. Python gets no body.

@@ -1,7 +1,7 @@
 //! Points pages at their speculation rules, and decides who gets them. routing.zig serves them.
 //!
-//! neuro/learning/actions/speculation_rules.py generates them. If it is busy or late, the rules
-//! are empty. proxy/browser_prefetch.zig restricts the requests that they cause.
+//! neuro/features/learning/actions/speculation_rules.py generates them. If it is busy or late, the
+//! rules are empty. proxy/browser_prefetch.zig restricts the requests that they cause.
 //!
 //! Source: HTML Standard section 7.6 (speculative loading).
 

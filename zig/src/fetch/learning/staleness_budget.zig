@@ -1,5 +1,5 @@
-//! The engine's side of the staleness budget (neuro/learning/stale), which serves expired responses
-//! at once.
+//! The engine's side of the staleness budget (neuro/features/learning/stale), which serves expired
+//! responses at once.
 //!
 //! A request for an eligible expired response queries Python. If the budget pays for it, the
 //! response is served and revalidated in the background. Otherwise, or without a reply, the client
@@ -29,7 +29,7 @@ const Input = @import("../state/input.zig").Input;
 const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// A larger page is compared only by its bytes. Mirrored in neuro/parsing/page_regions.py.
+/// A larger page is compared only by its bytes. Mirrored in neuro/edge/parsing/page_regions.py.
 const compared_bytes_max = 1 << 20;
 const urgent_period_ms = 2000;
 
@@ -63,7 +63,7 @@ const Previous = struct {
 };
 
 /// What a fetch has shown about the previous response. Mirrored in
-/// neuro/learning/stale/serve_stale.py.
+/// neuro/features/learning/stale/serve_stale.py.
 const Finding = enum { unknown, unchanged, changed };
 
 // ---------------------------------------------------------------- eligibility

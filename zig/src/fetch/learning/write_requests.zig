@@ -5,7 +5,7 @@
 //!
 //! - `write`, on a site with background checks (neuro/engine/write_requests.py).
 //! - `announced-paths`, for an X-Cache-Invalidate that `write` does not cover
-//!   (neuro/purge/edit_invalidation.py).
+//!   (neuro/features/purge/edit_invalidation.py).
 
 const std = @import("std");
 const classification = @import("../../http/classification.zig");
@@ -18,7 +18,8 @@ const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Wyhash = std.hash.Wyhash;
 
-/// Longer than the two rounds that neuro/purge/edit_invalidation.py may need without a quorum.
+/// Longer than the two rounds that neuro/features/purge/edit_invalidation.py may need without a
+/// quorum.
 pub const reply_timeout_ms = 8000;
 
 /// Whether a response has these depends on the size of its body.

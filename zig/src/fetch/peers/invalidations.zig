@@ -1,5 +1,5 @@
-//! Reports the URLs that unsafe requests have changed to neuro/purge/cluster_invalidation.py, which
-//! purges them on all nodes.
+//! Reports the URLs that unsafe requests have changed to
+//! neuro/features/purge/cluster_invalidation.py, which purges them on all nodes.
 //!
 //! Any client can send such requests, so the reports have a budget. It bounds Python's work, and
 //! the share of the cluster's purge history that they take. writes.zig still protects this node

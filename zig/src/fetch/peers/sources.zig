@@ -15,7 +15,7 @@ const fallbacks_max = 2;
 
 pub const Source = struct { node: NodeId, operation: Operation };
 
-/// A key's entry in the object directory, as neuro/peers/service.py sends it.
+/// A key's entry in the object directory, as neuro/edge/peers/service.py sends it.
 pub const Listing = struct {
     /// The peers that have a fresh copy.
     holders: []const NodeId = &.{},

@@ -3,8 +3,8 @@
 //! The site's rules and the caching rules evaluate the original response, so the result has its
 //! TTL, tags and shareability. A response that is not stored is converted only for `?width=`.
 //! Decoders are not trusted, so the conversion runs in a sandboxed process that Python manages
-//! (neuro/images). If it fails or is slow, the original is served with a short TTL. Python then
-//! completes the conversion, and keeps the result for the next miss.
+//! (neuro/features/images). If it fails or is slow, the original is served with a short TTL. Python
+//! then completes the conversion, and keeps the result for the next miss.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -44,7 +44,7 @@ const body_headers = http_headers.staticNames(&.{
 });
 const validators = http_headers.staticNames(&.{ "etag", "last-modified" });
 
-/// Mirrors `Result` in neuro/images/converter.py.
+/// Mirrors `Result` in neuro/features/images/converter.py.
 const Result = union(enum) {
     converted: struct { media_type: []const u8, body: []const u8 },
     @"not-smaller",

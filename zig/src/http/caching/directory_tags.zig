@@ -1,5 +1,5 @@
 //! Recognizes the responses of a directory origin by their entity tags, also behind a peer or a
-//! shield. The prefixes mirror neuro/files/responses.py.
+//! shield. The prefixes mirror neuro/edge/files/responses.py.
 
 const std = @import("std");
 const Headers = @import("../headers.zig").Headers;

@@ -70,7 +70,7 @@ pub const Response = struct {
 };
 
 /// The rule that decided. With hyphens for underscores, these are the codes in Cache-Status and the
-/// access log. neuro/explain/reason_codes.py has the explanation and source of each.
+/// access log. neuro/features/explain/reason_codes.py has the explanation and source of each.
 pub const Reason = enum {
     // A response may be stored.
     ttl_rule,

@@ -1,8 +1,8 @@
 //! The proof-of-work challenge: issues puzzles and verifies passes, without storing either.
 //!
 //! The challenge page comes with a signed puzzle in a cookie. Its script
-//! (neuro/sites/challenge_page.py) searches for a solution, and stores both in a second cookie, the
-//! pass. Like all cookies of the node, they reach neither the cache nor the origin.
+//! (neuro/edge/sites/challenge_page.py) searches for a solution, and stores both in a second
+//! cookie, the pass. Like all cookies of the node, they reach neither the cache nor the origin.
 //!
 //! Source: Back, Hashcash, 2002. The MAC is SipHash-2-4, as in DNS cookies (RFC 9018).
 
@@ -23,7 +23,7 @@ const pass_cookie = own_cookie_prefix ++ "pass";
 pub const Keys = struct {
     words: [count][2]std.atomic.Value(u64) = @splat(@splat(.init(0))),
 
-    /// Mirrors `_KEY_COUNT` in neuro/sites/challenge_page.py.
+    /// Mirrors `_KEY_COUNT` in neuro/edge/sites/challenge_page.py.
     pub const count = 3;
 
     /// Replace the keys. A rotation moves each key back by one, and this writes the last one first,

@@ -9,7 +9,7 @@
 //! A service worker or a proxy may remove that sandbox. The retry page therefore loads nothing if
 //! its script finds no sandbox, or if another site has linked to it.
 //!
-//! neuro/sites/navigation_retry.py has the script that does the same as the `Refresh` header.
+//! neuro/edge/sites/navigation_retry.py has the script that does the same as the `Refresh` header.
 //!
 //! Source: Fetch Metadata Request Headers section 2.3; HTML Standard section 7.1.5 (sandboxing).
 
@@ -17,7 +17,7 @@ const std = @import("std");
 const Request = @import("../../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 
-/// Mirrors `Mode` in neuro/sites/navigation_retry.py.
+/// Mirrors `Mode` in neuro/edge/sites/navigation_retry.py.
 pub const Mode = enum {
     /// The site or the user has started the request, so the page may reload itself.
     reload,

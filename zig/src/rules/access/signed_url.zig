@@ -1,4 +1,5 @@
-//! Verification of signed URLs. neuro/sites/signed_urls.py creates them and describes the format.
+//! Verification of signed URLs. neuro/edge/sites/signed_urls.py creates them and describes the
+//! format.
 
 const std = @import("std");
 const char_scan = @import("../../http/char_scan.zig");

@@ -29,7 +29,7 @@ const compared_count = 16;
 /// freshness lifetime, whichever is longer.
 const validator_grace_s = 3600;
 /// How long a retained object is kept after it expires: STALE_S_MAX in
-/// neuro/learning/stale/budget.py.
+/// neuro/features/learning/stale/budget.py.
 const retained_grace_s = 86_400;
 /// The value of `Usage.queue` for an object on its class's list of released objects.
 const listed = Usage.released - 1;

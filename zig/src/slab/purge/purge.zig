@@ -5,8 +5,8 @@
 //! objects, although they are still indexed, including objects that the recovery scan finds later.
 //! Without rules, the check costs one load per hit. A sweep then walks all headers and removes
 //! matching objects (hard purge) or marks them stale (soft purge), after which the rules can be
-//! dropped. Purges of URLs need neither step; see purge_by_key.zig. neuro.purge.purger orders and
-//! persists purges.
+//! dropped. Purges of URLs need neither step; see purge_by_key.zig. neuro.features.purge.purger
+//! orders and persists purges.
 //!
 //! A rule applies up to a generation, so objects stored after the purge are unaffected. Patterns
 //! are compared byte for byte, without wildcards.

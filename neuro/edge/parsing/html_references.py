@@ -1,0 +1,145 @@
+"""Finds a page's same-host links, scripts, styles and images in its HTML and `Link` headers.
+
+Lexbor builds the same tree as a browser with scripting enabled. Markup in comments, scripts and
+other text therefore names no URL, even if a user has written it.
+
+Source: RFC 8288 (Link); HTML Standard sections 4.2.3, 4.2.4, 4.8.3, 4.12.1 and 13.2; URL Standard
+section 1.3.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import quote, urljoin, urlsplit
+
+from selectolax.lexbor import LexborHTMLParser
+
+from neuro.edge.parsing.references import LINKS_MAX, SUBRESOURCES_MAX, URL_LENGTH_MAX, References
+from neuro.util.key_parts import split_key
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+ELEMENTS_MAX: Final = 4 * SUBRESOURCES_MAX
+"""Elements with a possible subresource that are examined, since a gallery can have hundreds."""
+_LINK: Final = re.compile(r"<([^<>]{1,512})>([^<]*)")
+_RELATIONS: Final = re.compile(r';\s*rel="?([^";,]+)', re.IGNORECASE)
+_WANTED: Final = frozenset(("stylesheet", "preload", "modulepreload", "prefetch"))
+_NEXT: Final = frozenset(("next",))
+_PLAIN_PATH: Final = re.compile(r"(?=/)(?:/[\w-][\w.-]*+)*/?(?:\?[\w=&.-]++)?", re.ASCII)
+"""The usual kind of reference, which needs neither normalization nor encoding."""
+# Characters that browsers do not encode. A differently encoded URL would never be hit.
+_PATH_SAFE: Final = "/&=%:+,;@!$'()*~.-_[]|"
+_QUERY_SAFE: Final = "/?&=%:+,;@!$()*~.-_[]|{}^`\\"
+
+
+class Markup(NamedTuple):
+    """The parts of a page that name URLs. They do not depend on the URL of the page."""
+
+    base: str
+    anchors: list[str]
+    """The distinct `href` values of `a` and `area` elements, without fragments."""
+    elements: list[tuple[str, dict[str, str]]]
+    """The name and the attributes of `script`, `link` and `img` elements."""
+
+
+def parse_markup(html: bytes) -> Markup:
+    """Parse the start of a page as UTF-8."""
+    tree = LexborHTMLParser(html.decode(errors="replace"), scripting=True)
+    base = tree.css_first("base[href]")
+    targets = (
+        (each.attrs["href"] or "").partition("#")[0] for each in tree.css("a[href], area[href]")
+    )
+    elements = tree.css('script[src], link[href], img[src]:not([loading="lazy" i])')
+    return Markup(
+        (base.attrs["href"] or "") if base else "",
+        list(dict.fromkeys(targets))[: 2 * LINKS_MAX],  # Some lead to other hosts.
+        [
+            (each.tag or "", {name: value or "" for name, value in each.attributes.items()})
+            for each in elements[:ELEMENTS_MAX]
+        ],
+    )
+
+
+def find_references(url: str, link_headers: list[str], markup: Markup) -> References:
+    """Resolve the references of the page at `url`. In a chain, "" stands for that page.
+
+    Args:
+        link_headers: The values of the page's `Link` headers, which precede its elements.
+    """
+    subresources = _resolve_all(url, _find_targets(link_headers, markup, _WANTED))
+    # Anchors with `rel=next` are ignored as possible user content.
+    following = next(_resolve_all(url, _find_targets(link_headers, markup, _NEXT)), "")
+    return References(
+        _take_distinct(_resolve_all(url, _find_anchors(url, markup)), LINKS_MAX),
+        _take_distinct(subresources, SUBRESOURCES_MAX),
+        [["", following]] if following else [],
+    )
+
+
+def _take_distinct(urls: Iterable[str], count_max: int) -> list[str]:
+    return list(islice(dict.fromkeys(urls), count_max))
+
+
+def _resolve_all(url: str, references: Iterable[tuple[str, str]]) -> Iterator[str]:
+    return filter(None, (_resolve(url, base, target) for base, target in references))
+
+
+def _find_anchors(url: str, markup: Markup) -> Iterator[tuple[str, str]]:
+    """Return the base and target of each link, with the scheme of `url` if it is on that host.
+
+    Both schemes usually share a cache key.
+    """
+    _, scheme, host, _ = split_key(url)
+
+    def adopt_scheme(target: str) -> str:
+        is_own = f"{target}/".startswith((f"http://{host}/", f"https://{host}/"))
+        return f"{scheme}://{target.partition('://')[2]}" if is_own else target
+
+    base = adopt_scheme(markup.base)
+    return ((base, adopt_scheme(target)) for target in markup.anchors)
+
+
+def _find_targets(
+    link_headers: list[str], markup: Markup, relations: frozenset[str]
+) -> Iterator[tuple[str, str]]:
+    """Yield (base URL, unresolved reference) pairs in document order."""
+    for value in link_headers:
+        yield from (("", target) for target in _find_links(value, relations))
+    for tag, attributes in markup.elements:
+        if tag == "link":
+            if relations.intersection(attributes.get("rel", "").lower().split()):
+                yield markup.base, attributes.get("href", "")
+        elif relations is _WANTED:
+            yield markup.base, attributes.get("src", "")
+
+
+def _find_links(value: str, relations: frozenset[str]) -> list[str]:
+    return [
+        target
+        for target, parameters in _LINK.findall(value)
+        if (relation := _RELATIONS.search(parameters))
+        and relations.intersection(relation[1].lower().split())
+    ]
+
+
+def _resolve(url: str, base: str, target: str) -> str:
+    """Return the absolute URL as a browser would request it, or "" if it is on another host."""
+    target = target.strip()
+    if not target or len(target) > URL_LENGTH_MAX or target.startswith(("data:", "#")):
+        return ""
+    try:
+        own = urlsplit(url)
+        origin = f"{own.scheme}://{own.netloc}"
+        path = target.removeprefix(origin)
+        if (not base or path != target) and _PLAIN_PATH.fullmatch(path):
+            return origin + path
+        found = urlsplit(urljoin(urljoin(url, base), target))
+    except ValueError:
+        return ""
+    if (found.scheme, found.netloc) != (own.scheme, own.netloc):
+        return ""
+    query = f"?{quote(found.query, safe=_QUERY_SAFE)}" if found.query else ""
+    return f"{origin}{quote(found.path or '/', safe=_PATH_SAFE)}{query}"

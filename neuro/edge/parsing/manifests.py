@@ -1,0 +1,125 @@
+"""Reads the segments of HLS and DASH manifests.
+
+Source: RFC 8216 sections 4.1 and 4.3.2.5; ISO/IEC 23009-1 section 5.3.9.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urljoin
+from xml.etree import ElementTree
+
+from neuro.edge.parsing.references import MEDIA_URL, SEGMENTS_MAX
+from neuro.util.key_parts import split_key
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+QUALITIES_MAX: Final = 16
+TAGS_MAX: Final = 4 * SEGMENTS_MAX
+"""Maximum XML tags. Each representation may scan all of them."""
+URL_LENGTH_MAX: Final = 512
+_MAP: Final = re.compile(r'#EXT-X-MAP:.*?URI="([^"]+)"')
+_IDENTIFIER: Final = re.compile(r"\$(\w+)(?:%0([0-9]{1,2})d)?\$")
+_NUMBERED_FIRST: Final = 2
+
+
+def read_manifest(url: str, text: bytes) -> list[list[str]]:
+    """Parse an HLS or DASH manifest into lists of URLs in playback order.
+
+    Only segments on the manifest's host are included, because anyone may have uploaded it. An
+    invalid manifest yields no URLs.
+    """
+    try:
+        if text.startswith(b"#EXTM3U"):
+            chains = [_read_playlist(url, text.decode("latin-1"))]
+        else:
+            chains = list(_read_dash(url, text.decode())) if _is_safe_xml(text) else []
+    except (ValueError, LookupError, ElementTree.ParseError):
+        return []
+    site = split_key(url).base + "/"
+    return [[one for one in chain if one == url or _may_follow(one, site)] for chain in chains]
+
+
+def _is_safe_xml(text: bytes) -> bool:
+    """Whether the XML is small and declares no entities. UTF-16 could hide them, so it fails."""
+    is_plain = b"\0" not in text and b"<!" not in text.replace(b"<!--", b"")
+    return is_plain and text.count(b"<") <= TAGS_MAX
+
+
+def _may_follow(url: str, site: str) -> bool:
+    is_visible = url.isascii() and url.isprintable() and " " not in url and "#" not in url
+    return is_visible and url.startswith(site) and _is_short(url) and bool(MEDIA_URL.match(url))
+
+
+def _is_short(url: str) -> bool:
+    return len(url) <= URL_LENGTH_MAX
+
+
+def _read_playlist(url: str, text: str) -> list[str]:
+    if "#EXTINF" not in text:
+        return []  # A master playlist, from which the player chooses.
+    # Live playback starts near the end. The last line may be truncated.
+    chain = [url] if "#EXT-X-ENDLIST" in text or "#EXT-X-PLAYLIST-TYPE:VOD" in text else []
+    for line in islice(text.split("\n")[:-1], 4 * SEGMENTS_MAX):
+        begin = _MAP.match(line)
+        target = begin[1] if begin else line.strip()
+        if target and not target.startswith("#") and len(chain) < SEGMENTS_MAX:
+            chain.append(_join(url, target))
+    return chain
+
+
+def _read_dash(url: str, text: str) -> Iterator[list[str]]:
+    root, left = ElementTree.fromstring(text), SEGMENTS_MAX  # noqa: S314 (it declares no entity)
+    qualities = (
+        (period, group, quality)
+        for period in root.iterfind("{*}Period")
+        for group in period.iterfind("{*}AdaptationSet")
+        for quality in group.iterfind("{*}Representation")
+    )
+    for period, group, quality in islice(qualities, QUALITIES_MAX):
+        base = url
+        for level in (root, period, group, quality):
+            base = _join(base, (level.findtext("{*}BaseURL") or "").strip())
+        targets = filter(None, islice(_find_segments(group, quality), left // 2))
+        chain = list(takewhile(_is_short, (_join(base, target) for target in targets)))
+        left -= len(chain)
+        yield chain
+
+
+def _find_segments(group: ElementTree.Element, quality: ElementTree.Element) -> Iterator[str]:
+    for each in quality.iterfind("{*}SegmentList/*"):
+        yield each.get("sourceURL") or each.get("media") or ""
+    template = next((t for at in (quality, group) for t in at.iterfind("{*}SegmentTemplate")), None)
+    if template is None:
+        return
+    values = {"RepresentationID": quality.get("id", ""), "Bandwidth": quality.get("bandwidth", "")}
+
+    def fill(pattern: str) -> str:
+        short = pattern[:URL_LENGTH_MAX]
+        return _IDENTIFIER.sub(lambda found: values[found[1]].zfill(int(found[2] or 0)), short)
+
+    yield fill(template.get("initialization", ""))
+    for number, time in enumerate(_find_times(template), int(template.get("startNumber", "1"))):
+        values |= {"Number": str(number), "Time": str(time)}
+        yield fill(template.get("media", ""))
+
+
+def _find_times(template: ElementTree.Element) -> Iterator[int]:
+    """Yield each segment's start time. Without a timeline, assume the first segments exist."""
+    time, runs = 0, template.findall("{*}SegmentTimeline/{*}S")
+    yield from () if runs else range(_NUMBERED_FIRST)
+    for run in runs:
+        time = int(run.get("t", time))
+        for _ in range(max(0, int(run.get("r", "0"))) + 1):
+            yield time
+            time += int(run.attrib["d"])
+
+
+def _join(base: str, target: str) -> str:
+    """Resolve a URL, with a fast path for the plain names that fill most manifests."""
+    if target and target[0] not in "/.?" and ":" not in target and "./" not in target:
+        return base.partition("?")[0].rpartition("/")[0] + "/" + target
+    return target if target.startswith(("http://", "https://")) else urljoin(base, target)

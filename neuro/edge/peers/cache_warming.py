@@ -1,0 +1,179 @@
+"""Cache warming: a new node copies popular objects from peers before it serves clients.
+
+The object directory has access counts by key hash. Only the nodes that served the requests know the
+URLs, so the new node gets the key lists from them. Warming never contacts an origin: objects that
+no node has are skipped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from collections import Counter
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
+from neuro.edge.peers.node_requests import POPULAR_KEYS_PATH
+from neuro.engine.access_log_feed import RECORD_BYTES, isolate_failure
+from neuro.engine.background_fetches import FetchOutcome
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
+from neuro.engine.work_budget import WorkBudget
+from neuro.errors import UpstreamError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from neuro.cluster.metadata.control_plane_interfaces import Metadata
+    from neuro.edge.peers.service import PeerService
+    from neuro.engine.background_fetches import FetchResult
+
+KEYS_MAX: Final = 8_192
+KEY_BYTES_MAX: Final = 1_024
+LIST_BYTES_MAX: Final = KEYS_MAX * (KEY_BYTES_MAX + 1)
+BLOCK_RECORDS_MAX: Final = 50
+"""Most access records sampled per block, which take about 1 ms."""
+COPIES_AT_ONCE: Final = 16
+"""Concurrent copies: enough to hide intercontinental latency without overloading the peers."""
+POLL_S: Final = 0.25
+STALL_S: Final = 3.0
+_RECORD: Final = struct.Struct(
+    "=40xQ6xB"
+)  # `object` and `outcome` of nc_access in zig/include/neurocache.h.
+_log = logging.getLogger("neuro.edge")
+
+
+class RecentHits:
+    """Tracker of recently hit cache keys, sampled from access records for cache warming."""
+
+    def __init__(
+        self,
+        find_key: Callable[[int], bytes | None],
+        metadata: Metadata,
+        record_hits: Callable[[bytes, int, int], None] = lambda *_: None,
+    ) -> None:
+        """Create an empty tracker.
+
+        Args:
+            find_key: Returns the cache key for an object handle, or None if the object is gone.
+            record_hits: Receives key hash, handle and hit count. It is needed because the object
+                directory counts only the objects that it lists.
+        """
+        self._record_hits = record_hits
+        self._find_key = find_key
+        self.budget = WorkBudget("popular_keys")
+        self._metadata = metadata
+        self._keys: dict[bytes, None] = {}
+
+    def pick(self, block: bytes) -> bytes:
+        """Sample a block of access records and add its hits to the cluster's access counts.
+
+        Always returns b"", so that the access feed queues nothing for this subscriber.
+        """
+        sample = self.budget.sample(len(block) // RECORD_BYTES, BLOCK_RECORDS_MAX)
+        records = (_RECORD.unpack_from(block, index * RECORD_BYTES) for index in sample)
+        handles = Counter(handle for handle, outcome in records if outcome != Outcome.MISS)
+        for handle, times in handles.items():
+            with isolate_failure:
+                self._count_hits(handle, times * sample.step)
+        return b""
+
+    def _count_hits(self, handle: int, count: int) -> None:
+        key = self._find_key(handle) if handle else None
+        if key is None or len(key) > KEY_BYTES_MAX or not _is_site_key(key):
+            return
+        key_hash = hash_key(key)
+        self._metadata.count_access(key_hash, count)
+        self._record_hits(key_hash, handle, count)
+        self._keys.pop(key, None)
+        self._keys[key] = None
+        if len(self._keys) > KEYS_MAX:
+            del self._keys[next(iter(self._keys))]
+
+    def to_bytes(self) -> bytes:
+        """Serialize the tracked cache keys, one per line, most recent first."""
+        return b"\n".join(reversed(self._keys))
+
+
+def choose_keys(keys: Iterable[bytes], metadata: Metadata, budget_bytes: int) -> Iterator[bytes]:
+    """Yield the primary keys to copy, most accessed first, up to `budget_bytes` in total.
+
+    Keys that are not in the object directory are skipped.
+    """
+    held = [(key, entry) for key in keys if (entry := metadata.find(hash_key(key))) is not None]
+    chosen = set()
+    for key, entry in sorted(held, key=lambda both: -both[1].access_count):
+        primary = primary_of(key)
+        if _is_site_key(key) and primary not in chosen and entry.size_bytes <= budget_bytes:
+            chosen.add(primary)
+            budget_bytes -= entry.size_bytes
+            yield primary
+
+
+@runtime_checkable
+class PeerCopier(Protocol):
+    """The background fetches that cache warming needs."""
+
+    def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
+        """Start copying an object from a peer's cache. Returns None if that is not allowed."""
+
+
+async def warm_up(
+    peers: PeerService, fetcher: PeerCopier, metadata: Metadata, budget_bytes: int
+) -> None:
+    """Copy up to `budget_bytes` of popular objects from peers. Cancel it to limit the time."""
+    await _wait_until_none(lambda: not peers.list_peers())
+    lists = await asyncio.gather(*(_fetch_key_list(peers, node) for node in peers.list_peers()))
+    candidates = {
+        key: hash_key(key) for text in lists for key in text.split(b"\n")[:KEYS_MAX] if key
+    }
+    await _wait_until_none(lambda: sum(metadata.find(each) is None for each in candidates.values()))
+    keys, copied = choose_keys(candidates, metadata, budget_bytes), 0
+
+    async def copy() -> None:
+        nonlocal copied
+        for key in keys:
+            if (started := fetcher.copy_from_peer(key)) is not None:
+                result = await started
+                copied += result.outcome == FetchOutcome.STORED
+
+    try:
+        await asyncio.gather(*(copy() for _ in range(COPIES_AT_ONCE)))
+    finally:
+        _log.info(
+            "cache warming finished", extra={"objects": copied, "candidates": len(candidates)}
+        )
+
+
+async def _fetch_key_list(peers: PeerService, node: int) -> bytes:
+    """Return the recently hit keys of a peer, one per line, or none if it fails."""
+    if (response := await peers.request(node, "control", POPULAR_KEYS_PATH)) is None:
+        return b""
+    text = bytearray()
+    try:
+        while len(text) < LIST_BYTES_MAX and (block := await response.read()):
+            text += block
+    except UpstreamError as error:
+        _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
+        return b""
+    finally:
+        response.close()
+    return bytes(text)
+
+
+async def _wait_until_none(count_missing: Callable[[], int]) -> None:
+    """Wait until the count is 0 or stops falling.
+
+    A formerly standalone node has only just begun to announce its objects.
+    """
+    fewest, stalled_s = count_missing(), 0.0
+    while fewest and stalled_s < STALL_S:
+        await asyncio.sleep(POLL_S)
+        missing = count_missing()
+        fewest, stalled_s = (missing, 0.0) if missing < fewest else (fewest, stalled_s + POLL_S)
+
+
+def _is_site_key(key: bytes) -> bool:
+    primary = primary_of(key)
+    return primary.startswith(SITE_PREFIXES) and not has_implicit_vary(primary)

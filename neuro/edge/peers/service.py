@@ -1,0 +1,497 @@
+"""The control plane of cache sharing. The engine sends and serves the requests for sites.
+
+`PeerService` publishes the live peers, their certificates, the routes and the purge log positions
+to the engine (zig/src/shared/cluster.zig), and answers its queries about the object directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from dataclasses import astuple, dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from neuro import native
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
+from neuro.edge.peers.connections import PeerCertificates, PeerPool, read_file_stamps
+from neuro.edge.peers.node_requests import (
+    PEER_HEADER,
+    format_peer_header,
+    parse_result,
+)
+from neuro.edge.peers.settings import Handling, SharingRules
+from neuro.edge.peers.topology import Topology
+from neuro.engine.abi_constants import Control, PackedReader, encode
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.rendezvous_hash import rank_nodes
+from neuro.engine.http.headers import Headers
+from neuro.errors import UpstreamError
+from neuro.telemetry.miss_causes import list_causes
+from neuro.util.key_parts import split_key
+from neuro.util.service import Service
+from neuro.util.tasks import keep_running, sleep_until_tick
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterator,
+        Awaitable,
+        Callable,
+        Collection,
+        Iterable,
+        Mapping,
+        Sequence,
+    )
+    from pathlib import Path
+
+    from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
+    from neuro.cluster.metadata.member_reports import MemberReport
+    from neuro.edge.origins.client import UpstreamResponse
+    from neuro.edge.origins.origin_set import OriginSet
+    from neuro.edge.origins.pool import Upstreams
+    from neuro.edge.peers.node_requests import Operation
+    from neuro.edge.sites.cache_decision_log import DecisionLog
+    from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.client_exchange import ClientExchange
+    from neuro.engine.http.headers import Header
+    from neuro.engine.queries import Queries, Query
+    from neuro.engine.settings import OriginsSettings
+    from neuro.telemetry.schemas.counters import PeerStats
+    from neuro.util.clock import Clock
+    from neuro.util.tasks import Changes
+
+_log = logging.getLogger("neuro.edge")
+
+BACKLOG: Final = 1_024
+POLL_S: Final = 0.25
+"""Interval at which the certificate files and the node's readiness are checked for changes."""
+_POSITION_UNKNOWN: Final = 2**64 - 1
+
+
+@dataclass(frozen=True, slots=True)
+class PeerServiceParts:
+    """What a node needs to share its cache."""
+
+    node: int
+    control: ControlPlane
+    listener: socket.socket
+    """The bound socket of the peer port, which the service closes."""
+    identify: Callable[[asyncio.Transport], int]
+    """Returns the node ID in a connection's certificate, or raises `PeerRejected`."""
+    is_alone: Callable[[], bool] = lambda: False
+    """Whether the cluster has no other member, not even one that is down."""
+    has_peers: asyncio.Event | None = None
+    """If given, the port stays closed until this is set."""
+    tls_files: Sequence[Path] | None = None
+    """The cluster's CA, this node's certificate and its key."""
+    rules: SharingRules = field(default_factory=SharingRules)
+    public_url: str = ""
+    """The URL to which peers may redirect clients for this node's large objects, if any."""
+    find_public_url_problem: Callable[[], str] = str
+    """Returns why clients might fail to connect to `public_url`, or an empty string."""
+    get_unready_reasons: Callable[[], Sequence[str]] = tuple
+    read_reports: Callable[[Iterable[int]], Mapping[int, MemberReport]] = lambda _: {}
+    """Returns the current health reports of the given nodes."""
+
+
+class PeerService(Service):
+    """Cache sharing of one node."""
+
+    def __init__(
+        self,
+        parts: PeerServiceParts,
+        upstreams: Upstreams,
+        *,
+        queries: Queries,
+        decisions: DecisionLog,
+        origins: Mapping[str, Collection[OriginSet]],
+        get_sites: Callable[[], SiteTable],
+        activity: Changes,
+        clock: Clock,
+    ) -> None:
+        self._parts = parts
+        self._control = parts.control
+        self.topology = Topology(
+            parts.node,
+            parts.control.metadata,
+            activity,
+            on_change=self._update_routes,
+            read_reports=parts.read_reports,
+            origins=origins,
+        )
+        self._upstreams = upstreams
+        self._engine = upstreams.engine
+        self._decisions = decisions
+        self._origins = origins  # By the URL of each member.
+        self._routes: dict[OriginSet, tuple[object, ...]] = {}  # Those that are not the default.
+        self._get_sites = get_sites
+        self._clock = clock
+        self._certificates = PeerCertificates(parts.identify, self._on_certificates_changed)
+        self._pools: dict[int, PeerPool] = {}
+        self._published = b""
+        self._tls_stamps: object = None
+        self._is_running = False
+        self._accepts_redirects = False
+        self._cleanups = contextlib.ExitStack()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._log_streams: set[ClientExchange] = set()
+        self.port: int = parts.listener.getsockname()[1]
+        self.is_alone = parts.is_alone
+        self.log_sources: dict[bytes, Callable[[bytes], AsyncGenerator[bytes, None]]] = {}
+        """Yields the reply to a request for the access log; see `access_log_relay`."""
+        self.handlers: dict[bytes, Callable[[ClientExchange], Awaitable[None]]] = {}
+        """The handlers that other packages have for requests of peers, by path."""
+        queries.register("directory", self._look_up_directory)
+        queries.register("peer-response", self._record_response)
+        queries.register("peer-failed", self._record_failure)
+        upstreams.verifiers[0] = self._verify_inbound
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Share the cache. The port opens as soon as the cluster has another member."""
+        membership, purges = self._control.membership, self._control.purges
+        self._is_running = True
+        self._engine.control(Control.SET_DIRECTORY, number=native.KEY_COUNTERS_ADDRESS)
+        self._cleanups.callback(membership.watch_epoch(self._on_joined))
+        self._cleanups.callback(membership.watch_nodes(self._on_nodes_changed))
+        self._cleanups.callback(purges.watch_purges(self._publish_positions))
+        self._cleanups.callback(purges.watch_position(self._publish_positions))
+        self._publish_positions()
+        self._on_nodes_changed()
+        if self._parts.tls_files is not None:
+            self._load_tls()
+            self._tasks.append(keep_running(self._watch_tls, "watch peer certificates"))
+        if self._parts.public_url:
+            self._tasks.append(keep_running(self._watch_readiness, "offer peer redirects"))
+        if (has_peers := self._parts.has_peers) is None or has_peers.is_set():
+            self._listen()
+        else:
+            self._tasks.append(asyncio.create_task(self._listen_later(has_peers)))
+        yield
+        self._is_running = False
+        self._cleanups.close()
+        self.drain()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        while self._pools:
+            self._pools.popitem()[1].close()
+
+    def drain(self) -> None:
+        """End the access log streams, and free the port if the engine does not have it yet."""
+        for task in self._tasks:
+            task.cancel()
+        self._parts.listener.close()
+        for exchange in tuple(self._log_streams):
+            exchange.abort()
+
+    def stats(self) -> PeerStats:
+        """Return the counters of the requests to peers ("sent") and from peers ("received")."""
+
+        def read(name: str) -> int:
+            return max(0, self._engine.control(Control.READ_PEER_COUNTER, name.encode("ascii")))
+
+        both = ("entry", "plain", "miss")
+        closed_count = read("connections_closed")
+        return {
+            "sent": {name: read(f"sent_{name}") for name in (*both, "failed", "wrong", "skipped")},
+            "received": {name: read(f"received_{name}") for name in both},
+            # The engine counts the bytes of a response under the direction of its request.
+            "received_bytes": read("sent_entry_bytes"),
+            "sent_bytes": read("received_entry_bytes"),
+            "connections": read("connections_opened") - closed_count,
+        }
+
+    def list_peers(self) -> Mapping[int, str]:
+        """Return the address of each other live node in this node's sharing group."""
+        return self.topology.peers
+
+    def list_members(self) -> Mapping[int, str]:
+        """Return the address of each other live node that has a peer port."""
+        return self.topology.members
+
+    def find_owner(
+        self, key: bytes, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
+    ) -> int | None:
+        """Return the peer that owns a key of these origins, or None if this node does."""
+        owners = self.topology.route(origins, is_cluster_wide=is_cluster_wide).owners
+        return next((n for n in rank_nodes(key, owners)[:1] if n != self._parts.node), None)
+
+    def find_site_owner(self, key: bytes) -> int | None:
+        """Return the peer that owns a primary cache key of a site, or None if this node does."""
+        if (site := self._get_sites().find(split_key(key).authority)) is None:
+            return None
+        origins, scope = [site.origins.own.settings], site.rules.config.peer_scope
+        return self.find_owner(key, origins, is_cluster_wide=scope == "cluster")
+
+    def find_holders(self, key: bytes) -> list[int]:
+        """Return the peers that the object directory lists for a key."""
+        entry = self._control.metadata.find(hash_key(key))
+        return [] if entry is None else [n for n in entry.nodes if n != self._parts.node]
+
+    def rank(self, key: bytes, nodes: Iterable[int]) -> list[int]:
+        """Return the other nodes among `nodes`: near ones in rendezvous order, then far ones.
+
+        The nodes of other groups come last, because their distance is unknown.
+        """
+        route = self.topology.route((), is_cluster_wide=False)
+        distances = {node: rank for rank, node in enumerate(route.fallbacks) if node in route.far}
+        others = rank_nodes(key, [node for node in nodes if node != self._parts.node])
+        return sorted(others, key=lambda n: (self._is_in_other_group(n), distances.get(n, -1)))
+
+    def _is_in_other_group(self, node: int) -> bool:
+        return node in self.list_members() and node not in self.list_peers()
+
+    def choose_handling(
+        self,
+        exchange: ClientExchange,
+        node: int,
+        response: UpstreamResponse,
+        *,
+        size_bytes: int,
+        fits: bool,
+    ) -> Handling:
+        """Count a client's GET of an uploaded object that a peer has, and decide what to do.
+
+        Args:
+            response: The response of the peer `node`, which may be only a range of the object.
+            fits: Whether this node can store an object of `size_bytes`.
+        """
+        request, headers = exchange.request, exchange.headers
+        is_far = node in self.topology.route((), is_cluster_wide=False).far
+        is_far |= self._is_in_other_group(node)
+        url = request.scheme, request.authority, request.target
+        client = (*url, list(headers), b"cookie" in headers, request.is_relayed, True)
+        response_bytes, public_url = response.content_length or 0, parse_result(response.headers)[1]
+        sent = list(response.headers.without(b"connection", PEER_HEADER.lower()))
+        read = (request.key, size_bytes, response_bytes, fits, is_far, public_url, sent, client)
+        return Handling(max(0, self._engine.control(Control.CHOOSE_HANDLING, encode(read))))
+
+    # ---------------------------------------------------------- publishing
+
+    def add_origins(self, origins: OriginSet) -> None:
+        """Publish the routes of newly opened origins, unless the default routes apply."""
+        self.topology.add_origins(origins.settings)
+        if (routes := self._list_routes([origins.settings])) != self._list_routes([]):
+            self._routes[origins] = routes
+            self._publish()
+
+    def remove_origins(self, origins: OriginSet) -> None:
+        """Forget the routes of origins that no site uses any longer."""
+        self._routes.pop(origins, None)
+
+    def _update_routes(self, urls: Collection[str]) -> None:
+        """Compute the routes of the origins with these URLs again, and publish all routes."""
+        default = self._list_routes([])
+        for origins in {each for url in urls for each in self._origins.get(url, ())}:
+            self._routes[origins] = self._list_routes([origins.settings])
+            if self._routes[origins] == default:
+                del self._routes[origins]
+        self._publish()
+
+    def _publish(self) -> None:
+        if not self._is_running:
+            return
+        parts, default = self._parts, self._list_routes([])
+        pools = [self._get_pool(*each) for each in self.list_peers().items()]
+        view = (
+            parts.node,
+            parts.tls_files is not None,
+            astuple(parts.rules),
+            parts.public_url,
+            self._accepts_redirects,
+            [(pool.node, pool.origin_set.number) for pool in pools],
+            list(self._certificates.nodes.items()),
+            default,
+            sorted((origins.native.number, routes) for origins, routes in self._routes.items()),
+        )
+        if (encoded := encode(view)) != self._published:
+            self._published = encoded
+            self._engine.control(Control.SET_CLUSTER, encoded)
+
+    async def _watch_readiness(self) -> None:
+        """Keep peers from redirecting clients to this node while it might not serve them."""
+        logged = ""
+        while True:
+            if (problem := self._parts.find_public_url_problem()) and problem != logged:
+                _log.warning("public URL not used for redirects", extra={"reason": problem})
+            logged = problem
+            is_usable = not (problem or self._parts.get_unready_reasons())
+            if is_usable != self._accepts_redirects:
+                self._accepts_redirects = is_usable
+                self._publish()
+            await sleep_until_tick(POLL_S)
+
+    def _list_routes(self, origins: list[OriginsSettings]) -> tuple[object, ...]:
+        """Return the routes for both peer scopes, as the engine reads them."""
+        routes = (self.topology.route(origins, is_cluster_wide=each) for each in (False, True))
+        return tuple(
+            (*map(list, (r.owners, r.fallbacks, r.far, r.slow)), r.is_origin_unreachable)
+            for r in routes
+        )
+
+    def _get_pool(self, node: int, address: str) -> PeerPool:
+        pool = self._pools.get(node)
+        if pool is None or pool.address != address:
+            if pool is not None:
+                pool.retire()
+            tls_files = self._parts.tls_files
+            pool = PeerPool(node, address, self._upstreams, tls_files, self._certificates)
+            self._pools[node] = pool
+        return pool
+
+    def _find_known_position(self) -> int:
+        """Return how far a peer must have applied the purge log for its objects to be usable.
+
+        This includes purges that are not applied here yet, because a purge does not match objects
+        that are stored while it is being applied.
+        """
+        purges = self._control.purges
+        newest = max(purges.position, purges.last_sequence)
+        return newest if purges.is_current else _POSITION_UNKNOWN
+
+    def _publish_positions(self) -> None:
+        self._engine.control(Control.SET_KNOWN_POSITION, number=self._find_known_position())
+        self._engine.control(Control.SET_APPLIED_POSITION, number=self._control.purges.position)
+
+    def _on_joined(self, _epoch: int) -> None:
+        self._engine.control(Control.QUERY_PREVIOUS_OWNERS)
+        self._on_nodes_changed()
+
+    def _on_nodes_changed(self) -> None:
+        peers = self.list_peers()
+        self.topology.refresh_members()
+        if peers != self.list_peers() or not self._published:
+            self._publish()
+
+    def _on_certificates_changed(self, revoked_node: int) -> None:
+        if (pool := self._pools.pop(revoked_node, None)) is not None:
+            pool.close()
+        self._publish()
+
+    # ----------------------------------------------------------- peer port
+
+    def _listen(self) -> None:
+        with self._parts.listener as listener:
+            try:
+                listener.listen(BACKLOG)
+            except OSError as error:
+                _log.error("cannot open the peer port", extra={"reason": error.strerror})
+                return
+            listener.setblocking(False)
+            if self._engine.control(Control.LISTEN_FOR_PEERS, number=listener.fileno()) < 0:
+                _log.error("cannot open the peer port", extra={"reason": "too many open files"})
+
+    async def _listen_later(self, has_peers: asyncio.Event) -> None:
+        await has_peers.wait()
+        self._listen()
+
+    async def _watch_tls(self) -> None:
+        while True:
+            await sleep_until_tick(POLL_S)
+            self._load_tls()
+
+    def _load_tls(self) -> None:
+        """Load the port's TLS files if they have changed. While unusable, the old ones stay."""
+        files = self._parts.tls_files or ()
+        with contextlib.suppress(OSError):
+            if (stamps := read_file_stamps(files)) != self._tls_stamps:
+                paths = b"".join(os.fsencode(path) + b"\0" for path in files)
+                if self._engine.control(Control.LOAD_PEER_CREDENTIALS, paths) == 0:
+                    self._tls_stamps = stamps
+
+    def _verify_inbound(self, _fetch: int, certificate: bytes) -> None:
+        self._certificates.check(certificate)
+
+    async def handle(self, exchange: ClientExchange) -> None:
+        """Serve a peer's request for the control plane."""
+        path, _, query = exchange.request.target.partition(b"?")
+        if not exchange.request.is_object_api:  # The request is for an unknown site.
+            exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
+        elif path in self.handlers:
+            await self.handlers[path](exchange)
+        elif path not in self.log_sources:
+            exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
+        elif self._parts.tls_files is None and not exchange.request.peer_is_loopback:
+            # The log has client addresses, which `--insecure` alone must not expose to the network.
+            text = b"following the log of another host requires cluster certificates\n"
+            exchange.send_bytes(403, Headers(), text, outcome=Outcome.ERROR)
+        else:
+            await self._stream_log(exchange, self.log_sources[path](query))
+
+    async def _stream_log(
+        self, exchange: ClientExchange, blocks: AsyncGenerator[bytes, None]
+    ) -> None:
+        self._log_streams.add(exchange)
+        try:
+            exchange.start(200, Headers(), length=None, outcome=Outcome.BYPASS)
+            async for block in blocks:
+                await exchange.write(block)
+            exchange.finish()
+        finally:
+            self._log_streams.discard(exchange)
+            await blocks.aclose()
+
+    async def request(
+        self,
+        node: int,
+        operation: Operation,
+        target: bytes,
+        headers: Iterable[Header] = (),
+        method: bytes = b"GET",
+        *,
+        position: int = 0,
+        body: bytes = b"",
+    ) -> UpstreamResponse | None:
+        """Send a request to a peer. Returns None if it is down, fails or declines.
+
+        The caller must close the response. `position` is the last write of an object that the peer
+        must have applied.
+        """
+        if (address := self.list_members().get(node)) is None:
+            return None
+        value = format_peer_header(operation, self._parts.node, position)
+        lines = [(b"Host", b"node"), (PEER_HEADER, value), *headers]
+        try:
+            async with asyncio.timeout(self._parts.rules.silent_timeout_ms / 1_000):
+                pool = self._get_pool(node, address)
+                response = await pool.open(method, target, lines, body)
+        except (UpstreamError, TimeoutError) as error:
+            _log.info(
+                "peer request failed", extra={"peer": node, "reason": str(error) or "timeout"}
+            )
+            return None
+        if parse_result(response.headers)[0] == b"plain":
+            return response
+        response.close()
+        return None
+
+    # ------------------------------------------------ messages of the engine
+
+    def _look_up_directory(self, query: Query) -> None:
+        """Reply with the `Listing` of zig/src/fetch/peers/sources.zig."""
+        entry = self._control.metadata.find(hash_key(query.request.key))
+        if entry is None:
+            query.reply()
+            return
+        # The expiry time is by the clock of a holder.
+        left_s, pools = entry.expires_at - self._clock.wall_s(), self._pools
+        holders = filter(self.list_peers().__contains__, entry.nodes)
+        fresh = [n for n in holders if n in pools and left_s + pools[n].clock.behind_s > 0]
+        query.reply(encode((fresh, entry.size_bytes, entry.expires_at, entry.content_hash)))
+
+    def _record_response(self, query: Query) -> None:
+        reader, key = PackedReader(query.payload), query.request.key
+        node, status, own_now_s, peer_now_s = reader.read_integers(4)
+        if peer_now_s:
+            self._decisions.record(key, "FROM-PEER", f"peer-{node}", status)
+            if node in self._pools:
+                self._pools[node].clock.record(own_now_s - peer_now_s)
+        elif reason := reader.read_bytes().decode("latin-1"):
+            causes = list_causes(reason, reader.read_bytes(), reader.read_bytes())
+            self._decisions.record(key, "NOT-STORED", reason, status, f"node {node}", causes)
+
+    def _record_failure(self, query: Query) -> None:
+        reader = PackedReader(query.payload)
+        (node,), reason = reader.read_integers(1), reader.read_bytes().decode("latin-1")
+        _log.info("peer request failed", extra={"peer": node, "reason": reason})

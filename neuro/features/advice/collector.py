@@ -1,0 +1,258 @@
+"""A node's recent samples of uncached responses, and the cookies that its origins set.
+
+The collector has no timer and no file. It works only when a sample arrives or a report is read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter, deque
+from dataclasses import asdict, dataclass, field
+from random import Random
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from neuro.engine.abi_constants import PackedReader
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.key import primary_of
+from neuro.engine.http.headers import Headers
+from neuro.features.advice.evidence import KINDS, Evidence
+from neuro.features.advice.findings import describe_removed_cookie, is_mostly_uncached
+from neuro.features.advice.fixes import find_configured_cookies
+from neuro.features.advice.recipe_trial import try_recipes
+from neuro.features.advice.samples import Sample, classify_type, compare_samples, decode_sample
+from neuro.native import call_caching_rule
+from neuro.util.key_parts import split_key
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+
+    from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.engine.queries import Queries, Query
+    from neuro.native import Slab
+    from neuro.util.clock import Clock
+
+SITE_SAMPLES_MAX: Final = 768
+"""Holds the engine's first burst for a site, or about 2 hours of a busy one."""
+SAMPLES_MAX: Final = 4_096
+"""About 4 MiB. Beyond it, the site with the least recent sample is dropped."""
+SAMPLE_AGE_S_MAX: Final = 86_400
+ORIGIN_COOKIES_MAX: Final = 64
+"""Names per site. While the table is full, no cookie is offered for removal."""
+ORIGIN_COOKIE_AGE_S_MAX: Final = 30 * 86_400
+_ALERTS_MAX: Final = 5
+_NAME_BYTES_MAX: Final = 100
+_RECENT_RECORDS: Final = 256
+_CLASSIFIED_RECORDS: Final = 8
+_HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
+_random = Random()
+
+
+class _Entry(NamedTuple):
+    time_s: int
+    sample: Sample
+    hits: Counter[str]
+    """The site's hits by kind, between this sample and the next."""
+
+
+@dataclass(slots=True)
+class _Window:
+    """The samples under one configuration of a site, and their running totals by kind."""
+
+    site: Site
+    authority: bytes
+    entries: deque[_Entry] = field(default_factory=deque)
+    uncached: Counter[str] = field(default_factory=Counter)
+    hits: Counter[str] = field(default_factory=Counter)
+    removed_cookies: set[str] = field(default_factory=set)
+
+    def trim(self, now_s: int) -> None:
+        entries = self.entries
+        while entries and (
+            len(entries) > SITE_SAMPLES_MAX or now_s - entries[0].time_s > SAMPLE_AGE_S_MAX
+        ):
+            _, sample, hits = entries.popleft()
+            self.uncached[sample.observation.kind] -= sample.observation.weight
+            self.hits.subtract(hits)
+
+
+class AdviceCollector:
+    """This node's part of the evidence for the caching advice."""
+
+    def __init__(
+        self,
+        queries: Queries,
+        get_sites: Callable[[], SiteTable],
+        feed: AccessFeed,
+        slab: Slab,
+        clock: Clock,
+        *,
+        excluded_urls: tuple[str, ...],
+    ) -> None:
+        self._excluded_urls = excluded_urls
+        self._get_sites, self._feed, self._slab, self._clock = get_sites, feed, slab, clock
+        self._windows: dict[str, _Window] = {}
+        self._origin_cookies: dict[str, dict[str, int]] = {}
+        """By site, when the origin last set each cookie. This outlives changes of the site."""
+        self._subscription: AccessSubscription | None = None
+        self._recent_records, self._record_count = b"", 0
+        queries.register("advice-sample", self._add_sample)
+        queries.register("origin-cookie", self._add_origin_cookie)
+
+    def list_alerts(self) -> Iterator[tuple[Literal["warning", "notice"], str]]:
+        """Yield the level and text of each of this node's alerts."""
+        self._refresh()
+        uncached = []
+        for title, window in self._windows.items():
+            for name in sorted(window.removed_cookies):
+                yield "warning", describe_removed_cookie(title, name)
+            kinds = [k for k in KINDS if is_mostly_uncached(window.uncached[k], window.hits[k])]
+            if kinds:
+                uncached.append(f"most {' and '.join(kinds)} of site `{title}` are not cached")
+        yield from (("notice", text) for text in sorted(uncached[-_ALERTS_MAX:]))
+
+    async def query(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
+        """Yield an empty string, and then a member's reply with the `Evidence` of each site.
+
+        Args:
+            parameters: `site` is the name of the only site to include, or empty.
+        """
+        yield ""
+        self._feed.drain()
+        self._refresh()
+        snapshots = {
+            title: self._take_snapshot(title)
+            for title in self._windows.keys() | self._origin_cookies.keys()
+            if parameters.get("site", "") in ("", title)
+        }
+        sites = {title: window.site for title, window in self._windows.items()}
+        yield await asyncio.to_thread(_encode_reply, snapshots, sites, self._clock.wall_s())
+
+    def _take_snapshot(self, title: str) -> tuple[Evidence, list[Sample]]:
+        """Copy a site's state, so that another thread can compare its samples."""
+        names = list(self._expire_origin_cookies(title))
+        evidence = Evidence(origin_cookies=names, has_more_cookies=len(names) >= ORIGIN_COOKIES_MAX)
+        if (window := self._windows.get(title)) is None:
+            return evidence, []
+        samples, site = [entry.sample for entry in window.entries], window.site
+        sent = {name for sample in samples for name in sample.observation.cookies}
+        evidence.hits = dict(window.hits)
+        evidence.period_s = self._now_s() - window.entries[0].time_s if samples else 0
+        evidence.configured_cookies = find_configured_cookies(site.rules, sent)
+        evidence.removed_cookies = sorted(window.removed_cookies)
+        if site.rules.config.forward_auth or site.policy.stores_set_cookie:
+            evidence.veto = "the site has forward authentication or stores `Set-Cookie`"
+        return evidence, samples
+
+    def _now_s(self) -> int:
+        return self._clock.monotonic_ms() // 1_000
+
+    def _open_window(self, site: Site, authority: bytes) -> _Window:
+        window = self._windows.pop(site.rules.title, None)
+        if window is None or not _is_current(window, site):
+            window = _Window(site, authority)
+        self._windows[site.rules.title] = window
+        return window
+
+    def _add_sample(self, query: Query) -> None:
+        event, now_s = query.request, self._now_s()
+        if (site := self._get_sites().find(event.authority)) is None:
+            return
+        sample = decode_sample(event, query.payload, site.rules.config, self._excluded_urls)
+        self._count_hits()
+        window = self._open_window(site, event.authority)
+        window.entries.append(_Entry(now_s, sample, Counter()))
+        window.uncached[sample.observation.kind] += sample.observation.weight
+        window.trim(now_s)
+        if sum(len(kept.entries) for kept in self._windows.values()) > SAMPLES_MAX:
+            del self._windows[next(title for title, kept in self._windows.items() if kept.entries)]
+        if self._subscription is None and sample.observation.kind:
+            self._subscription = self._feed.subscribe(pick=self._keep_recent)
+
+    def _add_origin_cookie(self, query: Query) -> None:
+        reader, authority = PackedReader(query.payload), query.request.authority
+        if (site := self._get_sites().find(authority)) is None:
+            return
+        (is_http_only,), encoded = reader.read_integers(1), reader.read_bytes()
+        name, rules = encoded.strip()[:_NAME_BYTES_MAX].decode("latin-1"), site.rules
+        if is_http_only and any(
+            name in rule.remove_cookies and rule.covers_cacheable_requests
+            for rule in rules.config.request_headers
+        ):
+            self._open_window(site, authority).removed_cookies.add(name)
+        # Such a name is never offered for removal, and often has a random suffix.
+        if not call_caching_rule("may_be_credential", encoded):
+            known = self._origin_cookies[rules.title] = self._expire_origin_cookies(rules.title)
+            if name in known or len(known) < ORIGIN_COOKIES_MAX:
+                known[name] = self._now_s()
+
+    def _expire_origin_cookies(self, title: str) -> dict[str, int]:
+        oldest_s, known = self._now_s() - ORIGIN_COOKIE_AGE_S_MAX, self._origin_cookies.get(title)
+        return {name: time_s for name, time_s in (known or {}).items() if time_s > oldest_s}
+
+    def _refresh(self) -> None:
+        """Count the latest hits, and drop what has expired or belongs to an earlier site."""
+        self._count_hits()
+        sites = self._get_sites()
+        for title in self._origin_cookies.keys() - sites.titles:
+            del self._origin_cookies[title]
+        for title, window in list(self._windows.items()):
+            window.trim(self._now_s())
+            is_empty = not (window.entries or window.removed_cookies)
+            if is_empty or not _is_current(window, sites.find(window.authority)):
+                del self._windows[title]
+        if self._subscription is not None and not self._windows:
+            self._feed.unsubscribe(self._subscription)
+            self._subscription = None
+
+    def _keep_recent(self, block: bytes) -> bytes:
+        size = _RECENT_RECORDS * RECORD_BYTES
+        self._record_count += len(block) // RECORD_BYTES
+        self._recent_records = (self._recent_records + block[-size:])[-size:]
+        return b""
+
+    def _count_hits(self) -> None:
+        """Estimate the hits by site and kind since the last call, from a few access records.
+
+        The engine does not count them by kind, because that would add work to every hit.
+        """
+        records, count = self._recent_records, self._record_count
+        self._recent_records, self._record_count = b"", 0
+        offsets = range(0, len(records), RECORD_BYTES)
+        picked = _random.sample(offsets, min(len(offsets), _CLASSIFIED_RECORDS))
+        for index, offset in enumerate(picked):
+            _, _, _, _, handle, _, _, outcome, *_ = RECORD.unpack_from(records, offset)
+            if outcome not in _HITS or not handle or (pinned := self._slab.pin(handle)) is None:
+                continue
+            key, lines = pinned.key, pinned.headers
+            pinned.release()
+            authority = split_key(primary_of(key)).authority
+            window = self._windows.get(self._get_sites().find_title(authority))
+            if window is not None and window.entries:
+                hits = {classify_type(Headers.from_bytes(lines)): (count + index) // len(picked)}
+                window.hits.update(hits)
+                window.entries[-1].hits.update(hits)
+
+
+def _encode_reply(
+    snapshots: Mapping[str, tuple[Evidence, list[Sample]]], sites: Mapping[str, Site], now_s: int
+) -> str:
+    reply = {}
+    for title, (evidence, samples) in snapshots.items():
+        if samples:
+            evidence.observations = list(compare_samples(try_recipes(sites[title], samples, now_s)))
+        reply[title] = asdict(evidence)
+    return json.dumps([reply, None])
+
+
+def _is_current(window: _Window, site: Site | None) -> bool:
+    if (
+        site is not None
+        and site is not window.site
+        and site.rules.config == window.site.rules.config
+    ):
+        window.site = site
+    return site is window.site

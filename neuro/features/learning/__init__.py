@@ -1,0 +1,31 @@
+"""Prediction and learning: what a node prefetches, keeps and serves stale.
+
+Prediction is one pipeline of five stages, which `pipeline` connects:
+
+1. `sessions` groups the engine's access records by client. Only anonymous requests for public,
+   cached URLs count. The same sessions are published to the cluster as access patterns.
+2. `counts` records which URLs follow each other. A URL or a click is invisible until two clients
+   have requested it. The counts survive a restart.
+3. `candidates` proposes up to 24 next pages for each page view, from the counts, the page's own
+   links and similar URLs. A hand rule scores them. It also proposes subresources, and the next item
+   of a sequence.
+4. `gpt` gives each of those pages its probability. The model is a GPT-2 whose tokens describe page
+   views instead of naming URLs, so its pretrained weights work on any site from the first visitor.
+5. `actions` uses the result. It prefetches from the origin within budgets, and names the next pages
+   in the browser's speculation rules.
+
+The per-request work of the first three stages is in Cython (_core/navigation.pyx). It runs in
+short time slices on the event loop, never on the engine's threads, so no request waits for it.
+Pages are parsed in a separate process (`neuro.edge.parsing`). All learning shares one CPU budget
+(`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
+
+`checks` keeps cached objects current: before they expire, after edits, and from the sitemap.
+
+`ppo` has the reinforcement learning of per-object decisions. `eviction` trains the actor that
+decides admission and eviction in the engine. `stale` enforces the staleness budget.
+
+`train` runs the jobs that adapt the shipped models to a site. Jobs are separate processes, so a
+node never imports torch.
+
+`feature` and `training_feature` connect all of this to a node.
+"""

@@ -1,0 +1,139 @@
+"""Checks which URLs are public HTML pages that a given browser would get from the cache.
+
+Only such pages may appear in speculation rules. Any other link may be an action, such as a logout,
+which a browser must not request before the click.
+
+The engine's dry run decides, once for each cached response. While that response stays in the cache,
+a lookup in the slab shows whether it is fresh.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from dataclasses import dataclass
+from http import HTTPStatus
+from json.encoder import encode_basestring_ascii
+from typing import TYPE_CHECKING, Final
+
+from neuro.engine.cache.http_messages import SOFT_PURGED
+from neuro.engine.cache.key import to_reference
+from neuro.features.learning.sessions.object_reader import is_html
+
+if TYPE_CHECKING:
+    from neuro.engine.http.headers import Headers
+    from neuro.features.learning.actions.fetcher import PrefetchFetcher
+    from neuro.native import Object, Slab
+
+REUSE_S: Final = 1.0
+"""How long a busy node does not look a page up again. A prefetch of a page that has left the cache
+in between is declined. A page that was replaced without a purge keeps its old links for that time.
+"""
+RESULTS_MAX: Final = 4_096
+_BROWSER_TTL: Final = re.compile(rb"\ncache-control:(?![^\r]*no-)[^\r]*\bmax-age=[1-9]")
+
+
+@dataclass(slots=True)
+class CachedPage:
+    """The response that a URL and a browser's headers select."""
+
+    primary_handle: int
+    """The response itself or the URL's Vary marker, which a new variant or a purge replaces."""
+    stored_key: bytes
+    handle: int
+    reference: str
+    """The URL as a JSON string, or "" if the response is not a page."""
+    is_cached_by_browsers: bool
+    is_confirmed: bool
+    """Whether the dry run was a hit. It cannot show that for an expired response."""
+    is_hit: bool = False
+    is_expired: bool = False
+    """Whether its TTL has ended, and it has not been purged."""
+    checked_s: float = 0.0
+
+
+class CachedPages:
+    """The check, and its results for the responses that were examined last."""
+
+    def __init__(self, slab: Slab, fetcher: PrefetchFetcher) -> None:
+        self._slab = slab
+        self._fetcher = fetcher
+        self._results: OrderedDict[tuple[bytes, int], CachedPage] = OrderedDict()
+        self._headers: Headers | None = None
+        self._variant = 0
+        self._now_s = self._reused_after_s = self._purged_s = 0.0
+
+    def begin_batch(self, now_s: float, *, is_busy: bool) -> None:
+        """Set the Unix time of the next lookups, and whether they may reuse recent ones."""
+        self._now_s = now_s
+        self._reused_after_s = max(self._purged_s, now_s - REUSE_S) if is_busy else now_s
+
+    def record_purge(self) -> None:
+        """Look every page up again."""
+        self._purged_s = self._reused_after_s = self._now_s
+
+    def forget(self) -> None:
+        """Repeat every dry run, for example because the rules of a site have changed."""
+        self._results.clear()
+
+    def find(
+        self, key: bytes, headers: Headers, *, may_be_stale: bool = False
+    ) -> CachedPage | None:
+        """Return the page that a navigation with these headers would get without waiting.
+
+        Args:
+            may_be_stale: Whether to return an expired page too.
+        """
+        if headers is not self._headers:
+            self._headers, self._variant = headers, hash(headers)
+        page = self._results.get((key, self._variant))
+        if page is None or not self._reused_after_s < page.checked_s <= self._now_s:
+            if (primary := self._slab.acquire(key, touch=False)) is None:
+                return None
+            primary.release()
+            if page is None or page.primary_handle != primary.handle or not self._update(page):
+                page = self._run_dry(key, headers, primary.handle)
+        is_usable = page and page.reference and (page.is_hit or (may_be_stale and page.is_expired))
+        return page if is_usable else None
+
+    def _update(self, page: CachedPage) -> bool:
+        """Update a result from the slab, or return False if that takes a dry run."""
+        if (stored := self._slab.acquire(page.stored_key, touch=False)) is None:
+            return False
+        try:
+            if stored.handle != page.handle or stored.needs_revalidation:
+                return False
+            stale_s = self._now_s - stored.expires
+            page.is_hit, page.checked_s = stale_s < 0, self._now_s
+            page.is_expired = stale_s >= 0 and _had_ttl(stored)
+            return page.is_confirmed if stale_s < 0 else stale_s >= stored.stale_while_revalidate_s
+        finally:
+            stored.release()
+
+    def _run_dry(self, key: bytes, headers: Headers, primary_handle: int) -> CachedPage | None:
+        self._results.pop((key, self._variant), None)
+        found = self._fetcher.peek_public(key, headers)
+        if found is None or not found.handle or (stored := self._slab.pin(found.handle)) is None:
+            return None
+        is_page = stored.status == HTTPStatus.OK and is_html(stored.headers)
+        reference = encode_basestring_ascii(to_reference(key.decode("latin-1"))) * is_page
+        page = CachedPage(
+            primary_handle,
+            stored.key,
+            found.handle,
+            reference,
+            is_cached_by_browsers=bool(_BROWSER_TTL.search(b"\n" + stored.headers.lower())),
+            is_confirmed=found.serves,
+            is_hit=found.serves,
+            is_expired=stored.expires <= self._now_s and _had_ttl(stored),
+            checked_s=self._now_s,
+        )
+        stored.release()
+        self._results[key, self._variant] = page
+        if len(self._results) > RESULTS_MAX:
+            self._results.popitem(last=False)
+        return page
+
+
+def _had_ttl(stored: Object) -> bool:
+    return stored.born < stored.expires and not stored.flags & SOFT_PURGED

@@ -1,0 +1,285 @@
+"""Prefetch and refresh-ahead requests, which the engine fetches like a client's miss.
+
+This module turns a cache key back into a request. It skips variants that depend on a client's
+identity, sensitive URLs, URLs that the site's rules bypass or deny to anonymous clients, URLs that
+recently returned an error, and sites with prediction disabled. zig/src/fetch/background.zig decides
+whether a response is accepted.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from neuro.edge.sites.compiler import Tag
+from neuro.engine.cache import EntryMalformed, EntryMeta
+from neuro.engine.cache.key import primary_of, site_key, url_of
+from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.engine.dry_run import Peek, peek
+from neuro.engine.http.caching import ENCODING
+from neuro.engine.http.headers import Headers
+from neuro.engine.internal_request_info import make_anonymous_request
+from neuro.features.learning.sessions.variants import (
+    BROWSER_HEADERS,
+    add_user_agent,
+    find_selecting_headers,
+)
+from neuro.native import remove_dot_segments
+from neuro.util.key_parts import split_key
+
+if TYPE_CHECKING:
+    from asyncio import Future
+    from collections.abc import Callable
+
+    from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
+    from neuro.engine.explain_query import ExplainQuery
+    from neuro.engine.internal_request_info import RequestInfo
+    from neuro.native import Engine, Slab
+    from neuro.util.clock import Clock
+
+_NODE_PATH_PREFIX: Final = b"/.neurocache/"
+"""Prefix of the paths that the node serves itself; they never reach an origin."""
+PUBLIC_KEYS_MAX: Final = 8_192
+PUBLIC_KEY_BYTES_MAX: Final = 256
+"""Limits on the keys for which the result of the site's rules is remembered."""
+UNFETCHABLE_S: Final = 10.0
+"""Time for which a URL that must not be prefetched is assumed to stay so."""
+STALE_HIT_S: Final = 1.0
+"""Time for which an object that may be served stale is assumed to stay so."""
+_SHARED_OFFERS: Final = (b"gzip", b"gzip, br", b"gzip, br, zstd")
+"""Values of Accept-Encoding for the variants that browsers share, the most widely usable first."""
+
+
+class PrefetchFetcher:
+    """Sender of prefetch and refresh-ahead requests for all sites of a node."""
+
+    def __init__(
+        self,
+        get_sites: Callable[[], SiteTable],
+        fetches: BackgroundFetches,
+        engine: Engine,
+        may_serve_stale: Callable[[bytes, float], bool],
+        slab: Slab,
+        clock: Clock,
+        excluded: tuple[str, ...] = (),
+    ) -> None:
+        """Create the fetcher. `excluded` has the operator's glob patterns for private URLs."""
+        self.get_sites = get_sites
+        self._fetches = fetches
+        self._engine = engine
+        self.may_serve_stale = may_serve_stale
+        self._excluded = excluded
+        self._slab = slab
+        self._clock = clock
+        self._sites: SiteTable | None = None
+        self._public: dict[bytes, Site] = {}  # Recent results of `_evaluate` for these sites.
+
+    def find_origin(self, key: bytes) -> str | None:
+        """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
+        request = make_anonymous_request(primary_of(key))
+        site = self._find_site(request)
+        return None if site is None else site.origins.choose(request).url
+
+    def make_key(self, query: ExplainQuery) -> bytes:
+        """Compute the primary cache key of a request, using the query rules of its site."""
+        site = self.get_sites().find(query.authority)
+        if site is None:
+            return site_key(query.authority, query.target, scheme=query.scheme)
+        return site.rules.table.make_key(query.scheme, query.authority, query.target)
+
+    def normalize(self, url: str) -> str:
+        """Return the cache key of a URL under its site's query rules, as a string."""
+        request = make_anonymous_request(url.encode("latin-1"))
+        site = self.get_sites().find(request.authority)
+        if site is None:
+            return url
+        key = site.rules.table.make_key(request.scheme, request.authority, request.target)
+        return key.decode("latin-1")
+
+    def name_site(self, key: bytes) -> str:
+        """Return the first host of the configured site that a primary key belongs to, or ""."""
+        site = self.get_sites().find(split_key(key).authority)
+        return name_of(site) if site else ""
+
+    def needs_prefetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> bool:
+        """Whether a client would wait for the origin, and the response is likely cacheable."""
+        return not self.find_covered_s(key, headers)
+
+    def find_covered_s(self, key: bytes, headers: Headers) -> float:
+        """Return the Unix time until which a prefetch would avoid no wait, or 0 if it would now."""
+        request, now_s = make_anonymous_request(key), self._clock.wall_ms() / 1_000
+        site = self._find_site(request)
+        if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
+            return now_s + UNFETCHABLE_S
+        if (found := peek(self._engine, request, headers)) is None:
+            return now_s + STALE_HIT_S
+        if not (found.serves and found.handle) or (pinned := self._slab.pin(found.handle)) is None:
+            return 0 if found.may_collapse else now_s + STALE_HIT_S
+        expires_s = pinned.expires
+        pinned.release()
+        return expires_s if expires_s > now_s else now_s + STALE_HIT_S
+
+    def find_public_site(self, key: bytes) -> Site | None:
+        """Return a key's site if its rules allow prediction, and let any client use the cache."""
+        if self.get_sites() is self._sites and (site := self._public.get(key)) is not None:
+            return site if site.rules.config.prediction else None
+        return self._find_site(make_anonymous_request(key))
+
+    def peek_public(self, key: bytes, headers: Headers) -> Peek | None:
+        """Return the cache's state for an anonymous request, or None if the URL is not public.
+
+        The staleness budget does not apply to such a request.
+        """
+        request = make_anonymous_request(key)
+        return None if self._find_site(request) is None else peek(self._engine, request, headers)
+
+    def can_serve_stale_after_expiry(self, key: bytes) -> bool:
+        """Whether an object could be served stale for one more TTL after it expires.
+
+        The site's staleness budget decides this. If so, no client would wait for the object even
+        without a refresh.
+        """
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return False
+        at_s = 2 * pinned.expires - pinned.born
+        pinned.release()
+        return self.may_serve_stale(key, at_s)
+
+    def fetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
+        """Start prefetching a missing or stale object. Returns None if that is not allowed."""
+        return self._start("prefetch", key, headers)
+
+    def revalidate(self, key: bytes) -> Future[FetchResult] | None:
+        """Start revalidating a cached object. Returns None if that is not allowed."""
+        headers = self._find_selecting_headers(key)
+        if headers is None or (pinned := self._slab.acquire(key, touch=False)) is None:
+            return None
+        is_fresh = self._clock.wall_s() < pinned.expires
+        pinned.release()
+        return self._start("refresh_ahead" if is_fresh else "prefetch", key, headers)
+
+    def check(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
+        """Start fetching or revalidating a page in any state. Returns None if that is not allowed.
+
+        The origin answers if this node owns the key, and otherwise the owner does. The outcome is
+        `SKIPPED` while another fetch of the page is in progress. A page that is not cached is
+        stored only in unused space.
+
+        If `headers` accept gzip, the check keeps one content coding for all browsers: the most
+        widely usable one that is stored, or else gzip.
+        """
+        request = make_anonymous_request(key)
+        if self._find_site(request) is None:
+            return None
+        if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
+            headers = self._keep_one_coding(request, headers)
+        return self._start("check", key, headers)
+
+    def download(self, url: bytes, headers: Headers) -> Future[FetchResult] | None:
+        """Start an anonymous request that bypasses the cache. Returns None if it is not allowed."""
+        request = make_anonymous_request(url)
+        if self._evaluate(request, needs_cache=False) is None:
+            return None
+        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        return self._fetches.start("download", request, headers, key=url, skipped_tags=skipped)
+
+    def copy_from_peer(self, key: bytes) -> Future[FetchResult] | None:
+        """Like `fetch`, but never from the origin, and also if the site has prediction disabled."""
+        return self._start("peer_copy", key, BROWSER_HEADERS)
+
+    def warm(self, key: bytes, headers: Headers, *, is_stale: bool) -> Future[FetchResult] | None:
+        """Like `fetch`, for a URL that the operator has named and that the site's rules allow.
+
+        Args:
+            is_stale: Whether the cached response may be served stale, which a prefetch would skip.
+                The result then has the outcome `FAILED` even if the response is stored.
+        """
+        request = make_anonymous_request(key)
+        site = self.get_sites().find(request.authority)
+        if site is None or _is_image(site, request):
+            return None
+        if site.rules.is_https_shared:
+            request.scheme = b"https"
+        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        kind: Kind = "fill" if is_stale else "prefetch"
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
+
+    # ------------------------------------------------------------- helpers
+
+    def _keep_one_coding(self, request: RequestInfo, headers: Headers) -> Headers:
+        """Return the headers for a check, and remove the codings that browsers would prefer."""
+        offers = [headers.replace(ENCODING, each) for each in _SHARED_OFFERS]
+        chosen, kept = offers[0], 0
+        for offer in offers:
+            found = peek(self._engine, request, offer)
+            if found is None or found.handle in (0, kept):
+                continue
+            if not kept:
+                chosen, kept = offer, found.handle
+            elif (pinned := self._slab.pin(found.handle)) is not None:
+                self._slab.delete(pinned.key)
+                pinned.release()
+        return chosen
+
+    def _start(self, kind: Kind, key: bytes, headers: Headers) -> Future[FetchResult] | None:
+        request = make_anonymous_request(primary_of(key))
+        site = self._find_site(request, needs_prediction=kind != "peer_copy")
+        if site is None or (kind != "refresh_ahead" and _is_image(site, request)):
+            return None
+        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        headers = add_user_agent(headers)
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
+
+    def _find_site(self, request: RequestInfo, *, needs_prediction: bool = True) -> Site | None:
+        """Return the site if anonymous clients may use its cache, and set the request's scheme."""
+        if (sites := self.get_sites()) is not self._sites or len(self._public) >= PUBLIC_KEYS_MAX:
+            self._sites, self._public = sites, {}
+        if (site := self._public.get(request.key)) is None:
+            if (site := self._evaluate(request)) is None:
+                return None
+            if len(request.key) <= PUBLIC_KEY_BYTES_MAX:
+                self._public[request.key] = site
+        if site.rules.is_https_shared:
+            request.scheme = b"https"
+        return site if site.rules.config.prediction or not needs_prediction else None
+
+    def _evaluate(self, request: RequestInfo, *, needs_cache: bool = True) -> Site | None:
+        sites, target = self.get_sites(), request.target
+        site = sites.find(request.authority)
+        if site is None:
+            return None
+        # No client request has such a key, so nothing could use the response.
+        if remove_dot_segments(target) != target or sites.is_object_api(request.authority, target):
+            return None
+        if target.startswith(_NODE_PATH_PREFIX) or find_secret(url_of(request.key), self._excluded):
+            return None
+        if site.rules.is_https_shared:
+            request.scheme = b"https"
+        decision = site.rules.table.evaluate(request, (), now_s=self._clock.wall_s())
+        is_public = decision.response is None and not decision.needs_authorization
+        return site if is_public and not (needs_cache and decision.bypasses_cache) else None
+
+    def _find_selecting_headers(self, key: bytes) -> Headers | None:
+        """Return the headers that select a cached variant, or None if it cannot be refreshed."""
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return None
+        try:
+            meta = EntryMeta.from_bytes(pinned.meta)
+        except EntryMalformed:
+            return None
+        finally:
+            pinned.release()
+        # A Vary marker may have replaced the response since the refresh was scheduled.
+        return None if meta.is_marker or meta.must_validate else find_selecting_headers(meta)
+
+
+def name_of(site: Site) -> str:
+    """Return a site's first host, or "" for the default site."""
+    return site.rules.config.hosts[0] if site.rules.config.hosts else ""
+
+
+def _is_image(site: Site, request: RequestInfo) -> bool:
+    """Whether the URL is an optimized image, whose key does not determine width and format."""
+    rules = site.rules
+    return bool(rules.config.images.path and rules.table.find_image_accept(request, Headers()))

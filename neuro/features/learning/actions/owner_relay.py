@@ -1,0 +1,330 @@
+"""Passes prefetch candidates and hit counts to the nodes that own their keys.
+
+Only a key's owner prefetches it, so that the origin gets one request. However, the visitors who
+make a key likely, and who then use it, are mostly at other nodes. Each node therefore sends each
+owner one message per tick over the peer port. Messages are not retried, and never touch consensus:
+a lost one only costs some prefetches.
+
+The messages also carry the requests that the predictor learns from. Without them, a node of three
+would need three times as long to learn a quiet site.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import bisect
+import secrets
+from collections import defaultdict
+from functools import lru_cache
+from math import ceil
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+import msgpack
+
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.cache import EntryMalformed, EntryMeta, Outcome
+from neuro.engine.cache.key import KEY_BYTES_MAX, SITE_PREFIXES, primary_of, with_nonce
+from neuro.engine.http.headers import Headers
+from neuro.errors import NeuroCacheError
+from neuro.features.learning.sessions.access_patterns import Pseudonyms
+from neuro.features.learning.sessions.variants import BROWSER_HEADERS, HEADER_BYTES_MAX
+from neuro.util.service import Service, cancel_tasks
+from neuro.util.tasks import run_in_slices
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator
+
+    from neuro.edge.peers.service import PeerService
+    from neuro.engine.client_exchange import ClientExchange
+    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.native import RequestCountTable, Slab, Url
+
+PATH: Final = b"/prefetch"
+ITEMS_MAX: Final = 1_024
+"""Items of each kind per tick and direction. Each takes about 20 us."""
+URL_BYTES_MAX: Final = 2_048
+"""Longer keys are not passed on."""
+LEARNING_PEERS_MAX: Final = 4
+"""Peers that learn from this node's requests, nearest first."""
+MESSAGE_BYTES_MAX: Final = 3 * ITEMS_MAX * (URL_BYTES_MAX + HEADER_BYTES_MAX + 128)
+_COUNT_MAX: Final = 2**32 - 1
+
+
+class Offer(NamedTuple):
+    """A prefetch candidate on its way to the owner."""
+
+    key: bytes
+    p: float
+    size_bytes: int
+    client: int
+    """The client that triggered it, or 0. A peer receives its pseudonym."""
+    source: str
+    """Name of the predictor."""
+    headers: Headers = BROWSER_HEADERS
+    """The request headers that select the variant."""
+
+
+class Hits(NamedTuple):
+    """The requests that a node has served from its copy of an object."""
+
+    key: bytes
+    requests: int
+    size_bytes: int
+    """Body size of one of the responses."""
+
+
+class RemoteRequest(NamedTuple):
+    """A request that the sender has learned from. `client` is a pseudonym."""
+
+    key: bytes
+    client: int
+    size_bytes: int
+    ttl_s: int
+    is_document: bool
+    is_shared: bool
+    """Whether the sender has seen several clients request the URL."""
+
+
+class Message(NamedTuple):
+    """What one node sends to one owner."""
+
+    offers: list[Offer]
+    hits: list[Hits]
+    requests: list[RemoteRequest]
+
+
+_Item = TypeVar("_Item", Offer, Hits, RemoteRequest)
+
+
+def encode_message(message: Message) -> bytes:
+    """Serialize a message for a peer."""
+    offers = [(*each[:-1], each.headers.to_bytes()) for each in message.offers]
+    packed: bytes = msgpack.packb((offers, message.hits, message.requests))
+    return packed
+
+
+def decode_message(data: bytes) -> Message:
+    """Parse a peer's message. Raises `ValueError` if it is malformed."""
+    try:
+        offers, hits, requests = msgpack.unpackb(data, max_array_len=ITEMS_MAX)
+        message = Message(
+            [*map(_decode_offer, offers)],
+            [_decode_item(Hits, row, (bytes, int, int)) for row in hits],
+            [
+                _decode_item(RemoteRequest, row, (bytes, int, int, int, bool, bool))
+                for row in requests
+            ],
+        )
+    except TypeError as error:
+        raise ValueError("expected three arrays of rows") from error
+    if not all(0 <= each.p <= 1 for each in message.offers):
+        raise ValueError("a probability is out of range")
+    if not all(0 < each.requests <= _COUNT_MAX for each in message.hits):
+        raise ValueError("a request count is out of range")
+    return message
+
+
+def _decode_offer(row: Any) -> Offer:
+    offer = _decode_item(Offer, row, (bytes, float, int, int, str, bytes))
+    return offer._replace(headers=_decode_headers(row[-1]))
+
+
+@lru_cache(64)
+def _decode_headers(lines: bytes) -> Headers:
+    try:
+        return Headers.checked(Headers.from_bytes(lines))
+    except NeuroCacheError as error:
+        raise ValueError(error.message) from error
+
+
+def _decode_item(kind: type[_Item], row: Any, types: tuple[type, ...]) -> _Item:
+    if tuple(map(type, row)) != types:
+        raise ValueError(f"expected the fields {kind._fields}")
+    item = kind._make(row)
+    if len(item.key) > KEY_BYTES_MAX or not primary_of(item.key).startswith(SITE_PREFIXES):
+        raise ValueError("expected the cache key of a site")
+    if any(type(value) is int and value < 0 for value in item):
+        raise ValueError("a number is negative")
+    return item
+
+
+def _add_offer(offers: list[Offer], offer: Offer) -> None:
+    """Insert a candidate into a sorted list that keeps the `ITEMS_MAX` likeliest."""
+    bisect.insort(offers, offer, key=lambda each: -each.p)
+    del offers[ITEMS_MAX:]
+
+
+class OwnerRelay(Service):
+    """One node's outgoing and incoming messages. Without peers, it does nothing."""
+
+    def __init__(
+        self,
+        slab: Slab,
+        hit_counters: RequestCountTable,
+        cpu: CpuBudget,
+        peers: PeerService | None,
+        on_request: Callable[[RemoteRequest], None],
+    ) -> None:
+        """Create the relay. `on_request` receives each request that a peer has learned from."""
+        self._cpu = cpu
+        self._pseudonyms = Pseudonyms()
+        self._slab = slab
+        self._hit_counters = hit_counters
+        self._peers = peers
+        self._find_owner = peers.find_site_owner if peers else lambda _: None
+        self._seed = secrets.token_bytes(8)  # Each node prefers other peers among the near ones.
+        self._requests: list[RemoteRequest] = []
+        self._requested: dict[int, int] = {}  # The size of a response, by handle.
+        self._outgoing: defaultdict[int, Message] = defaultdict(lambda: Message([], [], []))
+        self._sending: dict[int, asyncio.Task[None]] = {}
+        self._balance = self._balance_bytes = 0
+        self._received: list[Offer] = []
+        self._on_request = on_request
+        if peers is not None:
+            peers.handlers[PATH] = self._receive
+
+    def find_owner(self, key: bytes) -> int | None:
+        """Return the peer that owns a cache key, or None if this node does."""
+        return self._find_owner(primary_of(key)) if self.has_peers else None
+
+    def pass_offer(self, owner: int, offer: Offer) -> None:
+        """Add a candidate to the next message to its owner."""
+        if len(offer.key) <= URL_BYTES_MAX:
+            client = offer.client and int.from_bytes(self._pseudonyms.make(offer.client))
+            _add_offer(self._outgoing[owner].offers, offer._replace(client=client))
+
+    def pop_offers(self) -> list[Offer]:
+        """Return and clear the candidates that peers have sent, likeliest first."""
+        received, self._received = self._received, []
+        return received
+
+    def pass_request(self, url: Url, client: int) -> None:
+        """Add a request to the next messages to the nearest peers, unless they are full."""
+        if len(self._requests) < ITEMS_MAX and len(url.key) <= URL_BYTES_MAX:
+            pseudonym, ttl_s = int.from_bytes(self._pseudonyms.make(client)), max(0, int(url.ttl_s))
+            self._requests.append(
+                RemoteRequest(
+                    url.key, pseudonym, url.size_bytes, ttl_s, url.is_document, url.is_shared
+                )
+            )
+
+    def record_accesses(self, block: bytes) -> None:
+        """Select the objects whose hits the next `flush` sends. Others keep theirs until later."""
+        room = round((ITEMS_MAX - len(self._requested)) * self._cpu.get_allowance().share)
+        if room > 0 and self.has_peers:
+            count = len(block) // RECORD_BYTES
+            for index in range(0, count, ceil(count / room)):
+                _, _, _, size_bytes, handle, *_ = RECORD.unpack_from(block, index * RECORD_BYTES)
+                self._requested[handle] = size_bytes
+
+    def balance(self, requests: int, size_bytes: int) -> tuple[int, int]:
+        """Return the traffic that refills this node's budget, given the traffic that it has served.
+
+        A request counts at the owner of its key, which pays for prefetching it.
+        """
+        self._balance += requests
+        self._balance_bytes += size_bytes
+        if self._balance <= 0:
+            return 0, 0
+        result = self._balance, max(0, self._balance_bytes)
+        self._balance = self._balance_bytes = 0
+        return result
+
+    def flush(self) -> Iterator[None]:
+        """Build the pending messages in steps, and send them. One for a slow peer waits."""
+        for _ in range(len(self._requested)):
+            self._pass_hits(*self._requested.popitem())
+            yield
+        if self._requests and (peers := self._peers) is not None:
+            for node in peers.rank(self._seed, peers.list_peers())[:LEARNING_PEERS_MAX]:
+                requests = self._outgoing[node].requests
+                requests += self._requests[: ITEMS_MAX - len(requests)]
+            self._requests.clear()
+        for node in self._outgoing.keys() - self._sending.keys():
+            self._sending[node] = asyncio.create_task(self._send(node, self._outgoing.pop(node)))
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
+        await cancel_tasks(*self._sending.values())
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether this node shares its cache with others."""
+        return self._peers is not None and not self._peers.is_alone()
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether anything is waiting for `flush` or `pop_offers`."""
+        return bool(self._requested or self._requests or self._outgoing or self._received)
+
+    def _pass_hits(self, handle: int, size_bytes: int) -> None:
+        if not handle or (pinned := self._slab.pin(handle)) is None:
+            return
+        key = pinned.key
+        pinned.release()
+        if not primary_of(key).startswith(SITE_PREFIXES) or (owner := self.find_owner(key)) is None:
+            return
+        hits = self._outgoing[owner].hits
+        if (
+            len(hits) < ITEMS_MAX
+            and len(key) <= URL_BYTES_MAX
+            and (requests := self._hit_counters.take(handle))
+        ):
+            hits.append(Hits(key, requests, size_bytes))
+            self._balance -= requests
+            self._balance_bytes -= requests * size_bytes
+
+    async def _send(self, node: int, message: Message) -> None:
+        assert self._peers is not None
+        try:
+            body = encode_message(message)
+            if response := await self._peers.request(node, "control", PATH, (), b"POST", body=body):
+                response.close()
+        finally:
+            del self._sending[node]
+
+    async def _receive(self, exchange: ClientExchange) -> None:
+        body = bytearray()
+        try:
+            async for chunk in exchange.read_body():
+                body += chunk
+                if len(body) > MESSAGE_BYTES_MAX:
+                    raise ValueError(f"it is larger than {MESSAGE_BYTES_MAX} bytes")
+            with self._cpu:
+                message = decode_message(bytes(body))
+        except ValueError as error:
+            text = f"invalid prefetch message: {error}\n".encode()
+            exchange.send_bytes(400, Headers(), text, outcome=Outcome.ERROR)
+            return
+        await run_in_slices(self._apply(message), self._cpu)
+        exchange.send_bytes(200, Headers(), b"", outcome=Outcome.BYPASS)
+
+    def _apply(self, message: Message) -> Iterator[None]:
+        for offer in message.offers:
+            _add_offer(self._received, offer)
+        for request in message.requests:
+            self._on_request(request)
+            yield
+        for key, requests, size_bytes in message.hits:
+            self._balance += requests
+            self._balance_bytes += requests * size_bytes
+            if handle := self._find_original(key):
+                self._hit_counters.add(handle, requests)
+            yield
+
+    def _find_original(self, key: bytes) -> int:
+        """Return the handle of this node's object for the key of a peer's copy, or 0."""
+        pinned = self._slab.acquire(primary := primary_of(key), touch=False)
+        if pinned is not None and key != primary:
+            try:  # Each node's Vary marker has its own nonce.
+                key = with_nonce(key, EntryMeta.from_bytes(pinned.meta).nonce)
+            except EntryMalformed:
+                return 0
+            finally:
+                pinned.release()
+            pinned = self._slab.acquire(key, touch=False) if len(key) <= KEY_BYTES_MAX else None
+        if pinned is None:
+            return 0
+        handle = pinned.handle
+        pinned.release()
+        return handle

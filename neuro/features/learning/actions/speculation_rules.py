@@ -1,0 +1,581 @@
+"""Generates the speculation rules with which browsers prefetch the likely next pages.
+
+The rules list predicted pages to prefetch at once, and linked pages to prefetch on hover. All of
+them are public and cached, so a request for one is harmless even if it loses its tag on the way.
+At most, it then revalidates a page that has expired.
+
+The rules must not reveal an unlisted URL. They name only pages that the current page, the visitor's
+earlier pages or the home page link to. Counts and GPT-2 rank these pages, but cannot add any.
+
+A browser requests the rules of a page when it displays it, and not when it only prefetches it. That
+request is therefore the only sign that a prefetch was used. The prefetch is then learned as a page
+view, and its bytes return to the visitor's budget. Unused prefetches are never learned, so a
+prediction cannot confirm itself.
+
+Several people may share an address, so the rules never use the session of an address. The history
+of a *visitor* consists of the rules that were requested on its own connection. If a connection may
+be shared, as behind a proxy, the rules depend on the current page alone.
+
+The engine identifies visitors, and serves their prefetches only from the cache
+(zig/src/proxy/browser_prefetch.zig). It also limits the rate of these queries.
+
+Source: HTML Standard section 7.6 (speculative loading).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import struct
+import time
+from collections import OrderedDict, deque
+from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote_to_bytes
+
+from neuro import native
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.features.learning.actions.cached_pages import CachedPages
+from neuro.features.learning.actions.fetcher import name_of
+from neuro.features.learning.candidates.page_reader import KNOWN_VISITS
+from neuro.telemetry.access_records import OPEN_FLAG
+from neuro.util.service import Service, cancel_tasks
+from neuro.util.tasks import keep_running, run_in_slices
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator
+
+    from neuro.edge.sites.site import Site
+    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.engine.http.headers import Headers
+    from neuro.engine.queries import Query
+    from neuro.features.learning.actions.cached_pages import CachedPage
+    from neuro.features.learning.actions.fetcher import PrefetchFetcher
+    from neuro.features.learning.candidates.page_reader import Links
+    from neuro.features.learning.predictor import Predictor
+    from neuro.features.learning.status.prediction import Hints
+    from neuro.native import NextPages, Slab, Url
+    from neuro.util.clock import Clock
+
+TOPIC: Final = "speculation-rules"
+RULES_PATH: Final = b"/.neurocache/next/"
+TAG: Final = "neurocache"
+"""Browsers send it in Sec-Speculation-Tags. It must be in each rule, not at the top level: a
+browser without support for tags then drops the rule, instead of sending unmarked requests.
+"""
+PROBABILITIES_MIN: Final = (0.05, 0.05, 0.05, 0.05)
+DELTA_PROBABILITIES_MIN: Final = (0.02, 0.031, 0.031, 0.031)
+"""For each place in the list, the probability of being the next view that a page needs. A wrong
+guess costs less if it is sent as a delta, and if it does not delay a likelier page. It costs the
+same CPU time, so reduced learning uses the higher values.
+"""
+HOVER_LINKS_MAX: Final = 256
+"""The links of a page that are examined for the hover rule."""
+LINK_BYTES_MAX: Final = 2_048
+"""Limit on the hover links of one page, which the browser downloads for each view."""
+BUDGET_BYTES: Final = 128 << 10
+"""Each visitor's token bucket for unused prefetches: about 10 compressed pages, or 60 deltas."""
+BUDGET_REFILL_US: Final = 600_000_000
+PREFETCH_TTL_US: Final = 300_000_000
+"""How long Chromium keeps a prefetched page."""
+HISTORY_MAX: Final = 64
+LINKING_PAGES_MAX: Final = 8
+"""A visitor's last pages, whose links may be named."""
+PREFETCHES_MAX: Final = 16
+"""Prefetches that are remembered per address."""
+VISITOR_BYTES: Final = 4_096
+"""Bytes of the table of counts for each visitor that is remembered. A visitor takes about 1 KiB."""
+BATCH_MAX: Final = 128
+"""Queries that share one run of the model. On a busy node, the engine sends them in batches."""
+BATCH_WAIT_S: Final = 0.15
+"""A little more than the interval of those batches."""
+BUSY_BATCH: Final = 8
+BUSY_MS: Final = 1_000
+"""How long the node counts as busy after `BUSY_BATCH` queries at once, or scarce CPU time."""
+REUSE_S: Final = 10.0
+"""A busy node reuses a page's links, and its rules for the start of a visit, for this long. If a
+listed page has expired by then, its prefetch is declined.
+"""
+REUSED_MAX: Final = 4_096
+WAITING_MAX: Final = 1_024
+"""Queries that wait until their page is parsed. Further ones are served without its links."""
+MODEL_POLL_S: Final = 0.02
+MODEL_WAIT_S: Final = 3.0
+"""How long replies wait while the model is loaded. The engine waits for 5 s."""
+
+_SPECULATIVE: Final = re.compile(b"\x02")  # The flags are exactly NC_ACCESS_SPECULATIVE.
+_HASH_OFFSET: Final = 8
+_FLAGS_OFFSET: Final = 55
+_SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
+_QUERY: Final = struct.Struct("=QQ")
+"""The hash of the client address, and the visitor's ID. Their upper 32 bits are the same."""
+_NO_RULES: Final = b'{"prefetch":[]}'
+
+
+@dataclass(slots=True)
+class _Visitor:
+    spent_bytes: float = 0.0
+    """Bytes missing from the budget at `viewed_us`, plus those prefetched since."""
+    viewed_us: int = 0
+    history: list[int] = field(default_factory=list)
+    """Key hashes of the viewed pages, oldest first."""
+
+
+@dataclass(slots=True)
+class _PageRules:
+    """The part of a page's rules that is the same for all visitors with one variant."""
+
+    headers: Headers
+    hover_rule: str
+    until_s: float
+    first_body: bytes = b""
+    """The rules for a visitor without history, if their pages fit into the byte budget."""
+    first_bytes: float = 0.0
+    """The total size of the predicted pages in `first_body`."""
+
+
+@dataclass(slots=True)
+class _View:
+    """A query, and what is known about its page view so far."""
+
+    query: Query
+    page: Url
+    cached: CachedPage | None
+    """The response that the visitor gets for the page."""
+    history: list[int]
+    """Key hashes of the visitor's pages up to this one."""
+    host: bytes
+    headers: Headers
+    site: Site
+    left_bytes: float
+    is_scarce: bool
+    rules: _PageRules | None
+    next_pages: NextPages | None = None
+    links: Links | None = None
+    other_links: list[Links] | None = None
+
+
+class SpeculationRules(Service):
+    """Generator of the rules, with each visitor's history, recent prefetches and byte budget."""
+
+    def __init__(
+        self,
+        slab: Slab,
+        fetcher: PrefetchFetcher,
+        predictor: Predictor,
+        cpu: CpuBudget,
+        clock: Clock,
+        catch_up: Callable[[], Iterator[None]],
+    ) -> None:
+        """Create the generator. `catch_up` processes the new access records in steps."""
+        self.view_listeners: list[Callable[[bytes], object]] = []
+        """Each gets an access record for every prefetched page that a browser has displayed."""
+        self._catch_up = catch_up
+        self._slab = slab
+        self._fetcher = fetcher
+        self._predictor = predictor
+        self._cpu = cpu
+        self._clock = clock
+        self._cached = CachedPages(slab, fetcher)
+        self._session_gap_us = native.SESSION_GAP_S * 1_000_000
+        self._visitors: OrderedDict[int, _Visitor] = OrderedDict()
+        self._prefetches: OrderedDict[int, bytearray] = OrderedDict()
+        """The access records of each address, oldest first and one per URL."""
+        self._reused: OrderedDict[tuple[bytes, int], _PageRules] = OrderedDict()
+        """By cache key and by the identity of their `headers`, oldest first."""
+        self._viewed_records: list[bytes] = []
+        """Access records for the views of prefetched pages in this batch."""
+        self._used_records: list[bytes] = []
+        """Those whose prefetch the browser cannot have discarded."""
+        self._queries: deque[Query] = deque()
+        self._parsed: deque[_View] = deque()
+        """Views whose page has been parsed since their query arrived."""
+        self._waiting: set[Query] = set()
+        """The queries whose page is being parsed."""
+        self._task: asyncio.Task[None] | None = None
+        self._is_stopped = False
+        self._waits_until_s = 0.0
+        self._is_busy = False
+        self._busy_ms = 0
+        self._sites: object = None
+        self.counts: Hints = {
+            "rules": 0,
+            "prefetched": 0,
+            "declined": 0,
+            "used": 0,
+            "prefetched_bytes": 0,
+            "used_bytes": 0,
+        }
+
+    def record_prefetches(self, block: bytes) -> None:
+        """Charge the speculative requests in a block of access records to their visitors."""
+        for match in _SPECULATIVE.finditer(block[_FLAGS_OFFSET::RECORD_BYTES]):
+            record = block[match.start() * RECORD_BYTES : match.end() * RECORD_BYTES]
+            _, url_hash, visitor_id, size_bytes, _, _, status, *_ = RECORD.unpack(record)
+            if status not in _SERVED:
+                self.counts["declined"] += 1
+                continue
+            self.counts["prefetched"] += 1
+            self.counts["prefetched_bytes"] += size_bytes
+            if (visitor := self._visitors.get(visitor_id)) is not None:
+                visitor.spent_bytes += size_bytes
+            if (records := self._prefetches.get(visitor_id >> 32)) is not None:
+                _pop_record(records, url_hash)
+                records += record
+                del records[: -PREFETCHES_MAX * RECORD_BYTES]
+
+    def serve(self, query: Query) -> None:
+        """Reply to a query with the rules of its page, together with those that arrive with it."""
+        if self._is_stopped:
+            query.reply(_NO_RULES)
+        else:
+            self._queries.append(query)
+            self._wake()
+
+    def forget_client(self, client: int) -> None:
+        """Erase the visitors at an address."""
+        self._prefetches.pop(client >> 32, None)
+        for visitor_id in [each for each in self._visitors if each >> 32 == client >> 32]:
+            del self._visitors[visitor_id]
+
+    def record_purge(self) -> None:
+        """Stop reusing rules, which may name a purged page."""
+        self._reused.clear()
+        self._cached.record_purge()
+
+    def forget_pages(self) -> None:
+        """Stop reusing anything about pages, which may have been erased or made private."""
+        self._reused.clear()
+        self._cached.forget()
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """At the end, send empty rules for the queries that are waiting, and for all later ones."""
+        yield
+        self._is_stopped = True
+        await cancel_tasks(self._task)
+        for query in (*self._queries, *self._waiting, *(each.query for each in self._parsed)):
+            query.reply(_NO_RULES)
+
+    def _wake(self) -> None:
+        if not self._is_stopped and (self._task is None or self._task.done()):
+            self._task = keep_running(self._run, "serve speculation rules")
+
+    def _resume(self, view: _View) -> None:
+        self._waiting.remove(view.query)
+        self._parsed.append(view)
+        # A run of the model costs as much as 20 views in it, so a busy node awaits its next batch.
+        asyncio.get_running_loop().call_later(
+            BATCH_WAIT_S * self._is_busy, self._wake_if_parsed, view
+        )
+
+    def _wake_if_parsed(self, view: _View) -> None:
+        if self._parsed and self._parsed[0] is view:
+            self._wake()
+
+    async def _run(self) -> None:
+        while True:
+            queries = [self._queries.popleft() for _ in range(min(BATCH_MAX, len(self._queries)))]
+            views = [self._parsed.popleft() for _ in range(min(BATCH_MAX, len(self._parsed)))]
+            try:
+                await run_in_slices(self._prepare(queries, views), self._cpu)
+                predictions = [each.next_pages for each in views if each.next_pages is not None]
+                await self._wait_for_model(predictions)
+                await run_in_slices(self._complete(views, predictions), self._cpu)
+            finally:
+                pending = self._waiting.union(each.query for each in self._parsed)
+                for query in {*queries, *(each.query for each in views)} - pending:
+                    query.reply(_NO_RULES)  # This has no effect after another reply.
+            if not (self._queries or self._parsed):
+                return
+            await asyncio.sleep(0)
+
+    def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
+        """Add the views of the queries to `views`, and find the candidates of all, in steps."""
+        now_ms = self._clock.wall_ms()
+        if (
+            len(queries) >= BUSY_BATCH
+            or self._cpu.is_reduced
+            or self._cpu.get_allowance().is_scarce
+        ):
+            self._busy_ms = now_ms
+        self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
+        if queries and not self._is_busy:
+            yield from self._catch_up()
+        self._begin_lookups()
+        for query in queries:
+            if (view := self._admit(query, now_ms)) and not self._wait_for_links(view):
+                views.append(view)
+            yield
+        self._report_used_prefetches()
+        for view in views:
+            self._find_links(view, now_ms / 1_000)
+            yield
+        for view in views if self._predictor.is_enabled else ():
+            view.next_pages = self._predictor.navigation.predict_pages(
+                view.history, not view.is_scarce
+            )
+            yield
+
+    def _begin_lookups(self) -> None:
+        if (sites := self._fetcher.get_sites()) is not self._sites:
+            self._sites = sites
+            self.forget_pages()
+        self._cached.begin_batch(self._clock.wall_ms() / 1_000, is_busy=self._is_busy)
+
+    def _report_used_prefetches(self) -> None:
+        block, self._viewed_records = b"".join(self._viewed_records), []
+        self._predictor.read_records(block, is_busy=self._is_busy)
+        block, self._used_records = b"".join(self._used_records), []
+        for listener in self.view_listeners if block else ():
+            listener(block)
+
+    async def _wait_for_model(self, predictions: list[NextPages]) -> None:
+        while self._predictor.model.is_pending(predictions):
+            self._waits_until_s = self._waits_until_s or time.monotonic() + MODEL_WAIT_S
+            if time.monotonic() >= self._waits_until_s:
+                return
+            await asyncio.sleep(MODEL_POLL_S)
+
+    def _complete(self, views: list[_View], predictions: list[NextPages]) -> Iterator[None]:
+        """Run the model and send the rules, in steps."""
+        yield from self._predictor.model.predict_in_steps(predictions)
+        self._begin_lookups()
+        for view in views:
+            self._send(view)
+            yield
+
+    def _admit(self, query: Query, now_ms: int) -> _View | None:
+        """Record a page view, and start parsing its page if necessary.
+
+        Returns None if the query gets empty rules, or has been served with reused ones.
+        """
+        predictor, request, now_s = self._predictor, query.request, now_ms / 1_000
+        host, _, target = request.key.partition(RULES_PATH)
+        key, (client, visitor_id) = host + _unquote(target), _QUERY.unpack(query.payload)
+        page = predictor.objects.find(key)
+        allowance = self._cpu.get_allowance(is_protected=bool(page and page.site.is_protected))
+        link_count = None if page is None or page.needs_parsing else page.link_count
+        if not target.startswith(b"%2F") or not predictor.navigation.admit_query(
+            client, page, link_count, allowance, time.time()
+        ):
+            return None
+        visitor = self._record_view(client, visitor_id, key, now_ms * 1_000)
+        if not link_count and predictor.is_skipped(key):
+            return None
+        site, left_bytes = self._fetcher.find_public_site(key), BUDGET_BYTES - visitor.spent_bytes
+        if site is None or left_bytes <= 0:
+            return None
+        variants, variant = predictor.objects.variants, page.variant if page else 0
+        headers = variants.predict_navigation(name_of(site), variant, request.headers)
+        if headers is None:
+            return None
+        links = self._get_links(cached := self._cached.find(key, headers))
+        if cached and (page is None or links is None):
+            page = self._read_page(page, cached.handle, is_scarce=allowance.is_scarce)
+        if page is None:
+            return None
+        if visitor_id == client:
+            visitor.history = [page.key_hash]
+        elif page.key_hash not in visitor.history[-1:]:
+            visitor.history = [*visitor.history[1 - HISTORY_MAX :], page.key_hash]
+        rules = self._find_reusable(key, headers, now_s) if cached else None
+        is_first = len(visitor.history) == 1
+        if rules and is_first and rules.first_body and rules.first_bytes <= left_bytes:
+            self.counts["rules"] += rules.first_bytes > 0
+            query.reply(rules.first_body)
+            return None
+        history, is_scarce = visitor.history.copy(), allowance.is_scarce
+        view = _View(
+            query, page, cached, history, host, headers, site, left_bytes, is_scarce, rules
+        )
+        view.links = links
+        return view
+
+    def _get_links(self, page: CachedPage | None) -> Links | None:
+        return self._predictor.documents.get_links(page.handle, page.stored_key) if page else None
+
+    def _find_current_links(self, view: _View) -> Links | None:
+        """Look the page up again, because it may have been purged while the view waited."""
+        return self._get_links(self._cached.find(view.page.key, view.headers))
+
+    def _find_stale_links(self, view: _View, now_s: float) -> Links | None:
+        """Return the links of an expired page, if the staleness budget would serve it to anyone."""
+        page = self._cached.find(view.page.key, view.headers, may_be_stale=True)
+        links = self._get_links(page)
+        return (
+            links
+            if page and links and self._fetcher.may_serve_stale(page.stored_key, now_s)
+            else None
+        )
+
+    def _read_page(self, page: Url | None, handle: int, *, is_scarce: bool) -> Url | None:
+        """Return the page of a cached object, and start to read its links."""
+        if page is None and not is_scarce:
+            page = self._predictor.objects.read(handle)
+        if page is None or not page.key:
+            return None
+        may_queue = not is_scarce or page.visits >= KNOWN_VISITS  # Rules name only linked pages.
+        self._predictor.documents.parse(page, handle, was_served=False, may_queue=may_queue)
+        return page
+
+    def _wait_for_links(self, view: _View) -> bool:
+        """Let a view wait if its page is being parsed, and return whether it does."""
+        if view.links or not view.cached or len(self._waiting) >= WAITING_MAX:
+            return False
+        resume = partial(self._resume, view)
+        if self._predictor.documents.call_when_parsed(view.cached.handle, resume):
+            self._waiting.add(view.query)
+        return view.query in self._waiting
+
+    def _find_links(self, view: _View, now_s: float) -> None:
+        if view.rules is None:
+            links = self._find_current_links(view) or self._find_stale_links(view, now_s)
+            references = self._find_hover_links(links, view) if links else []
+            hover_rule = _encode_rule(references, "moderate")
+            view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
+            if self._is_busy and links and view.cached:
+                self._remember(view.page.key, view.rules, now_s)
+
+    def _find_reusable(self, key: bytes, headers: Headers, now_s: float) -> _PageRules | None:
+        rules = self._reused.get((key, id(headers))) if self._is_busy else None
+        return rules if rules and 0 < rules.until_s - now_s <= REUSE_S else None
+
+    def _remember(self, key: bytes, rules: _PageRules, now_s: float) -> None:
+        reused = self._reused
+        reused.pop((key, id(rules.headers)), None)
+        reused[key, id(rules.headers)] = rules
+        while len(reused) > REUSED_MAX or next(iter(reused.values())).until_s < now_s:
+            reused.popitem(last=False)
+
+    def _record_view(self, client: int, visitor_id: int, key: bytes, now_us: int) -> _Visitor:
+        """Update a visitor's budget, and learn the view of a page that was prefetched."""
+        if (visitor := self._visitors.get(visitor_id)) is None:
+            visitor = self._visitors[visitor_id] = _Visitor()
+        records = self._prefetches.setdefault(client >> 32, bytearray())
+        for table, newest in ((self._visitors, visitor_id), (self._prefetches, client >> 32)):
+            table.move_to_end(newest)
+            if len(table) > self._predictor.navigation.urls.bytes_max // VISITOR_BYTES:
+                table.popitem(last=False)
+        if records:
+            self._use_prefetch(records, client, visitor_id, key, now_us)
+        refill_bytes = BUDGET_BYTES * abs(now_us - visitor.viewed_us) / BUDGET_REFILL_US
+        visitor.spent_bytes = max(0.0, visitor.spent_bytes - refill_bytes)
+        if abs(now_us - visitor.viewed_us) > self._session_gap_us:
+            visitor.history.clear()
+        visitor.viewed_us = now_us
+        self._drop_idle_visitors(now_us)
+        return visitor
+
+    def _drop_idle_visitors(self, now_us: int) -> None:
+        """Forget a few visitors whose session has ended, and whose budget is full again."""
+        for _ in range(2):
+            if abs(now_us - next(iter(self._visitors.values())).viewed_us) <= self._session_gap_us:
+                return
+            self._visitors.popitem(last=False)
+            if len(self._prefetches) > len(self._visitors):
+                self._prefetches.popitem(last=False)
+
+    def _use_prefetch(
+        self, records: bytearray, client: int, visitor_id: int, key: bytes, now_us: int
+    ) -> None:
+        # Unless a prefetch was a fresh hit, its record has the separate key of prefetches.
+        # That key ends in "#"; see zig/src/rules/implicit_vary.zig.
+        hashes = [struct.pack("=QQ", *self._slab.hash(each)) for each in (key, key + b"#")]
+        if not (
+            found := [RECORD.unpack(old) for each in hashes if (old := _pop_record(records, each))]
+        ):
+            return
+        at_us, _, prefetcher_id, size_bytes, *response, _, serial = max(found)
+        if now_us - at_us > PREFETCH_TTL_US:
+            return
+        view = RECORD.pack(now_us, hashes[0], client, size_bytes, *response, OPEN_FLAG, serial)
+        self._viewed_records.append(view)
+        # Leaving a page discards its prefetches. An older one was at best used in another tab.
+        if at_us >= (visitor := self._visitors[visitor_id]).viewed_us:
+            # A refund to a shared budget would let others test which pages were prefetched.
+            visitor.spent_bytes -= size_bytes * (prefetcher_id == visitor_id != client)
+            self.counts["used"] += 1
+            self.counts["used_bytes"] += size_bytes
+            self._used_records.append(view)
+
+    def _find_hover_links(self, links: Links, view: _View) -> list[str]:
+        """Return the references of the links to cached pages, in document order.
+
+        The table of counts gets to know these pages, even if only bots have requested them. With a
+        staleness budget, they may have expired: the engine declines a prefetch that the budget does
+        not cover.
+        """
+        may_be_stale = view.site.has_staleness_budget
+        objects, references, size_bytes = self._predictor.objects, [], 0
+        for link in links.list_first(HOVER_LINKS_MAX):
+            if page := self._cached.find(link, view.headers, may_be_stale=may_be_stale):
+                if (size_bytes := size_bytes + len(page.reference) - len('""')) > LINK_BYTES_MAX:
+                    break
+                references.append(page.reference)
+                if objects.find(link) is None:
+                    objects.read(page.handle)
+        return references
+
+    def _is_linked(self, view: _View, key: bytes) -> bool:
+        """Whether a visitor would now get a link to a key in its last pages or the home page."""
+        if view.links and key in view.links:
+            return True
+        if view.other_links is None:
+            visited = map(self._predictor.navigation.urls.find, view.history[-LINKING_PAGES_MAX:-1])
+            keys = [page.key for page in visited if page is not None] + [view.host + b"/"]
+            found = [self._get_links(self._cached.find(each, view.headers)) for each in keys]
+            view.other_links = [links for links in found if links]
+        return any(key in links for links in view.other_links)
+
+    def _send(self, view: _View) -> None:
+        """Reply with the likely next pages that are linked, cached and together within the budget.
+
+        They count with their full size, because the browser may not accept a delta. A page that the
+        visitor has viewed and that its browser caches needs no prefetch.
+        """
+        assert view.rules is not None
+        is_cheap = view.site.rules.config.predictive_delivery and not self._cpu.is_reduced
+        minimums = DELTA_PROBABILITIES_MIN if is_cheap else PROBABILITIES_MIN
+        predicted, size_bytes = list[str](), 0
+        view.links = self._find_current_links(view)
+        ranked = view.next_pages.rank(minimums[0]) if view.next_pages else []
+        for url, p in ranked:
+            if len(predicted) == len(minimums) or p < minimums[len(predicted)]:
+                break
+            if (
+                size_bytes + url.size_bytes <= view.left_bytes
+                and url.key.startswith(view.host + b"/")
+                and self._is_linked(view, url.key)
+                and (page := self._cached.find(url.key, view.headers))
+                and not (page.is_cached_by_browsers and url.key_hash in view.history)
+            ):
+                predicted.append(page.reference)
+                size_bytes += max(1, url.size_bytes)
+        self.counts["rules"] += bool(predicted)
+        lists = filter(None, (_encode_rule(predicted, "immediate"), view.rules.hover_rule))
+        body = b'{"prefetch":[%b]}' % ",".join(lists).encode("ascii")
+        if len(view.history) == 1 and view.left_bytes == BUDGET_BYTES:
+            view.rules.first_body, view.rules.first_bytes = body, size_bytes
+        view.query.reply(body)
+
+
+def _pop_record(records: bytearray, url_hash: bytes) -> bytearray | None:
+    """Remove and return the access record of a URL."""
+    if (start := records.find(url_hash) - _HASH_OFFSET) % RECORD_BYTES:
+        return None
+    record, records[start : start + RECORD_BYTES] = records[start : start + RECORD_BYTES], b""
+    return record
+
+
+def _encode_rule(references: list[str], eagerness: str) -> str:
+    """Return a rule as JSON, or "" if it has no URLs."""
+    texts = ",".join(references)
+    return texts and f'{{"tag":"{TAG}","urls":[{texts}],"eagerness":"{eagerness}"}}'
+
+
+def _unquote(target: bytes) -> bytes:
+    """Decode a path. Most have no escapes except those of their slashes."""
+    plain = target.replace(b"%2F", b"/")
+    return unquote_to_bytes(target) if b"%" in plain else plain

@@ -1,0 +1,97 @@
+"""Cache warming on the operator's request (`ctl warm`).
+
+A URL is fetched like a prefetch: anonymously, from the origin of its site, and in a cluster through
+the key's owner. The prefetch budgets do not apply, but the site's limit on background requests and
+the origin's connection limit do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+
+from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.http.caching import AS_BROWSERS, ENCODING
+from neuro.features.learning.sessions.variants import NAVIGATION_HEADERS, add_user_agent
+
+if TYPE_CHECKING:
+    from neuro.engine.explain_query import ExplainQuery
+    from neuro.features.explain.status import Explanation
+    from neuro.features.learning.actions.fetcher import PrefetchFetcher
+    from neuro.features.learning.status.prediction import WarmResult
+
+TIMEOUT_S: Final = 60
+_RETRY_S: Final = 0.25
+_SUCCESSES: Final = (HTTPStatus.OK, HTTPStatus.PARTIAL_CONTENT, HTTPStatus.NOT_MODIFIED)
+_ENCODINGS: Final = {
+    b"http": (b"gzip, deflate", AS_BROWSERS),
+    b"https": (b"gzip, deflate, br", AS_BROWSERS),
+}
+"""What browsers accept, by scheme. The response to the shortest list usually serves all of them."""
+
+
+@runtime_checkable
+class Explainer(Protocol):
+    """The feature that reports how the node would handle a request."""
+
+    def explain(self, query: ExplainQuery) -> Explanation: ...
+
+
+async def warm_url(
+    query: ExplainQuery, explainer: Explainer, fetcher: PrefetchFetcher
+) -> WarmResult:
+    """Fetch the variants of a URL that browsers request, unless they are fresh in the cache."""
+    result: WarmResult = {"result": "fresh", "reason": ""}
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            for encodings in _ENCODINGS[query.scheme]:
+                headers = add_user_agent(NAVIGATION_HEADERS.append(ENCODING, encodings))
+                variant = replace(query, headers=headers)
+                result = await _warm_variant(variant, explainer, fetcher) or result
+                if result["reason"]:
+                    break
+    except TimeoutError:
+        return {"result": "failed", "reason": f"not complete within {TIMEOUT_S} s"}
+    return result
+
+
+async def _warm_variant(
+    query: ExplainQuery, explainer: Explainer, fetcher: PrefetchFetcher
+) -> WarmResult | None:
+    """Fetch the variant that a request selects. Return None if that is unnecessary."""
+    fetched = FetchResult()
+    while True:
+        report = explainer.explain(query)
+        decision = report["decision"]
+        if report["site"] is None:
+            return {"result": "failed", "reason": "no site of this node has this URL"}
+        if decision["cache_status"] in ("BYPASS", "ERROR"):
+            return {"result": "uncacheable", "reason": decision["explanation"]}
+        was_sent = fetched.outcome != FetchOutcome.SKIPPED
+        stored, freshness = report["stored"], report["freshness"]
+        if stored and freshness and freshness["is_fresh"]:
+            if stored["status"] not in _SUCCESSES:
+                return _describe_status(stored["status"])
+            return {"result": "fetched", "reason": ""} if was_sent else None
+        if was_sent:
+            return _describe_status(fetched.status)
+        key, is_stale = report["key"]["primary"], decision["cache_status"] == "STALE"
+        if (fetch := fetcher.warm(key.encode("latin-1"), query.headers, is_stale=is_stale)) is None:
+            return {"result": "uncacheable", "reason": "optimized images are not warmed"}
+        if (fetched := await fetch).outcome == FetchOutcome.SKIPPED:
+            # Another request is fetching the URL, or the site has too many background requests.
+            await asyncio.sleep(_RETRY_S)
+
+
+def _describe_status(status: int) -> WarmResult:
+    """Describe a response that has not warmed the cache. `status` is 0 if there was none."""
+    if status in _SUCCESSES:
+        return {"result": "uncacheable", "reason": "the response was not stored, or has no TTL"}
+    if not status:
+        return {"result": "failed", "reason": "the origin is unreachable or overloaded"}
+    is_error = status >= HTTPStatus.BAD_REQUEST
+    if status >= HTTPStatus.MULTIPLE_CHOICES and not is_error:
+        return {"result": "uncacheable", "reason": f"status {status}; list the redirect's target"}
+    return {"result": "failed" if is_error else "uncacheable", "reason": f"status {status}"}

@@ -1,0 +1,138 @@
+"""Sequential prefetch: predicts the next media segment or page without prior requests.
+
+A successor is either declared by a manifest or page (HLS, DASH, `rel=next`) or inferred from
+numbering: after 6 and 7 comes 8. Numbering applies only to segments, images and list pages, never
+to URLs such as /delete/4. Probabilities are learned per host and file extension, from uncached
+successors only.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from itertools import pairwise
+from typing import Final, TypeVar
+
+from neuro.edge.parsing.references import MEDIA_URL
+from neuro.util.key_parts import split_key
+
+NAMED_MAX: Final = 16_384
+"""Entries in each table; about 5 MB for declared successors."""
+URL_LENGTH_MAX: Final = 512
+HORIZON_S: Final = 300.0
+"""Time after which an unrequested successor counts as a wrong prediction."""
+_PRIOR_WEIGHT: Final = 4
+_PRIORS: Final = {False: 0.85, True: 0.4}
+"""Prior probability, keyed by `is_document`: a player continues, but a reader may not."""
+_SEEN_MAX: Final = 256
+_NUMBER: Final = re.compile(r"[0-9]{1,18}")
+_SEGMENT: Final = re.compile(
+    rb"\.(?:ts|m4[sav]|mp[34]|cmf[vat]|aac|[ae]c3|webm|(?:web)?vtt)$", re.IGNORECASE
+)
+_MANIFEST_TYPE: Final = re.compile(rb"\ncontent-type:.*(?:mpegurl|dash\+xml)")
+_PAGE: Final = re.compile(r"/page[/-]?([0-9]+)(?:/|\.html)?(?=\?|\Z)|[?&]paged?=([0-9]+)(?=&|\Z)")
+KeyT = TypeVar("KeyT")
+ValueT = TypeVar("ValueT")
+
+
+class SequencePredictor:
+    """Predictor of the next URL in a playlist or numbered series. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._named: OrderedDict[str, str] = OrderedDict()
+        self._expected: OrderedDict[int, tuple[float, int]] = OrderedDict()
+        self._counts: OrderedDict[int, tuple[float, float]] = OrderedDict()
+
+    def add_chain(self, chain: list[str]) -> None:
+        """Record that each URL in `chain` is followed by the next one."""
+        for url, successor in pairwise(chain):
+            if url != successor:
+                _put_lru(self._named, url, successor)
+
+    def record_request(self, url: bytes, now_s: float) -> None:
+        """Record that a client has requested a URL, which may have been predicted."""
+        while self._expected and next(iter(self._expected.values()))[0] < now_s:
+            self._count(self._expected.popitem(last=False)[1][1], was_requested=False)
+        if (expected := self._expected.pop(hash(url), None)) is not None:
+            self._count(expected[1], was_requested=True)
+
+    def predict_next(self, url: str, previous: str = "") -> str:
+        """Return the next URL in a sequence, or "" if there is none.
+
+        Args:
+            previous: The same client's last URL that differs from `url` only in its numbers.
+        """
+        return self._named.get(url) or _count_up(url, previous)
+
+    def expect(self, url: bytes, now_s: float, *, is_document: bool) -> float:
+        """Return the probability that `url`, the uncached next URL of a sequence, will be
+        requested.
+
+        The estimate is learned per host and file extension, and this prediction is remembered to
+        update it. Returns 0 if the URL has already been predicted.
+        """
+        if hash(url) in self._expected:
+            return 0.0
+        _, _, host, target = split_key(url)
+        name = target.partition(b"?")[0].rpartition(b"/")[2]
+        group = hash((host, name.rpartition(b".")[2] if b"." in name else b"", is_document))
+        _put_lru(self._expected, hash(url), (now_s + HORIZON_S, group))
+        requested, seen = self._counts.get(group, (0.0, 0.0))
+        return (requested + _PRIORS[is_document] * _PRIOR_WEIGHT) / (seen + _PRIOR_WEIGHT)
+
+    def forget(self, prefixes: tuple[str, ...]) -> None:
+        """Remove the declared successors from or to URLs with these prefixes."""
+        for url, successor in list(self._named.items()):
+            if url.startswith(prefixes) or successor.startswith(prefixes):
+                del self._named[url]
+
+    def _count(self, group: int, *, was_requested: bool) -> None:
+        requested, seen = self._counts.get(group, (0.0, 0.0))
+        kept = 1 - (seen >= _SEEN_MAX) / 2
+        _put_lru(self._counts, group, (requested * kept + was_requested, seen * kept + 1))
+
+
+def is_numbered(url: str) -> bool:
+    """Whether a URL has a number that may be counted up."""
+    return len(url) <= URL_LENGTH_MAX and any(_may_count(url, each) for each in _find_numbers(url))
+
+
+def is_segment(url: bytes) -> bool:
+    """Whether a URL has the extension of audio or video, so that a manifest may list it."""
+    return _SEGMENT.search(url.partition(b"?")[0]) is not None
+
+
+def is_manifest(url: bytes, header_lines: bytes) -> bool:
+    """Whether a response is an HLS or DASH manifest, by its URL or its stored headers."""
+    is_named = url.partition(b"?")[0].endswith((b".m3u8", b".mpd"))
+    return is_named or _MANIFEST_TYPE.search(b"\n" + header_lines.lower()) is not None
+
+
+def _find_numbers(url: str) -> list[re.Match[str]]:
+    return list(_NUMBER.finditer(url, len(split_key(url).base)))
+
+
+def _count_up(url: str, previous: str) -> str:
+    """Return the URL with the next number if exactly one has advanced by 1, or ""."""
+    pairs = zip(_find_numbers(url), _find_numbers(previous), strict=False)
+    moved = [(number, before) for number, before in pairs if number[0] != before[0]]
+    if len(moved) != 1 or int(moved[0][0][0]) != int(moved[0][1][0]) + 1:
+        return ""
+    if not _may_count(url, number := moved[0][0]):
+        return ""
+    following = str(int(number[0]) + 1).zfill(len(number[0]))
+    return url[: number.start()] + following + url[number.end() :]
+
+
+def _may_count(url: str, number: re.Match[str]) -> bool:
+    """Whether the number is in the path of a segment or image, or is a page number."""
+    if (media := MEDIA_URL.match(url)) is not None:
+        return number.end() < media.end()
+    return any(number.span() in (page.span(1), page.span(2)) for page in _PAGE.finditer(url))
+
+
+def _put_lru(table: OrderedDict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
+    table[key] = value
+    table.move_to_end(key)
+    if len(table) > NAMED_MAX:
+        table.popitem(last=False)

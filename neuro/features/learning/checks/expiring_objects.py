@@ -1,0 +1,170 @@
+"""Connects the checks at expiry (`neuro.features.learning.checks.expiry`) to the slab.
+
+It decides which objects may be refreshed in the background and estimates the transfer size. Hits
+are counted in native code, off the request path.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
+from neuro.engine.cache.key import OBJECT_PREFIX, primary_of
+from neuro.features.learning.checks.expiry import DueRefresh, ExpiryPolicy
+from neuro.features.learning.checks.request_history import ObjectState
+from neuro.features.learning.sessions.object_reader import is_page
+
+if TYPE_CHECKING:
+    from asyncio import Future
+    from collections.abc import Callable, Iterator
+
+    from neuro.engine.learned_values import LearnedValues
+    from neuro.features.learning.actions.fetcher import PrefetchFetcher
+    from neuro.features.learning.actions.scheduler import PrefetchScheduler
+    from neuro.features.learning.ppo.learner import Learner
+    from neuro.features.learning.status.prediction import Refresh
+    from neuro.native import Object, Slab
+
+_NEVER: Final = NO_DIRECT_HIT | VARIANTS | SOFT_PURGED
+_PARTIAL: Final = 206
+_ERRORS_FROM: Final = 400
+_US_PER_S: Final = 1_000_000
+
+
+class ExpiringObjects:
+    """View of the cache for refresh-ahead: object state and per-object hit counters."""
+
+    def __init__(
+        self,
+        slab: Slab,
+        fetcher: PrefetchFetcher,
+        scheduler: PrefetchScheduler,
+        learned: LearnedValues,
+        learner: Learner,
+    ) -> None:
+        self._slab, self._scheduler = slab, scheduler
+        self._relay, self._hit_counters = scheduler.relay, scheduler.hit_counters
+        self.policy = ExpiryPolicy(
+            self,
+            scheduler.budget,
+            learner,
+            objects_max=scheduler.objects_max,
+            is_covered=fetcher.can_serve_stale_after_expiry,
+            on_hit_count=learned.set_hit_count,
+        )
+
+    def list_due(self, get_now_s: Callable[[], float]) -> Iterator[DueRefresh | None]:
+        """Track newly requested objects and yield the due checks, with None for other steps."""
+        requests_min = self._hit_counters.requests_min
+        self.policy.hits_min = requests_min if requests_min > 1 else 0
+        for handle in self._hit_counters.take_new():
+            self.policy.track(handle, get_now_s())
+            yield None
+        now_s = get_now_s()
+        while self.policy.next_due_s <= now_s:
+            yield self.policy.examine_next(get_now_s())
+
+    def record_result(self, due: DueRefresh, result: FetchResult, now_s: float) -> None:
+        """Record whether a check extended the object, replaced it, failed or was not sent."""
+        policy = self.policy
+        if result.outcome == FetchOutcome.SKIPPED:
+            policy.record_cancelled(due)
+            return
+        if result.outcome == FetchOutcome.FAILED:
+            policy.record_failed(due)
+            return
+        self._scheduler.record_revalidation(is_changed=result.outcome == FetchOutcome.STORED)
+        policy.record_latency(due.key, result.first_byte_us / _US_PER_S)
+        policy.outcomes.record_response(
+            due.tracked.record, result.body_bytes, was_waited_for=bool(result.was_awaited)
+        )
+        if result.handle != due.handle:  # A 304 with new headers also replaces the object.
+            policy.track(result.handle, now_s)
+        else:
+            policy.record_refreshed(due, now_s)
+
+    def describe(self) -> Refresh:
+        """Return the counters and the learned probabilities as JSON data."""
+        return {
+            "followed": len(self.policy),
+            "changed_share": round(self._scheduler.changed_share, 3),
+            **self.policy.outcomes.describe(),
+            "probabilities": self.policy.table.rows(),
+        }
+
+    def inspect(self, handle: int) -> ObjectState | None:
+        """Return an object's state, or None if it is gone, replaced or must not be refreshed."""
+        pinned = self._slab.pin(handle)
+        if pinned is None:
+            return None
+        try:
+            key = pinned.key
+            current = self._slab.acquire(key, touch=False)
+            if current is None:
+                return None
+            is_current = current.handle == handle
+            current.release()
+            return self._describe(pinned, key) if is_current else None
+        finally:
+            pinned.release()
+
+    def pop_hits(self, handle: int) -> int:
+        """Return and reset an object's hit count."""
+        return self._hit_counters.take(handle)
+
+    def get_requested_s(self, handle: int) -> float:
+        """Return the Unix time of an object's last request, or 0 if it is not known."""
+        return self._hit_counters.get_requested_s(handle)
+
+    def retain(self, handle: int) -> None:
+        """Let an object compete for space like a fresh one after it has expired."""
+        if (pinned := self._slab.pin(handle)) is not None:
+            if pinned.state == "live":
+                pinned.set_retained(True)
+            pinned.release()
+
+    def track(self, handle: int) -> bool:
+        """Start counting an object's hits. Return False if the counter table is full."""
+        return self._hit_counters.track(handle)
+
+    def forget(self, handle: int) -> None:
+        """Stop counting an object's hits."""
+        self._hit_counters.forget(handle)
+
+    def _describe(self, pinned: Object, key: bytes) -> ObjectState | None:
+        size_bytes, status = pinned.body_length, pinned.status
+        if pinned.flags & _NEVER or key.startswith(OBJECT_PREFIX) or size_bytes is None:
+            return None
+        if status >= _ERRORS_FROM or status == _PARTIAL or self._relay.find_owner(key):
+            return None
+        if pinned.expires <= pinned.born:
+            return None
+        share = self._scheduler.changed_share if pinned.etag or pinned.last_modified else 1
+        return ObjectState(
+            key,
+            pinned.expires,
+            int(size_bytes * share),
+            ttl_s=pinned.expires - pinned.born,
+            grace_s=pinned.stale_while_revalidate_s,
+            is_page=is_page(primary_of(key)),
+        )
+
+
+class RefreshJob(NamedTuple):
+    """A check at expiry that is sent as a prefetch, for a site without a budget of origin time."""
+
+    due: DueRefresh
+    objects: ExpiringObjects
+
+    def begin(self, fetcher: PrefetchFetcher) -> Future[FetchResult] | None:
+        """Start revalidating the object."""
+        return fetcher.revalidate(self.due.key)
+
+    def cancel(self) -> None:
+        """Refund the budget, and let the object expire normally."""
+        self.objects.policy.record_cancelled(self.due)
+
+    def end(self, result: FetchResult, now_s: float) -> None:
+        """Record the result."""
+        self.objects.record_result(self.due, result, now_s)

@@ -1,0 +1,141 @@
+"""Cluster-wide erasure of what the predictors have learned about a URL prefix.
+
+Prefixes are replicated through the cluster's system table. Each node records on disk which of
+them it has applied, so a node that was down erases its saved table when it returns. Client erasure
+is not replicated, because that would write the client's address to every node's disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import secrets
+import time
+from os.path import commonprefix
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.cluster.metadata import owners
+from neuro.errors import NeuroCacheError
+from neuro.util.atomic_files import replace_file
+from neuro.util.service import Service, run_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+    from pathlib import Path
+
+    from neuro.cluster.system.table import SystemTable
+    from neuro.features.learning.status.prediction import Forgotten
+
+_log = logging.getLogger("neuro.server")
+
+_NAME: Final = owners.ERASURES.prefix
+"""Each node writes its own list below this name, so that concurrent requests are all kept."""
+_APPLIED_FILE: Final = "applied-erasures"
+RETRY_S: Final = 1.0
+REMEMBERED_MAX: Final = 256
+"""Requests kept. Older ones are merged into their common prefix, which erases more, never less."""
+REMEMBERED_BYTES_MAX: Final = 48 << 10
+"""Size limit of the request list. An oversized value would block all later updates."""
+
+
+class Erasure(NamedTuple):
+    """A request to forget what was learned about a URL prefix until a Unix time."""
+
+    request_id: str
+    prefix: str
+    at_s: float
+
+
+def read_erasures(table: SystemTable) -> list[Erasure]:
+    """Return the erasure requests of all nodes."""
+    return [each for value in table.items(_NAME).values() for each in _decode(value)]
+
+
+class ErasureSync(Service):
+    """Service that replicates requests to forget URLs, and applies those of other nodes."""
+
+    def __init__(
+        self,
+        table: SystemTable,
+        forget: Callable[[str], Awaitable[Forgotten | None]],
+        directory: Path,
+        node: int,
+    ) -> None:
+        self._name = f"{_NAME}{node}"
+        self._file = directory / _APPLIED_FILE
+        self._lock = asyncio.Lock()
+        self._table = table
+        self._forget = forget
+        self._done: set[str] = set()
+        self._has_changed = asyncio.Event()
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        unsubscribe = self._table.watch(owners.ERASURES, lambda _: self._has_changed.set())
+        async with run_tasks(self._run):
+            yield
+        unsubscribe()
+
+    async def forget_urls(self, prefix: str) -> Forgotten | None:
+        """Erase what was learned about URLs with this prefix, locally and on the other nodes.
+
+        Returns:
+            The local result plus `is_replicated`, which is False without a quorum. None if this
+            node does not learn URLs.
+        """
+        found = await self._forget(prefix)
+        request_id = secrets.token_hex(8)
+        if found is not None:
+            self._done.add(request_id)
+        is_replicated = True
+        try:
+            async with self._lock:
+                requests = _decode(self._table.get(self._name) or b"[]")
+                requests.append(Erasure(request_id, prefix, time.time()))
+                await self._table.put(self._name, _encode(requests))
+        except (OSError, NeuroCacheError) as error:
+            _log.warning("replicating forget request failed", extra={"reason": str(error)})
+            is_replicated = False
+        return None if found is None else {**found, "is_replicated": is_replicated}
+
+    async def _run(self) -> None:
+        await self._table.wait_current()
+        try:
+            saved = set((await asyncio.to_thread(self._file.read_text, "latin-1")).split())
+        except OSError:
+            saved = set()  # Applying a request twice is harmless.
+        self._done |= saved
+        while True:
+            self._has_changed.clear()
+            requests = read_erasures(self._table)
+            for request_id, prefix, _ in requests:
+                # The result is None until the predictor has started.
+                while request_id not in self._done and await self._forget(prefix) is None:
+                    await asyncio.sleep(RETRY_S)
+            if (applied := {each.request_id for each in requests}) != saved:
+                self._done = self._done - saved | applied
+                await asyncio.to_thread(self._save, applied)
+                saved = applied
+            await self._has_changed.wait()
+
+    def _save(self, applied: set[str]) -> None:
+        try:
+            self._file.parent.mkdir(exist_ok=True)
+            replace_file(self._file, " ".join(applied).encode())
+        except OSError as error:
+            _log.warning("applied erasures not saved", extra={"reason": str(error)})
+
+
+def _decode(value: bytes) -> list[Erasure]:
+    return [Erasure(*each) for each in json.loads(value)]
+
+
+def _encode(requests: list[Erasure]) -> bytes:
+    """Serialize the requests, merging the oldest until they are within the limits."""
+    while len(requests) > 1 and (
+        len(requests) > REMEMBERED_MAX or len(json.dumps(requests)) > REMEMBERED_BYTES_MAX
+    ):
+        first, second, *rest = requests
+        prefix = commonprefix([first.prefix, second.prefix])  # noqa: RUF071 (not paths)
+        requests = [second._replace(prefix=prefix), *rest]
+    return json.dumps(requests).encode()

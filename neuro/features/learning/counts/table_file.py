@@ -1,0 +1,201 @@
+"""The file in which the counts survive a restart.
+
+It has a format tag, a CRC-32 and one MessagePack array per URL. It contains no sessions, no client
+IDs, and no URL that only one client has requested. Request times are rounded to 10 minutes. The
+table is read and written in small steps, so that the event loop stays responsive. A save
+holds only one step in memory, because the heap would keep the size of a complete copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import logging
+import zlib
+from collections import defaultdict
+from functools import partial
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from neuro.util.atomic_files import replacing_file
+from neuro.util.service import Service
+from neuro.util.tasks import finish_in_thread, run_in_slices
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Iterator
+    from pathlib import Path
+
+    from neuro.features.learning.sessions.object_reader import ObjectReader
+    from neuro.native import Url, UrlTable
+
+_log = logging.getLogger("neuro.learning")
+
+FILE_NAME: Final = "counts"
+URLS_MAX: Final = 65_536
+"""Only the most visited URLs of a larger table are saved."""
+BYTES_MAX: Final = 256 << 20
+SAVE_S_MIN: Final = 2.0
+SAVE_S_MAX: Final = 600.0
+SAVED_BYTES_PER_S: Final = 2_000
+"""Write rate that determines the interval between saves, and thus what a crash can lose."""
+URLS_AT_ONCE: Final = 128
+_TAG: Final = b"neurocache-counts-1\n"
+_TIME_STEP_S: Final = 600
+_NUMBER_MAX: Final = 1e15
+_ITEMS_MAX: Final = 128
+
+
+class TableFile(Service):
+    """Loads and saves a node's table of counts. Without a directory, it does nothing."""
+
+    def __init__(self, directory: Path | None, urls: UrlTable, reader: ObjectReader) -> None:
+        self.is_loaded = directory is None
+        self.is_unsaved = False
+        self.wait_s = SAVE_S_MIN
+        """The time to wait before the next save."""
+        self._file = directory / FILE_NAME if directory else None
+        self._urls = urls
+        self._reader = reader
+        self._lock = asyncio.Lock()
+
+    async def load(self) -> None:
+        """Restore the saved counts, once. An unusable file is logged and later replaced."""
+        async with self._lock:
+            if self._file is None or self.is_loaded:
+                return
+            try:
+                await self._restore(await asyncio.to_thread(_read_body, self._file))
+            except FileNotFoundError:
+                pass
+            except (OSError, ValueError) as error:
+                self.is_unsaved = True
+                _log.warning("saved counts ignored", extra={"reason": str(error)})
+            self.is_loaded = True
+
+    async def save(self) -> bool:
+        """Write the table if it has changed. Returns False after a failure, which is logged."""
+        async with self._lock:
+            if self._file is None or not self.is_loaded or not self.is_unsaved:
+                return True
+            self.is_unsaved, is_saved, pause_s = False, False, SAVE_S_MAX
+            try:
+                size_bytes = await self._write(self._file)
+                is_saved, pause_s = True, max(SAVE_S_MIN, size_bytes / SAVED_BYTES_PER_S)
+            except OSError as error:
+                _log.warning("counts not saved", extra={"reason": str(error)})
+            finally:
+                self.is_unsaved |= not is_saved
+                self.wait_s = min(SAVE_S_MAX, pause_s)
+            return is_saved
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
+        await self.save()
+        self._file = None  # It may now belong to the node's next process.
+
+    async def erase(self, prefixes: tuple[bytes, ...]) -> int:
+        """Remove the URLs with these prefixes from the table and the file; return their number.
+
+        Raises:
+            OSError: The file can be neither replaced nor deleted.
+        """
+        found = [url for url in self._urls.list_urls() if url.key and url.key.startswith(prefixes)]
+        for url in found:
+            self._urls.remove(url)
+        self.is_unsaved |= bool(found)
+        if not await self.save() and self._file is not None:
+            for file in self._file.parent.glob(FILE_NAME + "*"):  # Including a partial one.
+                file.unlink()
+        return len(found)
+
+    async def _write(self, file: Path) -> int:
+        """Write in a thread, which has the event loop encode each step. Return the size."""
+        loop, urls = asyncio.get_running_loop(), self._urls.list_shared()
+        if len(urls) > URLS_MAX:
+            urls = await _select_most_visited(urls)
+        if not urls and not await asyncio.to_thread(file.exists):
+            return 0
+        steps = (
+            self._encode(urls[i : i + URLS_AT_ONCE]) for i in range(0, len(urls), URLS_AT_ONCE)
+        )
+        parts = (asyncio.run_coroutine_threadsafe(step, loop).result() for step in steps)
+        return await finish_in_thread(partial(_write_body, file, parts))
+
+    async def _encode(self, urls: list[Url]) -> bytes:
+        rows, packer = [], msgpack.Packer()
+        for url in urls:
+            url_id, (visits, requested_s, *numbers), relations = self._urls.export_url(url)
+            numbers = [visits, requested_s // _TIME_STEP_S * _TIME_STEP_S, *numbers]
+            head = url.key, url.is_document, url.size_bytes, max(0.0, url.ttl_s)
+            rows.append(packer.pack((*head, url_id, numbers, relations)))
+        return b"".join(rows)
+
+    async def _restore(self, body: bytes) -> None:
+        """Read the rows twice, because counts refer to URLs in later rows."""
+        by_saved_id: dict[int, Url] = {}
+        for restore in (self._restore_url, self._restore_counts):
+            rows = msgpack.Unpacker(
+                io.BytesIO(body), max_array_len=_ITEMS_MAX, max_buffer_size=BYTES_MAX
+            )
+            try:
+                await run_in_slices(restore(row, by_saved_id) for row in rows)
+            except (TypeError, LookupError, OverflowError, msgpack.UnpackException) as error:
+                raise ValueError("malformed row") from error
+
+    def _restore_url(self, row: Any, by_saved_id: dict[int, Url]) -> None:
+        key, is_document, size_bytes, ttl_s, url_id, numbers, _ = row
+        if type(key) is not bytes or not all(0 <= each < _NUMBER_MAX for each in (ttl_s, *numbers)):
+            raise ValueError("malformed row")
+        url = self._reader.add(key, is_document=bool(is_document))
+        if not url.key:
+            self.is_unsaved = True  # `patterns.exclude` has changed.
+        elif not url.is_shared:
+            url.size_bytes, url.ttl_s = size_bytes, ttl_s
+            self._urls.restore_url(url, numbers)
+            by_saved_id[url_id] = url
+
+    def _restore_counts(self, row: Any, by_saved_id: dict[int, Url]) -> None:
+        *_, url_id, _, relations = row
+        if url_id in by_saved_id:
+            self._urls.restore_counts(by_saved_id[url_id], relations, by_saved_id)
+
+
+async def _select_most_visited(urls: list[Url]) -> list[Url]:
+    """Return `URLS_MAX` of the URLs. One sort of a large table would delay the event loop."""
+    by_visits = defaultdict[int, list["Url"]](list)
+
+    def group() -> Iterator[None]:
+        for url in urls:
+            by_visits[url.visits].append(url)
+            yield
+
+    await run_in_slices(group())
+    groups = (by_visits[visits] for visits in sorted(by_visits, reverse=True))
+    return list(islice(chain.from_iterable(groups), URLS_MAX))
+
+
+def _make_header(checksum: int) -> bytes:
+    return _TAG + checksum.to_bytes(4)
+
+
+def _read_body(file: Path) -> bytes:
+    with file.open("rb") as stream:
+        header, body = stream.read(len(_make_header(0))), stream.read(BYTES_MAX)
+    if header != _make_header(zlib.crc32(body)):
+        raise ValueError("wrong format tag or checksum")
+    return body
+
+
+def _write_body(file: Path, parts: Iterable[bytes]) -> int:
+    file.parent.mkdir(exist_ok=True)
+    checksum = size_bytes = 0
+    with replacing_file(file) as stream:
+        stream.write(_make_header(checksum))
+        for part in parts:
+            checksum = zlib.crc32(part, checksum)
+            size_bytes += stream.write(part)
+        stream.seek(0)
+        stream.write(_make_header(checksum))
+    return size_bytes

@@ -1,0 +1,14 @@
+"""Training and monitoring of the PPO actor that decides admission and eviction.
+
+The actor runs in the engine (zig/src/eviction/policy.zig), and so does the simulator in which it is
+trained. This package is what does not run per request:
+
+- `pretraining` produces the weights that ship, from `generated_traffic`.
+- `service` gives the engine its goal and weights. Once the cache is full, it replays a sample of
+  the node's requests to compare the actor with its baseline, a formula.
+  `neuro.features.learning.train.eviction_job` fine-tunes the actor on that sample.
+- `training` connects the simulator to `neuro.features.learning.ppo.ppo`, and `traces` has their
+  data types.
+
+See docs/development/internals/eviction.md.
+"""

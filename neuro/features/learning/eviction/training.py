@@ -1,0 +1,100 @@
+"""Trains the eviction actor with PPO, on rollouts of the engine's cache simulator.
+
+zig/src/eviction/exploration.zig defines the episodes and their reward.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+import torch
+
+from neuro import native
+from neuro.features.learning.ppo import ppo
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from numpy.random import Generator
+    from numpy.typing import NDArray
+
+    from neuro.features.learning.eviction.traces import Scenario
+
+FEATURE_COUNT: Final = 16
+HIDDEN_COUNT: Final = 32
+ACTION_COUNT: Final = 5
+"""These three mirror zig/src/eviction/actor.zig."""
+REVIEW_COST: Final = 0.0005
+"""What a lease costs apart from its rent, in misses. It discourages needless reviews."""
+_STEPS_PER_REQUEST_MAX: Final = 6
+_STEP: Final = np.dtype(
+    [("features", "f4", FEATURE_COUNT), ("reward", "f4"), ("action", "u4"), ("next", "i4")]
+)
+"""Mirrors `nc_simulator_step` in zig/include/neurocache.h."""
+
+
+def train_actor(
+    draw_scenario: Callable[[Generator], Scenario],
+    schedule: ppo.Schedule,
+    report: Callable[[float, ppo.Statistics], None],
+    *,
+    weights: bytes | None = None,
+    rollout_count: int = 8,
+    seed: int = 0,
+) -> bytes:
+    """Train an actor on random scenarios, and return its weights in the engine's format.
+
+    Args:
+        report: Receives the completed share and the statistics after each iteration.
+        weights: The actor to start from, if any.
+        rollout_count: Scenarios per iteration.
+    """
+    torch.set_num_threads(1)
+    torch.manual_seed(seed)
+    random = np.random.default_rng(seed)
+    agent = ppo.ActorCritic(FEATURE_COUNT, HIDDEN_COUNT, ACTION_COUNT)
+    if weights is not None:
+        load_weights(agent, weights)
+
+    def collect() -> Iterator[ppo.Rollout]:
+        current = export_weights(agent)
+        for _ in range(rollout_count):
+            yield explore(draw_scenario(random), current, int(random.integers(1 << 63)))
+
+    ppo.train(agent, collect, schedule, report)
+    return export_weights(agent)
+
+
+def explore(scenario: Scenario, weights: bytes, seed: int) -> ppo.Rollout:
+    """Replay a scenario with sampled actions, and return the actor's steps."""
+    simulator = native.Simulator(scenario.capacity_bytes)
+    simulator.set_policy(scenario.goal, weights)
+    steps: NDArray[np.void] = np.empty(_STEPS_PER_REQUEST_MAX * len(scenario.requests), _STEP)
+    requests = scenario.requests.view(np.uint8).data
+    steps = steps[: simulator.explore(requests, seed, steps.view(np.uint8).data)]
+    action = torch.from_numpy(steps["action"].astype(np.int64))
+    return ppo.Rollout(
+        torch.from_numpy(steps["features"].copy()),
+        action,
+        torch.from_numpy(steps["reward"].copy()) - REVIEW_COST * (action > 0),
+        torch.from_numpy(steps["next"].astype(np.int64)),
+    )
+
+
+def export_weights(agent: ppo.ActorCritic) -> bytes:
+    """Return the actor's weights in the layout of `Actor` in zig/src/eviction/actor.zig."""
+    return b"".join(part.detach().numpy().astype("<f4").tobytes() for part in _list_parts(agent))
+
+
+def load_weights(agent: ppo.ActorCritic, weights: bytes) -> None:
+    """Set the actor's weights to what `export_weights` has returned."""
+    parts = _list_parts(agent)
+    values = torch.from_numpy(np.frombuffer(weights, "<f4").copy())
+    for part, own in zip(parts, values.split([part.numel() for part in parts]), strict=True):
+        part.detach().copy_(own.view(part.shape))
+
+
+def _list_parts(agent: ppo.ActorCritic) -> list[torch.Tensor]:
+    hidden_weights, hidden_bias, output_weights, output_bias = agent.actor.parameters()
+    return [hidden_weights.T, hidden_bias, output_weights, output_bias]

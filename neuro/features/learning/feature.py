@@ -1,0 +1,196 @@
+"""Connects prediction, prefetching and the staleness budget to the edge.
+
+`training_feature` adds what improves them over time, and reports on both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from neuro.edge.feature import Feature
+from neuro.edge.parsing.parser import Parser
+from neuro.engine import write_requests
+from neuro.features.learning.actions import speculation_rules
+from neuro.features.learning.actions.fetcher import PrefetchFetcher
+from neuro.features.learning.page_views import PageViewCounter
+from neuro.features.learning.pipeline import Pipeline
+from neuro.features.learning.ppo.agent import OnlineAgent
+from neuro.features.learning.stale.page_comparer import PageComparer
+from neuro.features.learning.stale.serve_stale import SiteStaleness, StaleRegistry
+from neuro.features.learning.status.node_fields import StatusFields
+from neuro.features.learning.status.prediction import PREFETCH_KINDS
+from neuro.telemetry.alerts import make_alerts
+
+if TYPE_CHECKING:
+    from collections.abc import (
+        AsyncIterator,
+        Sequence,
+    )
+
+    from neuro.edge.service import EdgeService
+    from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.background_fetches import FetchResult
+    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.settings import EdgeSettings, SiteSettings
+    from neuro.features.learning.checks.edits import Invalidate
+    from neuro.features.learning.status.checks import SiteChecks
+    from neuro.features.learning.status.page_views import SitePageViews
+    from neuro.features.learning.status.prediction import Outcomes, Prediction
+    from neuro.telemetry.schemas.status import Alert
+
+
+class PredictionFeature(Feature):
+    """The decisions that a node makes from its traffic: what to fetch early or serve stale."""
+
+    schema_fields = {"Status": StatusFields}
+
+    def __init__(self, edge: EdgeService, invalidate: Invalidate) -> None:
+        """Create the feature. `invalidate` soft-purges a site's pages on all nodes."""
+        self._edge = edge
+        self.agent = OnlineAgent(edge.data_dir, edge.access.cpu)
+        self.parser = Parser(edge.access.cpu)
+        self.comparer = PageComparer(
+            edge.store.slab, self.parser, edge.access.cpu, edge.clock, edge.data_dir
+        )
+        self.stale_budget = StaleRegistry(
+            edge.store.slab,
+            self.agent,
+            edge.access,
+            edge.clock,
+            edge.get_sites,
+            self.comparer,
+            edge.peers,
+        )
+        self.stale_budget.register(edge.queries)
+        self._page_views = PageViewCounter(
+            edge.store.slab,
+            edge.access,
+            edge.get_sites,
+            lambda: edge.peers is not None and not edge.peers.is_alone(),
+        )
+        self.stale_budget.fetch_listeners.append(self._page_views.record_fetch)
+        edge.access.subscribe(pick=self._page_views.record_accesses)
+        self._copier = self.make_fetcher(edge.settings.excluded_urls)
+        self.pipeline: Pipeline | None = None
+        """None if prediction is disabled."""
+        if (settings := edge.settings.prediction) is None:
+            edge.queries.register(speculation_rules.TOPIC, lambda query: query.reply(b"{}"))
+            return
+        fetcher = self.make_fetcher(settings.patterns.exclude or ())
+        self.pipeline = Pipeline(
+            edge, settings, fetcher, self.parser, self.agent, self.stale_budget, invalidate
+        )
+        self.stale_budget.fetch_listeners.append(self.pipeline.checks.record_fetch)
+        edge.queries.register(write_requests.TOPIC, self.pipeline.checks.record_write)
+        edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
+        self.pipeline.speculation.view_listeners.append(self._page_views.record_accesses)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        pipeline = self.pipeline or contextlib.nullcontext()
+        # The parser and the comparer call into the pipeline, so they stop before it.
+        async with self.agent, pipeline, self.parser, self.comparer, self.stale_budget.pool:
+            yield
+
+    def make_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
+        """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
+        edge = self._edge
+        return PrefetchFetcher(
+            edge.get_sites,
+            edge.fetches.background,
+            edge.engine,
+            self.stale_budget.covers,
+            edge.store.slab,
+            edge.clock,
+            excluded,
+        )
+
+    def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
+        """Start copying a public object from a peer, to warm a new node. None if not allowed."""
+        return self._copier.copy_from_peer(key)
+
+    def on_purge_begun(self, purge: Purge) -> None:
+        """Reduce stale serving for the purged sites."""
+        self.stale_budget.record_purge(purge)
+        if self.pipeline is not None:
+            self.pipeline.checks.begin_purge()
+
+    def on_purge_ended(self, purge: Purge) -> None:
+        """Queue checks of the purged pages."""
+        if self.pipeline is not None:
+            self.pipeline.record_purge(purge)
+
+    def install_sites(self, _settings: EdgeSettings, table: SiteTable, /) -> None:
+        if table.lost_hosts and self.pipeline is not None:
+            self.pipeline.forget_links(table.lost_hosts)
+
+    def open_site(self, settings: SiteSettings, site: Site, /) -> Site:
+        policy, is_predicting = site.policy, self.pipeline is not None
+        if settings.adaptive_ttl and is_predicting:
+            policy = replace(policy, has_adaptive_ttl=True)
+        staleness = self.stale_budget.sites[site.rules] = SiteStaleness(
+            self.stale_budget,
+            site.rules.config,
+            policy,
+            settings.outdated_one_in,
+            should_project=is_predicting,
+        )
+        site = replace(
+            site,
+            policy=policy,
+            has_staleness_budget=staleness.is_active,
+            has_checks=is_predicting and site.rules.config.has_checks,
+        )
+        if self.pipeline is not None:
+            self.pipeline.checks.open_site(site)
+        return site
+
+    def retain_sites(self, sites: Sequence[Site]) -> None:
+        self._page_views.retain_sites(sites)
+        self.stale_budget.retain({site.rules.title for site in sites})
+        if self.pipeline is not None:
+            self.pipeline.checks.retain_sites(sites)
+
+    def describe_checks(self) -> list[SiteChecks]:
+        """Return the state of each site that has background checks."""
+        return self.pipeline.checks.describe() if self.pipeline else []
+
+    def describe_status(self) -> StatusFields:
+        return {"parser_error": self.parser.error}
+
+    def list_alerts(self, status: StatusFields) -> list[Alert]:
+        if not (error := status["parser_error"]):
+            return []
+        text = (
+            f"pages get no speculation rules, because the parser worker {error}; "
+            "it needs seccomp and permission to start a process"
+        )
+        return make_alerts("", [("warning", text, "neurocache doctor")])
+
+    def describe_page_views(self) -> list[SitePageViews]:
+        """Return what people have experienced on this node, by site."""
+        return self._page_views.describe(self.describe_checks())
+
+    def count_savings(self) -> dict[str, int]:
+        pipeline, stale = self.pipeline, self.stale_budget.describe()
+        state: Prediction = {"enabled": False} if pipeline is None else pipeline.describe()
+        refreshes = [state["refresh"]] if "refresh" in state else []
+        prefetches: list[Outcomes] = [state[kind] for kind in PREFETCH_KINDS if kind in state]
+        return {
+            "background_bytes": sum(each["fetched_bytes"] for each in prefetches + refreshes),
+            "background_used_bytes": sum(each["used_bytes"] for each in prefetches + refreshes),
+            # In steps of 100 ms, so that an idle node has nothing to store.
+            "learning_cpu_ms": 100 * int(10 * state["cpu"]["spent_s"]) if "cpu" in state else 0,
+            "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
+            "prefetch_avoided": sum(each["saved"] for each in prefetches),
+            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes)
+            + (pipeline.checks.count_requests() if pipeline else 0),
+            "refresh_avoided": sum(each["saved"] for each in refreshes),
+            "hits_lost": 0 if pipeline is None else pipeline.scheduler.hits_lost,
+            "stale_avoided": stale["active"]["served_stale"],
+            "stale_outdated": stale["active"]["outdated"],
+            "stale_projected": stale["projected"]["served_stale"],
+        }

@@ -1,0 +1,207 @@
+"""Random websites and visitors, so that GPT-2 is pretrained without third-party data.
+
+Each site draws its own structure, URL style and visitor behavior from wide ranges. The model must
+therefore infer from its inputs what kind of site it is on.
+"""
+
+from __future__ import annotations
+
+from itertools import accumulate
+from math import exp, log
+from random import Random
+from string import ascii_lowercase
+from typing import Final, NamedTuple
+
+from neuro.features.learning.gpt.examples import View
+
+LINK_KINDS: Final = ("children", "parent", "siblings", "next", "menu", "related")
+_BEHAVIOR_RANGES: Final = ((0.5, 5), (0.05, 0.6), (0.03, 2), (0.02, 1), (0.05, 1), (0.1, 1.5))
+"""Range of a site's weight for clicks on each kind of link."""
+_SESSION_VIEWS_MAX: Final = 100
+_SESSION_GAP_S: Final = 10.0
+
+
+class GeneratedSite(NamedTuple):
+    """Page views in time order, and the links of each page if the node could read them."""
+
+    views: list[View]
+    links: dict[bytes, list[bytes]]
+
+
+class _Link(NamedTuple):
+    target: int
+    kind: int
+    weight: float
+
+
+def generate_site(seed: int) -> GeneratedSite:
+    """Return a site with its traffic. Some consist of several unrelated sections."""
+    random = Random(seed)
+    section_count = random.choice((1, 1, 1, 1, 1, 1, 3, 12))
+    view_count = _draw_between(random, 600, 20_000) / section_count**0.5
+    has_links, behavior_seed = random.random() < 0.5, random.getrandbits(32)
+    views: list[View] = []
+    links: dict[bytes, list[bytes]] = {}
+    for _ in range(section_count):
+        section = _Section(random, "http://site" + ("/" + _draw_word(random)) * (section_count > 1))
+        visitors = _Visitors(random, Random(behavior_seed), section)
+        count, at_s = len(views) + view_count, 0.0
+        while len(views) < count:
+            client, at_s = len(views) + 1, at_s + _SESSION_GAP_S
+            pages = enumerate(visitors.visit())
+            views += [View(at_s + 30 * step, client, section.urls[page]) for step, page in pages]
+        links |= section.list_visible_links() if has_links else {}
+    return GeneratedSite(sorted(views), links)
+
+
+def _draw_between(random: Random, low: float, high: float) -> float:
+    """Draw from a log-uniform distribution."""
+    return exp(random.uniform(log(low), log(high)))
+
+
+def _draw_word(random: Random) -> str:
+    return "".join(random.choices(ascii_lowercase, k=random.randint(3, 9)))
+
+
+class _Section:
+    """A tree of pages. The URLs reveal it fully, partly or not at all."""
+
+    def __init__(self, random: Random, prefix: str) -> None:
+        self._random = random
+        self._parents, self.children = [0], [list[int]()]
+        self.urls = [(prefix + path).encode() for path in self._grow_tree()]
+        self.pages = range(len(self.urls))
+        spread = random.uniform(0.6, 1.6)
+        self._appeal = [random.lognormvariate(0, spread) / (page + 3) ** 0.5 for page in self.pages]
+        self._cumulative = list(accumulate(self._appeal))
+        self._menu = [0, *self.draw_pages(int(_draw_between(random, 2, 30)))]
+        self._related_max = int(_draw_between(random, 2, 30))
+        self._layout = random.sample(range(len(LINK_KINDS)), len(LINK_KINDS))
+        self._position_bias = random.uniform(0, 0.8)
+        self._links: dict[int, list[_Link]] = {}
+
+    def draw_pages(self, count: int) -> list[int]:
+        """Draw pages by their appeal."""
+        return self._random.choices(self.pages, cum_weights=self._cumulative, k=count)
+
+    def get_links(self, page: int) -> list[_Link]:
+        """Return a page's links in document order. Early ones of each kind get more clicks."""
+        if page not in self._links:
+            random, siblings = self._random, self.children[self._parents[page]]
+            following = [page + 1] * (page + 1 in siblings)
+            related = self.draw_pages(random.randint(1, self._related_max))
+            groups = self.children[page], [self._parents[page]], siblings, following, self._menu
+            self._links[page] = links = []
+            for kind in self._layout:
+                targets = (*groups, related)[kind]
+                weights = [
+                    self._appeal[target]
+                    * random.lognormvariate(0, 0.7)
+                    / place**self._position_bias
+                    for place, target in enumerate(targets, 1)
+                ]
+                unit = random.lognormvariate(0, 0.8) / (sum(weights) or 1)
+                links += map(_Link, targets, [kind] * len(targets), [unit * w for w in weights])
+        return self._links[page]
+
+    def list_visible_links(self) -> dict[bytes, list[bytes]]:
+        """Return the links in the HTML of the visited pages. Scripts add some kinds of link."""
+        visible = {kind for kind in self._layout if self._random.random() < 0.9}
+        return {
+            self.urls[page]: [
+                self.urls[target]
+                for target in dict.fromkeys(
+                    link.target for link in self.get_links(page) if link.kind in visible
+                )
+                if target != page
+            ]
+            for page in self.pages
+        }
+
+    def _grow_tree(self) -> list[str]:
+        random, stems = self._random, [""]
+        count, disorder = _draw_between(random, 40, 2_000), random.random() ** 2
+        while len(stems) < count:
+            parent = int(len(stems) * random.random() ** 2)
+            base = stems[parent] if random.random() > disorder else "/" + _draw_word(random)
+            series = _draw_word(random) if random.random() < 0.35 else ""
+            for number in range(1, int(_draw_between(random, 2, 20)) + 1):
+                self.children[parent].append(len(stems))
+                stems.append(
+                    f"{base}/{series}-{number}" if series else f"{base}/{_draw_word(random)}"
+                )
+                self._parents.append(parent)
+                self.children.append([])
+        index, suffix = random.choice(
+            (("/", "/"), ("/", ".html"), ("/index.html", ".html"), ("", ""))
+        )
+        style = random.random()
+        if style < 0.2:  # Flat URLs that say nothing about the tree.
+            return [f"/{_draw_word(random)}{_draw_word(random)}{suffix}" for _ in stems]
+        if style < 0.3:
+            return [f"/item-{number}{suffix}" for number in random.sample(range(9_999), len(stems))]
+        return [
+            stem + (index if children else suffix) or "/"
+            for stem, children in zip(stems, self.children, strict=True)
+        ]
+
+
+class _Visitors:
+    """The visitors of one section. Each one varies the behavior of the site."""
+
+    def __init__(self, random: Random, behavior: Random, section: _Section) -> None:
+        self._random, self._section = random, section
+        self._kinds = [_draw_between(behavior, *bounds) for bounds in _BEHAVIOR_RANGES]
+        self._leaving = _draw_between(behavior, 0.02, 6)  # These five are odds.
+        self._bouncing = _draw_between(behavior, 1, 12)
+        self._going_back = _draw_between(behavior, 0.05, 1.5)
+        self._repeating = _draw_between(behavior, 0.03, 1.5)
+        self._searching = _draw_between(behavior, 0.005, 0.3)
+        self._home_share = behavior.uniform(0, 0.6)
+        self._drift = _draw_between(behavior, 0.001, 0.05)
+        spread = behavior.uniform(0.4, 1.6)
+        self._exits = [
+            random.lognormvariate(0, spread) * (0.6 if children else 1.3)
+            for children in section.children
+        ]
+        self._entries = section.draw_pages(6)
+
+    def visit(self) -> list[int]:
+        """Return the pages that the server sees of one visit."""
+        random = self._random
+        kinds = [weight * random.lognormvariate(0, 0.9) for weight in self._kinds]
+        leaving, going_back, repeating, searching = (
+            odds * random.lognormvariate(0, 0.9)
+            for odds in (self._leaving, self._going_back, self._repeating, self._searching)
+        )
+        shows_back = self._happens(repeating)  # Otherwise the browser's cache hides it.
+        page, pages, stack = self._choose_entry(), list[int](), list[int]()
+        while len(pages) < _SESSION_VIEWS_MAX:
+            pages.append(page)
+            stack.append(page)
+            if self._happens(leaving * self._exits[page] * (1 if pages[1:] else self._bouncing)):
+                break
+            while len(stack) > 1 and self._happens(going_back * self._exits[stack[-1]]):
+                stack.pop()
+            if stack[-1] != page and shows_back:
+                page = stack.pop()
+                continue
+            if self._happens(searching):
+                page = random.choice(self._section.pages)
+                continue
+            links = [link for link in self._section.get_links(stack[-1]) if link.target != page]
+            seen = set(pages)
+            weights = [w * kinds[kind] * (repeating if to in seen else 1) for to, kind, w in links]
+            page = random.choices(links, weights)[0].target
+        return pages
+
+    def _happens(self, odds: float) -> bool:
+        return self._random.random() * (1 + odds) > 1
+
+    def _choose_entry(self) -> int:
+        random = self._random
+        if random.random() < self._drift:
+            self._entries[random.randrange(len(self._entries))] = random.choice(self._section.pages)
+        if random.random() < self._home_share:
+            return 0
+        return random.choice([*self._section.draw_pages(1), random.choice(self._entries)])

@@ -1,0 +1,53 @@
+"""Runs GPT-2 on ONNX Runtime, without torch, for a batch of page views at a time."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from neuro import native
+from neuro.features.learning.gpt.model_file import GRAPH_FILE, WEIGHTS_LOCATION, Model, ModelInvalid
+from neuro.features.learning.gpt.onnx_runtime import OnnxError, Session
+
+BATCH_MAX: Final = 32
+"""Page views per run, which bounds the working memory."""
+_ERROR_CHARS_MAX: Final = 200
+
+
+class OnnxModel:
+    """A loaded model. It runs on the calling thread."""
+
+    def __init__(self, model: Model) -> None:
+        """Load a model. The first call takes 0.1 to 1 s, so do not make it on an event loop.
+
+        Raises:
+            ModelInvalid: ONNX Runtime rejects the graph or the weights.
+            MlUnavailable: onnxruntime is not installed, or could not be unpacked.
+        """
+        try:
+            self._session = Session(GRAPH_FILE.read_bytes(), WEIGHTS_LOCATION, model.weights)
+        except OnnxError as error:
+            raise _describe_failure(error) from error
+
+    def predict(self, predictions: list[native.NextPages]) -> None:
+        """Replace the hand rule's probabilities in the predictions that have inputs.
+
+        Raises:
+            ModelInvalid: The network fails, or its output is not a probability.
+        """
+        described = [each for each in predictions if each.has_inputs]
+        for start in range(0, len(described), BATCH_MAX):
+            batch = described[start : start + BATCH_MAX]
+            (tokens, features), count = native.pack_inputs(batch), len(batch)
+            inputs = {
+                b"tokens": (tokens, (count, native.HISTORY_MAX, native.TOKEN_SIZE)),
+                b"features": (features, (count, native.CANDIDATES_MAX, native.FEATURE_COUNT)),
+            }
+            try:
+                output = self._session.run(inputs, b"probabilities", (count, native.CANDIDATES_MAX))
+                native.set_probabilities(batch, output)
+            except (OnnxError, ValueError) as error:
+                raise _describe_failure(error) from error
+
+
+def _describe_failure(error: Exception) -> ModelInvalid:
+    return ModelInvalid(f"ONNX Runtime cannot run the model: {str(error)[:_ERROR_CHARS_MAX]}")

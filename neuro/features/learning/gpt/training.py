@@ -1,0 +1,79 @@
+"""Fits GPT-2 to examples, and compares two models on held-out clicks."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+import torch
+from torch.nn import functional
+
+from neuro.features.learning.gpt.network import NextPageGpt2
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.features.learning.gpt.examples import Examples
+
+BATCH: Final = 256
+TOP_COUNT: Final = 4
+"""A click counts as predicted if it goes to one of this many pages, as in the speculation rules."""
+_WEIGHT_DECAY: Final = 0.05
+_GRADIENT_NORM_MAX: Final = 1.0
+_WARM_UP_SHARE: Final = 0.1
+
+
+def load_network(weights: bytes) -> NextPageGpt2:
+    """Return a network with the weights of a model file."""
+    network = NextPageGpt2()
+    vector = torch.frombuffer(bytearray(weights), dtype=torch.float32)
+    torch.nn.utils.vector_to_parameters(vector, network.parameters())
+    return network
+
+
+def dump_weights(network: NextPageGpt2) -> bytes:
+    """Return a network's weights for a model file."""
+    return torch.nn.utils.parameters_to_vector(network.parameters()).detach().numpy().tobytes()
+
+
+def fit(
+    network: NextPageGpt2,
+    examples: Examples,
+    *,
+    steps: int,
+    learning_rate: float,
+    seed: int = 0,
+    on_progress: Callable[[float, float], None] = lambda *_: None,
+) -> None:
+    """Minimize the cross-entropy of the next view, in place.
+
+    Args:
+        on_progress: Receives the completed fraction of the steps, and the loss in nats.
+    """
+    optimizer = torch.optim.AdamW(
+        network.parameters(), learning_rate, weight_decay=_WEIGHT_DECAY, fused=True
+    )
+    random = np.random.default_rng(seed)
+    for step in range(steps):
+        done = (step + 1) / steps
+        optimizer.param_groups[0]["lr"] = learning_rate * min(done / _WARM_UP_SHARE, 1.01 - done)
+        chosen = random.integers(len(examples.labels), size=BATCH)
+        logits = _compute_logits(network, examples, chosen)
+        loss = functional.cross_entropy(logits, torch.from_numpy(examples.labels[chosen]))
+        optimizer.zero_grad()
+        torch.autograd.backward(loss)
+        torch.nn.utils.clip_grad_norm_(network.parameters(), _GRADIENT_NORM_MAX, foreach=True)
+        optimizer.step()
+        on_progress(done, float(loss.detach()))
+
+
+@torch.no_grad()
+def find_predicted(network: NextPageGpt2, examples: Examples) -> np.ndarray:
+    """Return whether each example's next view is among the likeliest pages: bool [views]."""
+    parts = np.array_split(np.arange(len(examples.labels)), len(examples.labels) // BATCH + 1)
+    top = [_compute_logits(network, examples, part)[:, :-1].topk(TOP_COUNT)[1] for part in parts]
+    return (torch.cat(top).numpy() == examples.labels[:, None]).any(1)
+
+
+def _compute_logits(network: NextPageGpt2, examples: Examples, rows: np.ndarray) -> torch.Tensor:
+    return network(*(torch.from_numpy(column[rows]).float() for column in examples[:2]))

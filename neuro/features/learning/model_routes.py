@@ -1,0 +1,79 @@
+"""Admin endpoints to list, upload and activate trained prediction models."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Annotated, Final
+
+from fastapi import Query
+from pydantic import Field
+
+from neuro.edge.api.routing import (
+    Access,
+    ApiError,
+    FeatureServices,
+    Json,
+    RawBody,
+    RequestModel,
+    Router,
+    Services,
+)
+from neuro.errors import NeuroCacheError
+from neuro.features.learning.gpt.model_file import MODEL_BYTES_MAX, ModelInvalid
+from neuro.features.learning.status.prediction import ActiveModel, KnownModel, ModelList
+from neuro.features.learning.train.model_sync import ModelSync
+from neuro.features.learning.training_feature import TrainingFeature
+
+_OFF: Final = {409: "Prediction is disabled"}
+_ERRORS: Final = {**_OFF, 500: "Disk error", 503: "No quorum"}
+
+router = Router("model_invalid")
+
+
+class ModelRequest(RequestModel):
+    """The model to activate."""
+
+    model: str = Field(description="Prefix of the model ID. Empty selects the pretrained one")
+
+
+@router.route("GET", "/api/v1/models", Access.PUBLIC, errors=_OFF)
+async def list_models(services: Services) -> Json[ModelList]:
+    """List the trained prediction models of the cluster, newest first."""
+    with _use_models(services) as models:
+        return Json(await models.describe())
+
+
+@router.route(
+    "POST", "/api/v1/models", Access.OPERATE, body_bytes_max=MODEL_BYTES_MAX, errors=_ERRORS
+)
+async def upload_model(
+    body: RawBody,
+    services: Services,
+    activate: Annotated[bool, Query(description="Also activate the model on all nodes")] = False,
+) -> Json[KnownModel]:
+    """Upload a model to the cluster."""
+    with _use_models(services) as models:
+        return Json(await models.add(body, should_activate=activate))
+
+
+@router.route("POST", "/api/v1/models/activate", Access.OPERATE, errors=_ERRORS)
+async def activate_model(body: ModelRequest, services: Services) -> Json[ActiveModel]:
+    """Activate a model on all nodes, or return to the pretrained one."""
+    with _use_models(services) as models:
+        return Json(await models.activate(body.model))
+
+
+@contextmanager
+def _use_models(services: FeatureServices) -> Iterator[ModelSync]:
+    """Provide the cluster's models, and convert their errors to responses."""
+    if (models := services.features[TrainingFeature].models) is None:
+        text = "prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
+        raise ApiError(409, text, "prediction_off")
+    try:
+        yield models
+    except ModelInvalid as error:
+        raise ApiError(400, error.message) from error
+    except NeuroCacheError as error:
+        text = f"cannot update the cluster's models: {error.message}"
+        raise ApiError(503, text, error.code) from error
+    except OSError as error:
+        raise ApiError(500, f"cannot access the model file: {error.strerror}", "disk") from error

@@ -1,0 +1,408 @@
+"""Connects the stages of prediction on a node, and runs them. The package has the overview."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from typing import TYPE_CHECKING, Final
+
+from neuro.config.cache_sizing import fit_table_bytes
+from neuro.engine.access_log_feed import isolate_failure
+from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
+from neuro.engine.explain_query import ExplainInvalid
+from neuro.engine.learned_values import LearnedValues
+from neuro.features.learning.actions.owner_relay import Offer, RemoteRequest
+from neuro.features.learning.actions.scheduler import PrefetchScheduler
+from neuro.features.learning.actions.speculation_rules import SpeculationRules
+from neuro.features.learning.checks.expiring_objects import ExpiringObjects
+from neuro.features.learning.checks.expiry import LIFETIME_S_MAX, REDUCED_LIFETIME_S_MAX
+from neuro.features.learning.checks.request_history import REFRESH
+from neuro.features.learning.checks.service import CheckService
+from neuro.features.learning.predictor import Predictor
+from neuro.features.learning.sessions.variants import BROWSER_HEADERS
+from neuro.features.learning.status.prediction import RequestCounts
+from neuro.telemetry.stat_declarations import copy_stats
+from neuro.util.scaled_clock import to_real_s
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import Watcher, run_in_slices, sleep_until_tick
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Collection, Iterator
+
+    from neuro.edge.parsing.parser import Parser
+    from neuro.edge.service import EdgeService
+    from neuro.engine.access_log_feed import AccessSubscription
+    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.explain_query import ExplainQuery
+    from neuro.engine.settings import PredictionSettings
+    from neuro.features.learning.actions.fetcher import PrefetchFetcher
+    from neuro.features.learning.actions.scheduler import PrefetchJob
+    from neuro.features.learning.checks.edits import Invalidate
+    from neuro.features.learning.ppo.agent import OnlineAgent
+    from neuro.features.learning.stale.serve_stale import StaleRegistry
+    from neuro.features.learning.status.prediction import (
+        Forgotten,
+        Prediction,
+        Successor,
+        Successors,
+    )
+    from neuro.native import Url
+
+TICK_S: Final = 0.25
+TICK_S_MIN: Final = 0.02
+"""Shortest tick interval when a log is replayed at high speed."""
+REDUCED_TICKS: Final = 4
+"""Ticks that reduced learning combines, because the first items of a batch cost the most."""
+BATCH_RECORDS: Final = 2_048
+"""Access records whose page views are predicted together."""
+BUSY_RECORDS: Final = 64
+"""Access records in one batch from which the node is busy."""
+STEP_RECORDS: Final = 16
+"""Access records between two checks of the time slice. One takes at most about 1 ms."""
+PARSE_WAIT_S: Final = 0.05
+"""How long a tick waits for the documents that its requests have passed to the parser."""
+RECORDS_MAX: Final = 65_536
+"""Access records that may wait."""
+_ADDRESS_BYTES: Final = 16
+_FORGOTTEN_HOSTS_MAX: Final = 64
+"""With more hosts, all pages are forgotten, because each page is compared with each host."""
+
+
+class Pipeline(Service):
+    """Background service that runs a node's prediction, prefetch and background checks."""
+
+    def __init__(
+        self,
+        edge: EdgeService,
+        settings: PredictionSettings,
+        fetcher: PrefetchFetcher,
+        parser: Parser,
+        agent: OnlineAgent,
+        stale: StaleRegistry,
+        invalidate: Invalidate,
+    ) -> None:
+        feed, store, clock = edge.access, edge.store, edge.clock
+        learned = LearnedValues(edge.engine)
+        self._has_sites = edge.is_serving
+        self.fetcher = fetcher
+        self.parser = parser
+        self.predictor = Predictor(
+            settings, store.slab, feed.cpu, parser, fetcher.name_site, self._record_object
+        )
+        self.scheduler = PrefetchScheduler(
+            settings,
+            store,
+            fetcher,
+            feed.cpu,
+            clock,
+            learned,
+            peers=edge.peers,
+            on_prefetched=self._track_prefetched,
+            on_remote_request=self._record_remote,
+        )
+        self.expiring = ExpiringObjects(
+            store.slab, fetcher, self.scheduler, learned, agent.learner(REFRESH)
+        )
+        self.checks = CheckService(
+            edge,
+            settings,
+            fetcher=fetcher,
+            parser=parser,
+            predictor=self.predictor,
+            scheduler=self.scheduler,
+            expiring=self.expiring,
+            stale=stale,
+            invalidate=invalidate,
+        )
+        self.speculation = SpeculationRules(
+            store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up
+        )
+        self.speculation.view_listeners.append(self.checks.record_accesses)
+        self._navigation = self.predictor.navigation
+        self._table_bytes, self._object_count_max = settings.table_bytes, 0
+        self._feed = feed
+        self._cpu = feed.cpu
+        self._slab = store.slab
+        self._clock = clock
+        self._tick_s = max(TICK_S_MIN, to_real_s(TICK_S))
+        self._records = feed.subscribe(RECORDS_MAX, self._count_block)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Read access records, and save the counts at the end. Requests in flight continue."""
+        model, file = self.predictor.model, self.predictor.file
+        async with model, file, self.scheduler, self.speculation, self.checks:
+            async with run_tasks(self._run, self._save):
+                yield
+            self._feed.unsubscribe(self._records)
+
+    def record_purge(self, purge: Purge) -> None:
+        """Record a purge that has taken effect."""
+        for selector in purge.selectors:
+            if not (keys := selector.urls()):
+                self._navigation.prefetch.reconsider_all()
+            for url in filter(None, map(self.predictor.objects.find, keys)):
+                self._navigation.postpone(url, 0, 0, 0)
+        self.speculation.record_purge()
+        self.checks.record_purge(purge)
+
+    def describe(self) -> Prediction:
+        """Return the counters, budgets and state of all stages as JSON data."""
+        state = self.scheduler.describe()
+        state["refresh"] = self.expiring.describe()
+        state["hints"] = self.speculation.counts.copy()
+        state["cpu"] = self._cpu.describe()
+        state["parsing"] = self.parser.describe()
+        if self.predictor.is_enabled:
+            outcomes = self.scheduler.outcomes
+            state["next"] = {
+                **outcomes["next"].describe(outcomes["model"]),
+                **self.predictor.describe(),
+            }
+            state["from_model"] = outcomes["model"].describe()
+            state["subresources"] = outcomes["subresources"].describe()
+            state["sequences"] = outcomes["sequences"].describe()
+            state["purged"] = outcomes["purged"].describe()
+            state["requests"] = copy_stats(RequestCounts, self._navigation.count_records())
+            state["requests"]["too_many"] += self._records.dropped
+        return state
+
+    async def describe_successors(self, query: ExplainQuery) -> Successors | None:
+        """Return the pages that clients view after a given URL, with their cache state.
+
+        Returns None if next-request prediction is disabled.
+        """
+        key = self.fetcher.make_key(query)
+        if not self.predictor.is_enabled:
+            return None
+        page = self.predictor.objects.find(key)
+        found = self._navigation.urls.list_next_pages(page) if page else []
+        successors: list[Successor] = []
+        for url, sessions, share in sorted(found, key=lambda each: -each[1]):
+            headers = self.predictor.objects.variants.get_headers(url.variant)
+            successors.append(
+                {
+                    "url": url.key.decode("latin-1"),
+                    "sessions": sessions,
+                    "share": share,
+                    "state": "missing"
+                    if self.fetcher.needs_prefetch(url.key, headers)
+                    else "stored",
+                    "may_fetch": url.is_shared,
+                }
+            )
+        return {"url": key.decode("latin-1"), "successors": successors}
+
+    async def forget_urls(self, prefix: str) -> Forgotten | None:
+        """Erase what was learned about a URL prefix, for both HTTP and HTTPS.
+
+        Returns the number of URLs under `forgotten`, or None if prediction is disabled.
+
+        Raises:
+            OSError: The saved counts can be neither replaced nor deleted.
+        """
+        if not self.predictor.is_enabled:
+            return None
+        prefixes = both_schemes(prefix.encode("latin-1", "replace"))
+        await self._load_counts()
+        self._discard_unread()
+        self._forget_pages(prefixes)
+        count = await self.predictor.file.erase(prefixes)
+        await run_in_slices(self.checks.forget(prefixes), self._cpu)
+        return {"forgotten": count}
+
+    def forget_links(self, hosts: Collection[str]) -> None:
+        """Forget what was parsed from the pages of host patterns that have left their site."""
+        is_broad = len(hosts) > _FORGOTTEN_HOSTS_MAX or any("*" in host for host in hosts)
+        starts = [b""] if is_broad else [host.encode("ascii") for host in hosts]
+        self._forget_pages(tuple(scheme + start for scheme in SITE_PREFIXES for start in starts))
+
+    def _forget_pages(self, prefixes: tuple[bytes, ...]) -> None:
+        self.speculation.forget_pages()
+        self.predictor.documents.forget(prefixes)
+
+    async def forget_client(self, address: str) -> Forgotten | None:
+        """Erase a client's session; for IPv6, that of its network.
+
+        Returns the number of sessions under `forgotten`, or None if prediction is disabled.
+
+        Raises:
+            ExplainInvalid: `address` is not an IP address.
+        """
+        if not self.predictor.is_enabled:
+            return None
+        try:
+            packed = ipaddress.ip_address(address).packed
+        except ValueError as error:
+            raise ExplainInvalid(f"invalid IP address `{address[:64]}`") from error
+        # This mirrors `Address.hash` in zig/src/net/remote_address.zig.
+        is_short = len(packed) < _ADDRESS_BYTES
+        client, _ = self._slab.hash(packed.ljust(_ADDRESS_BYTES, b"\0") if is_short else packed[:8])
+        self._discard_unread()
+        self.speculation.forget_client(client)
+        return {"forgotten": int(self._navigation.forget_client(client))}
+
+    # ------------------------------------------------------------- the loop
+
+    async def _run(self) -> None:
+        await self._load_counts()
+        await run_in_slices(self.checks.restore_pages(), self._cpu)
+        watcher = Watcher(self._feed.activity, self._tick_s)
+        is_parsing = False
+        while True:
+            is_busy = is_parsing or self.scheduler.is_pending
+            if combines_ticks := self._combines_ticks:
+                await sleep_until_tick(REDUCED_TICKS * self._tick_s)
+            else:
+                await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
+            policy = self.expiring.policy
+            policy.lifetime_s_max = (
+                REDUCED_LIFETIME_S_MAX if self._cpu.is_reduced else LIFETIME_S_MAX
+            )
+            policy.delay_s = REDUCED_TICKS * self._tick_s * combines_ticks
+            self._feed.drain()
+            await run_in_slices(self._read_backlog(), self._cpu)
+            await self.scheduler.tick()
+            await run_in_slices(self.checks.tick(), self._cpu)
+            is_parsing = not await self.parser.wait_until_idle(PARSE_WAIT_S)
+            await run_in_slices(self._finish_tick(), self._cpu)
+
+    @property
+    def _combines_ticks(self) -> bool:
+        # In a cluster, a candidate takes one tick here and another one at its owner.
+        return self._cpu.is_reduced and not self.scheduler.relay.has_peers
+
+    async def _load_counts(self) -> None:
+        await self._has_sites.wait()  # Each URL is assigned to its site once, when it is restored.
+        await self.predictor.file.load()
+
+    async def _save(self) -> None:
+        while True:
+            await asyncio.sleep(self.predictor.file.wait_s)
+            await self.predictor.file.save()
+
+    def _count_block(self, block: bytes) -> bytes:
+        with self._cpu:
+            with isolate_failure:
+                self.scheduler.record_accesses(block)
+            with isolate_failure:
+                self.checks.record_accesses(block)
+            with isolate_failure:
+                self.speculation.record_prefetches(block)
+        return block if self.predictor.is_enabled else b""
+
+    # The generators below yield after each step, so that the work can be divided by time.
+
+    def _catch_up(self) -> Iterator[None]:
+        """Learn from the latest requests, so that a page's rules can depend on its own view."""
+        self._feed.drain()
+        if self.predictor.file.is_loaded:
+            yield from self._read_batch(self._records)
+
+    def _read_backlog(self) -> Iterator[None]:
+        """Pass the access records that are waiting now through all stages."""
+        relay = self.scheduler.relay
+        for _ in range(0, max(1, self._records.count), BATCH_RECORDS):
+            has_spare = self._cpu.get_allowance().has_spare
+            self._navigation.keeps_requests = relay.has_peers and has_spare
+            self._navigation.prefetch.probability_min = self.scheduler.probability_min
+            yield from self._read_batch(self._records)
+            yield from self._offer_candidates()
+            for url, client in self._navigation.pop_requests():
+                relay.pass_request(url, client)
+
+    def _read_batch(self, records: AccessSubscription) -> Iterator[None]:
+        count = min(records.count, BATCH_RECORDS)
+        for _ in range(0, count, STEP_RECORDS):
+            block = records.poll(STEP_RECORDS)
+            with isolate_failure:
+                self.predictor.read_records(block, is_busy=count >= BUSY_RECORDS)
+            yield
+
+    def _finish_tick(self) -> Iterator[None]:
+        if not self._combines_ticks:
+            yield from self._offer_candidates()  # Those from the links that were just parsed.
+        yield from self._offer_references(self._now_s())
+        self._fit_to_cache()
+        yield from self.predictor.maintain(self._now_s())
+        yield from self.checks.use_views()
+        self.scheduler.start_ready()
+
+    def _fit_to_cache(self) -> None:
+        """Once the cache has been full, keep the tables in proportion to its objects."""
+        eviction = self._slab.eviction()
+        self._cpu.is_cache_full = bool(eviction["has_been_full"])
+        # A purge must not shrink the tables.
+        self._object_count_max = max(self._object_count_max, eviction["object_count"])
+        if self._cpu.is_cache_full:
+            table_bytes = fit_table_bytes(self._table_bytes, self._object_count_max)
+            self._navigation.limit_growth(table_bytes)
+            self.scheduler.limit_growth(table_bytes)
+
+    def _offer_candidates(self) -> Iterator[None]:
+        yield from self.predictor.predict_page_views()
+        variants, now_s = self.predictor.objects.variants, self._now_s()
+        for each in sorted(self.predictor.pop_candidates(), key=lambda each: -each.p):
+            url, source = each.url, "model" if each.is_from_model else "next"
+            headers = variants.get_headers(each.variant)
+            offer = Offer(url.key, each.p, url.size_bytes, each.client, source, headers)
+            if until_s := self.scheduler.consider(offer):
+                self._navigation.postpone(url, each.variant, now_s, until_s)
+            yield
+
+    def _offer_references(self, now_s: float) -> Iterator[None]:
+        """Offer the URLs that documents name, or that continue a sequence."""
+        documents, objects = self.predictor.documents, self.predictor.objects
+        for url, previous, client in self._navigation.pop_sequence_steps():
+            yield
+            urls = (each.key.decode("latin-1") for each in (url, previous) if each)
+            if not (following := documents.sequences.predict_next(*urls)):
+                continue
+            key = self.fetcher.normalize(following).encode("latin-1")
+            headers = objects.variants.get_headers(url.variant)
+            if self.fetcher.needs_prefetch(key, headers):
+                p = documents.sequences.expect(key, now_s, is_document=url.is_document)
+                self.scheduler.consider(Offer(key, p, url.size_bytes, client, "sequences", headers))
+        for subresource in documents.pop_new_subresources():
+            key = self.fetcher.normalize(subresource).encode("latin-1")
+            known = objects.find(key)
+            headers = objects.variants.get_headers(known.variant) if known else BROWSER_HEADERS
+            self.scheduler.consider_subresource(key, headers)
+            yield
+
+    def _record_object(self, url: Url, header_lines: bytes) -> None:
+        self.predictor.documents.classify(url, header_lines)
+        self.predictor.documents.sequences.record_request(url.key, self._now_s())
+
+    def _track_prefetched(self, job: PrefetchJob, handle: int) -> None:
+        """Track a prefetched object until it is known whether a client has used it."""
+        if not self.expiring.policy.adopt(handle, job.record, job.outcomes, self._now_s()):
+            job.outcomes.record_end(job.record)
+            self.scheduler.budget.settle(job.record)
+        elif job.offer.source in ("next", "model"):
+            self._read_prefetched_page(job.offer.key, handle)
+
+    def _read_prefetched_page(self, key: bytes, handle: int) -> None:
+        """Queue the subresources of a prefetched page, which its visitor will need too."""
+        page: Url | None = self.predictor.objects.find(key)
+        has_spare = self._cpu.get_allowance().has_spare and not self._cpu.is_reduced
+        if page is not None and page.is_document and has_spare:
+            self.predictor.documents.parse(page, handle, was_served=False)
+
+    def _record_remote(self, request: RemoteRequest) -> None:
+        """Learn from a request that a peer has served, unless this node has enough of its own."""
+        if self.predictor.is_enabled and request.client and self._cpu.get_allowance().has_spare:
+            url = self.predictor.objects.add(request.key, is_document=request.is_document)
+            url.size_bytes, url.ttl_s = request.size_bytes, request.ttl_s
+            self._navigation.record(
+                request.client, url, self._now_s(), is_remote=True, is_shared=request.is_shared
+            )
+            self.predictor.file.is_unsaved = True
+
+    def _discard_unread(self) -> None:
+        """Drop the records that have not been processed, so that they cannot undo an erasure."""
+        self._feed.drain()
+        self._records.poll(RECORDS_MAX)
+        self._navigation.pop_page_views()
+
+    def _now_s(self) -> float:
+        return self._clock.wall_ms() / 1_000

@@ -1,0 +1,182 @@
+"""A node's PPO agent: one learner per decision, saved in one file in the data directory.
+
+The file holds weights and scores, but no URLs or samples. If it is missing or unusable, the agent
+starts untrained.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.engine.cpu_budget import CpuBudget
+from neuro.features.learning.ppo.learner import Learner
+from neuro.util.atomic_files import replace_file
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from neuro.features.learning.ppo.learner import Decision, LearnerStatus, Mode, Score
+    from neuro.features.learning.status.policy import (
+        DecisionSavings,
+        LearnedDecision,
+        Learning,
+        PolicyScore,
+    )
+
+_log = logging.getLogger("neuro.learning")
+
+FILE_NAME: Final = "policy.json"
+FORMAT: Final = "neurocache-policy-1"
+FILE_BYTES_MAX: Final = 1 << 20
+SAVE_INTERVAL_S: Final = 60.0
+
+
+def encode_weights(states: dict[str, Any]) -> bytes:
+    """Return the weights file for the results of `Learner.export`, keyed by decision name."""
+    return json.dumps({"format": FORMAT, "decisions": states}).encode()
+
+
+def decode_weights(data: bytes) -> dict[str, Any]:
+    """Return the learner states in a weights file, keyed by decision name.
+
+    Raises:
+        ValueError: `data` is not a weights file.
+    """
+    if len(data) > FILE_BYTES_MAX:
+        raise ValueError(f"the file is larger than {FILE_BYTES_MAX} bytes")
+    try:
+        document = json.loads(data)
+    except RecursionError as error:
+        raise ValueError("the JSON is nested too deeply") from error
+    is_known = isinstance(document, dict) and document.get("format") == FORMAT
+    if not is_known or not isinstance(states := document.get("decisions"), dict):
+        raise ValueError(f"expected a JSON object in the format `{FORMAT}`")
+    return states
+
+
+class OnlineAgent(Service):
+    """The learners of a node. Without a data directory, nothing is saved."""
+
+    def __init__(self, data_dir: Path | None, cpu: CpuBudget | None = None) -> None:
+        self._cpu = cpu or CpuBudget()
+        self._file = None if data_dir is None else data_dir / FILE_NAME
+        self._learners: dict[str, Learner] = {}
+        self._mode: Mode = "auto"
+        self._saved = self._load()
+        self._save_lock = asyncio.Lock()
+
+    def learner(self, decision: Decision) -> Learner:
+        """Return the learner of a decision. The first call creates it from the saved weights."""
+        if decision.name not in self._learners:
+            learner = self._learners[decision.name] = Learner(
+                decision, mode=self._mode, has_spare_cpu=lambda: self._cpu.get_allowance().has_spare
+            )
+            if decision.name in self._saved:
+                try:
+                    learner.restore(self._saved[decision.name])
+                except ValueError as error:
+                    self._log_unusable(f"{decision.name}: {error}")
+        return self._learners[decision.name]
+
+    def set_learning(self, *, is_on: bool) -> None:
+        """Turn learning on or off. While it is off, the baseline policies decide."""
+        self._mode = "auto" if is_on else "baseline"
+        for learner in self._learners.values():
+            learner.mode = self._mode
+
+    def status(self) -> list[LearnerStatus]:
+        """Return the status of each learner, in the order of their creation."""
+        return [learner.status() for learner in self._learners.values()]
+
+    def describe(self) -> Learning:
+        """Return the status of each learner as JSON data."""
+        decisions = [_describe_learner(status) for status in self.status()]
+        return {
+            "is_on": self._mode == "auto",
+            "decisions": decisions,
+            "savings": [*map(_describe_savings, self._learners.values())],
+        }
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Save the weights once a minute, and at the end."""
+        async with run_tasks(self._run):
+            yield
+        await self.save()
+
+    async def save(self) -> None:
+        """Write the weights if they have changed. A failure is logged."""
+        async with self._save_lock:
+            trained = (each for each in self._learners.values() if each.network.updates)
+            states = self._saved | {each.decision.name: each.export() for each in trained}
+            if self._file is None or states == self._saved:
+                return
+            try:
+                await finish_in_thread(partial(replace_file, self._file, encode_weights(states)))
+            except OSError as error:
+                fields = {"file": str(self._file), "reason": str(error)}
+                _log.warning("policy weights not saved", extra=fields)
+            else:
+                self._saved = states
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(SAVE_INTERVAL_S)
+            await self.save()
+
+    def _load(self) -> dict[str, Any]:
+        if self._file is None:
+            return {}
+        try:
+            with self._file.open("rb") as file:
+                return decode_weights(file.read(FILE_BYTES_MAX + 1))
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError) as error:
+            self._log_unusable(str(error))
+        return {}
+
+    def _log_unusable(self, reason: str) -> None:
+        fields = {"file": str(self._file), "reason": reason}
+        _log.warning("saved policy weights ignored", extra=fields)
+
+
+def _describe_learner(status: LearnerStatus) -> LearnedDecision:
+    return {
+        "name": status.name,
+        "policy": status.policy,
+        "samples": status.samples,
+        "learned_samples": status.learned_samples,
+        "updates": status.updates,
+        "recent_gain": status.recent_gain,
+        "baseline": _describe_score(status.baseline),
+        "learned": _describe_score(status.learned),
+        "chosen": _describe_score(status.chosen),
+        "curve": [
+            {"samples": point.samples, "baseline": point.baseline, "learned": point.learned}
+            for point in status.curve
+        ],
+    }
+
+
+def _describe_savings(learner: Learner) -> DecisionSavings:
+    status = learner.status()
+    return {
+        "name": status.name,
+        "title": learner.decision.title,
+        "baseline": learner.decision.baseline,
+        "decisions": status.samples,
+        "saved_s": round(status.chosen.saved_s - status.baseline.saved_s, 3),
+        "is_active": learner.is_learned_active and not learner.unused_reason,
+        "note": learner.unused_reason,
+    }
+
+
+def _describe_score(score: Score) -> PolicyScore:
+    return {"successes": score.successes, "failures": score.failures, "reward": score.reward}

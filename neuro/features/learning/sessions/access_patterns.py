@@ -1,0 +1,167 @@
+"""Publishes the page views of this node's sessions to the cluster, for fine-tuning GPT-2.
+
+All of these privacy filters apply, although each would suffice for most sites:
+
+- The engine marks the request as anonymous (zig/src/proxy/prefetch_training_flags.zig), and the
+  response is cached.
+- The URL shows no sign of secrets or personal data (`sensitive_urls`) and is not excluded.
+- Several different clients requested the URL that day, which rules out personal links.
+- The client ID is a keyed hash of a keyed hash of its network, and the key changes daily.
+- Clients that behave like bots are excluded.
+"""
+
+from __future__ import annotations
+
+import secrets
+from hashlib import blake2b
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from neuro import native
+from neuro.cluster.metadata.access_patterns import CLIENT_ID_BYTES, TICKS_PER_S, AccessPattern
+from neuro.util.scaled_clock import to_real_s, to_traffic_s
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import run_in_slices, sleep_until_tick
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+    from neuro.cluster.metadata.access_patterns import Patterns
+    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.features.learning.status.prediction import PatternSampling
+    from neuro.util.clock import Clock
+
+PUBLISH_INTERVAL_S: Final = 30.0
+"""Interval between published batches, which limits each node to 8 MB of Raft log per hour."""
+VIEWS_MAX: Final = 1_000
+"""Page views per batch. A node that has more publishes those of a sample of its clients."""
+SESSION_VIEWS_MAX: Final = 64
+"""Page views after which no further part of a session is published."""
+CLIENTS_MIN: Final = 3
+"""Clients that a published URL needs. A personal link is opened by its recipient, and perhaps by a
+bot.
+"""
+EARLY_VIEWS_MIN: Final = 200
+EARLY_AGE_S: Final = 20
+"""Once this many page views of open sessions are waiting, those sessions are published in parts, so
+that training need not wait until they end. The age gives the bot filters time to apply.
+"""
+_KEPT_SHARE_MIN: Final = 0.25
+_DAY_S: Final = 86_400
+_SAMPLE_STEPS: Final = 1 << 16
+
+
+class Pseudonyms:
+    """The IDs under which clients appear outside this node. Their key changes daily."""
+
+    def __init__(self) -> None:
+        self._secret = b""
+        self._day_ends_s = 0.0
+
+    def make(self, client: int) -> bytes:
+        """Return today's ID for the engine's hash of a client address."""
+        if (now_s := monotonic()) >= self._day_ends_s:
+            self._secret, self._day_ends_s = secrets.token_bytes(32), now_s + _DAY_S
+        return blake2b(client.to_bytes(8), key=self._secret, digest_size=CLIENT_ID_BYTES).digest()
+
+
+class PatternPublisher(Service):
+    """Background service that turns sessions into access patterns for the cluster."""
+
+    def __init__(
+        self,
+        navigation: native.Navigation,
+        patterns: Patterns,
+        cpu: CpuBudget,
+        clock: Clock,
+    ) -> None:
+        self._navigation = navigation
+        self._patterns = patterns
+        self._cpu = cpu
+        self._clock = clock
+        self._pseudonyms = Pseudonyms()
+        self._share = 1.0
+        self._kept_share = 1.0  # Of the last batch's sample, after the privacy filters.
+        self._published_count = 0
+        self._excluded = {"bot": 0, "rare": 0, "short": 0}
+        navigation.keeps_ended = True
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
+
+    def stats(self) -> PatternSampling:
+        """Return the counters, and the fraction of the clients in the last batch."""
+        return {
+            "sampled": self._share,
+            "clients": self._navigation.session_count,
+            "published": self._published_count,
+            "excluded": dict(self._excluded),
+        }
+
+    async def collect(self, now_s: float) -> list[AccessPattern]:
+        """Return the patterns of the page views that are due. Each view is returned only once."""
+        patterns: list[AccessPattern] = []
+        await run_in_slices(self._collect_in_steps(now_s, patterns), self._cpu)
+        self._published_count += len(patterns)
+        return patterns
+
+    def _collect_in_steps(self, now_s: float, patterns: list[AccessPattern]) -> Iterator[None]:
+        while self._navigation.end_sessions(now_s):
+            yield
+        due = list(filter(_count_waiting, self._navigation.pop_ended_sessions()))
+        due_views, begun_s = sum(map(_count_waiting, due)), to_traffic_s(now_s) - EARLY_AGE_S
+        waiting, waiting_views = [], 0
+        for session in self._navigation.list_sessions():
+            if session.first_s <= begun_s and (count := _count_waiting(session)):
+                waiting.append(session)
+                waiting_views += count
+            yield
+        if waiting_views >= EARLY_VIEWS_MIN:
+            due, due_views = due + waiting, due_views + waiting_views
+        self._share = min(1.0, VIEWS_MAX / max(1, due_views * self._kept_share))
+        sampled_views = kept_views = 0
+        for session in due:
+            if not session.is_human:
+                self._excluded["bot"] += 1
+            elif (
+                kept_views < VIEWS_MAX
+                and session.client % _SAMPLE_STEPS < self._share * _SAMPLE_STEPS
+            ):
+                sampled_views += _count_waiting(session)
+                if (pattern := self._describe(session)) is not None:
+                    patterns.append(pattern)
+                    kept_views += len(pattern.urls)
+            session.published_count = session.view_count
+            yield
+        if sampled_views:
+            self._kept_share = max(_KEPT_SHARE_MIN, kept_views / sampled_views)
+
+    async def _run(self) -> None:
+        while True:
+            await sleep_until_tick(max(1.0, to_real_s(PUBLISH_INTERVAL_S)))
+            self._patterns.share(await self.collect(self._clock.wall_ms() / 1_000))
+
+    def _describe(self, session: native.Session) -> AccessPattern | None:
+        """Convert a session's new views to a pattern, or None if too few may be published."""
+        urls: list[bytes] = []
+        times_s: list[float] = []
+        for url, at_s in self._navigation.list_views(session, session.published_count):
+            if url is None or url.daily_clients < CLIENTS_MIN:
+                self._excluded["rare"] += 1
+            elif url.key not in urls[-1:]:
+                urls.append(url.key)
+                times_s.append(max([at_s, *times_s[-1:]]))
+        if len(urls) < (1 if session.published_count else 2):  # A part continues an earlier one.
+            self._excluded["short"] += 1
+            return None
+        started_s = int(times_s[0])
+        ticks = tuple(int((at_s - started_s) * TICKS_PER_S) for at_s in times_s)
+        return AccessPattern(self._pseudonyms.make(session.client), started_s, tuple(urls), ticks)
+
+
+def _count_waiting(session: native.Session) -> int:
+    if session.view_count <= 1 or session.is_remote or session.published_count >= SESSION_VIEWS_MAX:
+        return 0
+    waiting = min(SESSION_VIEWS_MAX, session.view_count - session.published_count)
+    return waiting if session.is_human else not session.published_count

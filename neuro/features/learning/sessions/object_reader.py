@@ -1,0 +1,120 @@
+"""Finds the URL and the variant behind an access record, which has only a hash and a handle.
+
+A URL that shows signs of a secret or of personal data (`sensitive_urls`), or that the operator has
+excluded, is remembered only by its hash.
+"""
+
+from __future__ import annotations
+
+import re
+from array import array
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from neuro.engine.cache import EntryMalformed, EntryMeta
+from neuro.engine.cache.key import primary_of
+from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.features.learning.sessions.variants import Variants
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.native import Slab, Url, UrlTable
+
+TAGS_MAX: Final = 64
+"""Tags that are remembered for each page, to fetch it again after a purge."""
+_SUBRESOURCE: Final = re.compile(
+    rb"css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|xbm|woff2?|ttf|ts|m4[sav]", re.IGNORECASE
+)
+_HTML: Final = re.compile(rb"\ncontent-type:\s*text/html")
+_IMAGE: Final = re.compile(rb"\ncontent-type:\s*image/")
+
+
+def is_page(url: bytes) -> bool:
+    """Whether a URL looks like a document rather than a subresource, by its file extension."""
+    return _SUBRESOURCE.fullmatch(url.partition(b"?")[0].rpartition(b".")[2]) is None
+
+
+def is_html(header_lines: bytes) -> bool:
+    """Whether the stored headers of a response have the media type of HTML."""
+    return _HTML.search(b"\n" + header_lines.lower()) is not None
+
+
+class ObjectReader:
+    """Enters the URLs of cached objects into the table of counts."""
+
+    def __init__(
+        self,
+        slab: Slab,
+        urls: UrlTable,
+        excluded: tuple[str, ...],
+        name_site: Callable[[bytes], str],
+        on_read: Callable[[Url, bytes], None] = lambda *_: None,
+    ) -> None:
+        """Create a reader.
+
+        Args:
+            name_site: Returns the name of the configured site for a cache key.
+            on_read: Receives the URL and the stored headers of each new public object.
+        """
+        self.variants = Variants()
+        self._on_read = on_read
+        self._slab = slab
+        self._urls = urls
+        self._excluded = excluded
+        self.name_site = name_site
+
+    def find(self, key: bytes) -> Url | None:
+        """Return the public URL with this primary cache key, if the table has it."""
+        url = self._urls.find(self._slab.hash(key)[0])
+        return url if url is not None and url.key else None
+
+    def add(self, key: bytes, *, is_document: bool) -> Url:
+        """Return the URL with this primary cache key. Its `key` is empty if it is private."""
+        key_hash = self._slab.hash(key)[0]
+        if (url := self._urls.find(key_hash)) is not None:
+            # A variant of another type must not cost a page its counts.
+            if url.is_page or not (url.key and is_document):
+                url.is_document |= url.is_page and is_document
+                return url
+            self._urls.remove(url)
+        if find_secret(key, self._excluded):
+            return self._urls.add(key_hash, b"", self.name_site(key))
+        return self._urls.add(
+            key_hash, key, self.name_site(key), is_document=is_document, is_page=is_page(key)
+        )
+
+    def is_image(self, handle: int) -> bool:
+        """Whether an object is cached, and has the media type of an image."""
+        if (pinned := self._slab.pin(handle)) is None:
+            return False
+        headers = pinned.headers
+        pinned.release()
+        return _IMAGE.search(b"\n" + headers.lower()) is not None
+
+    def read(self, handle: int) -> Url | None:
+        """Return the URL of a cached object and update it, or None if the object is gone."""
+        if (pinned := self._slab.pin(handle)) is None:
+            return None
+        try:
+            key, headers, expires_s = primary_of(pinned.key), pinned.headers, pinned.expires
+            size_bytes, born_s, is_document = pinned.body_length or 0, pinned.born, is_html(headers)
+            needs_meta = is_document or key != pinned.key
+            meta = EntryMeta.from_bytes(pinned.meta) if needs_meta else None
+        except EntryMalformed:
+            return None
+        finally:
+            pinned.release()
+        url = self.add(key, is_document=is_document)
+        if not url.key:
+            url.add_object(handle, 0, expires_s)
+            return url
+        variant = self.variants.add(self.name_site(key), meta) if meta and meta.vary_names else 0
+        url.add_object(handle, variant, expires_s)
+        if born_s < url.born_s:  # An older variant.
+            return url
+        self._on_read(url, headers)
+        url.size_bytes, url.ttl_s, url.born_s = size_bytes, expires_s - born_s, born_s
+        if is_document and meta:
+            url.tags = array("I", map(crc32, meta.tags[:TAGS_MAX])) if meta.tags else None
+        return url

@@ -1,0 +1,174 @@
+"""Joins the token buckets of a cluster's nodes into one staleness budget.
+
+Requests refill the bucket of the node that serves them, but the owner of a key spends the tokens.
+Each node therefore reads the balances of its peers, and decides with their sum. It spends only
+tokens that it holds. If it has none, it takes some from a peer, which deducts them before it
+responds. A lost message thus loses tokens, and no failure can create any. Consensus is not used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from math import isfinite
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from neuro.engine.cache import Outcome
+from neuro.engine.http.headers import Headers
+from neuro.errors import UpstreamError
+from neuro.features.learning.stale.budget import Balance
+from neuro.util.service import Service, cancel_tasks
+from neuro.util.tasks import keep_running, sleep_until_tick
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+
+    from neuro.edge.peers.service import PeerService
+    from neuro.engine.client_exchange import ClientExchange
+    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.features.learning.stale.budget import StalenessBudget
+
+PATH: Final = b"/staleness-budget"
+POLL_S: Final = 1.0
+POLLS_PER_S_MAX: Final = 4
+"""Requests for balances that a node sends. A large cluster polls each peer less often."""
+BALANCES_PER_S_MAX: Final = 500
+"""Balances that a node reads from its peers. With thousands of budgets, it polls less often."""
+IDLE_ROUNDS_MAX: Final = 30
+"""Rounds that are skipped while no node's tokens change."""
+_CHANGED: Final = "\0"
+"""In place of a budget's name: the sender reads all balances, and its own have changed."""
+TRANSFER_WAIT_S: Final = 0.05
+"""Time for which a client waits for tokens. Those of a far peer arrive for later clients."""
+RESPONSE_TIMEOUT_S: Final = 2.0
+MESSAGE_BYTES_MAX: Final = 4 << 20
+
+
+def decode_balances(data: bytes) -> dict[str, Balance]:
+    """Parse a peer's response. Raises `ValueError` if it is malformed."""
+    try:
+        balances = {name: Balance(*row) for name, row in msgpack.unpackb(data).items()}
+        if all(isfinite(value) and value >= 0 for each in balances.values() for value in each):
+            return balances
+    except (TypeError, AttributeError) as error:
+        raise ValueError("expected a map of balances") from error
+    raise ValueError("a balance is negative or is not a finite number")
+
+
+class BudgetPool(Service):
+    """One node's side of the exchange. Without peers, it does nothing."""
+
+    def __init__(
+        self, cpu: CpuBudget, get_now_s: Callable[[], float], peers: PeerService | None
+    ) -> None:
+        self.budgets: dict[str, StalenessBudget] = {}
+        """The active budgets, by a name that is equal on nodes with the same site and rule."""
+        self._cpu = cpu
+        self._get_now_s = get_now_s
+        self._peers = peers
+        self._idle_rounds_left = 0
+        self._transfers: dict[str, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Respond to peers and poll their balances."""
+        if self._peers is not None:
+            self._peers.handlers[PATH] = self._respond
+            self._tasks.add(keep_running(self._run, "staleness budgets of peers"))
+        yield
+        self._peers = None
+        await cancel_tasks(*self._tasks)
+
+    def request_tokens(self, budget: StalenessBudget, on_done: Callable[[], None]) -> None:
+        """Take tokens from peers. Call `on_done` once they arrive, or after `TRANSFER_WAIT_S`."""
+        name = budget.name
+        if (transfer := self._transfers.get(name)) is None:
+            transfer = self._transfers[name] = self._spawn(self._transfer(budget))
+            transfer.add_done_callback(lambda _: self._transfers.pop(name))
+
+        async def wait() -> None:
+            await asyncio.wait([transfer], timeout=TRANSFER_WAIT_S)
+            on_done()
+
+        self._spawn(wait())
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        self._tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _run(self) -> None:
+        had_peers, last_state = False, None
+        while (peers := self._peers) is not None:
+            nodes = peers.list_peers() if self.budgets else {}
+            self._idle_rounds_left -= 1
+            if nodes or had_peers:
+                budgets = self.budgets.values()
+                own = [(b.name, b.tally.requests, b.get_balance().level) for b in budgets]
+                is_changed, last_state = (own, nodes) != last_state, (own, nodes)
+                if is_changed or self._idle_rounds_left < 0:
+                    await self._poll_all(nodes, _CHANGED if is_changed else "")
+            had_peers = bool(nodes)
+            per_peer_s = max(1 / POLLS_PER_S_MAX, len(self.budgets) / BALANCES_PER_S_MAX)
+            await sleep_until_tick(max(POLL_S, len(nodes) * per_peer_s))
+
+    async def _poll_all(self, nodes: Collection[int], body: str) -> None:
+        self._idle_rounds_left = IDLE_ROUNDS_MAX
+        for budget in self.budgets.values():
+            budget.record_requests(0, self._get_now_s())  # An idle node's income decays.
+            for node in budget.peer_balances.keys() - nodes:
+                budget.set_peer_balance(node, None)
+        await asyncio.gather(*(self._poll(node, body) for node in nodes))
+
+    async def _poll(self, node: int, body: str) -> None:
+        if not (balances := await self._request(node, body)):
+            self._idle_rounds_left = 0
+        with self._cpu:
+            for name, budget in self.budgets.items():
+                budget.set_peer_balance(node, balances.get(name))
+
+    async def _transfer(self, budget: StalenessBudget) -> None:
+        """Take tokens from the peers that have most, until one stale response is covered."""
+        self._idle_rounds_left = 0
+        name, known = budget.name, budget.peer_balances
+        for node, last in sorted(known.items(), key=lambda each: -each[1].level):
+            if budget.can_pay or not last.level:
+                return
+            balance = (await self._request(node, name)).get(name)
+            if budget.name != name:  # A reload has changed the limit.
+                return
+            budget.set_peer_balance(node, balance)
+            budget.deposit(balance.granted if balance else 0)
+
+    async def _request(self, node: int, name: str) -> dict[str, Balance]:
+        """Take tokens of the named budget, or read all balances. A failure returns none."""
+        if (peers := self._peers) is None:
+            return {}
+        data = bytearray()
+        try:
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                response = await peers.request(
+                    node, "control", PATH, (), b"POST", body=name.encode()
+                )
+                if response is None:
+                    return {}
+                with response:
+                    while len(data) <= MESSAGE_BYTES_MAX and (chunk := await response.read()):
+                        data += chunk
+            return decode_balances(bytes(data))
+        except (UpstreamError, TimeoutError, ValueError):
+            return {}
+
+    async def _respond(self, exchange: ClientExchange) -> None:
+        body = b""
+        async for chunk in exchange.read_body():
+            body = (body + chunk)[:MESSAGE_BYTES_MAX]
+        with self._cpu:
+            if (name := body.decode(errors="replace")) == _CHANGED:
+                self._idle_rounds_left = 0
+            if name in ("", _CHANGED):
+                balances = {name: budget.get_balance() for name, budget in self.budgets.items()}
+            else:
+                balances = {name: self.budgets[name].withdraw()} if name in self.budgets else {}
+            exchange.send_bytes(200, Headers(), msgpack.packb(balances), outcome=Outcome.BYPASS)

@@ -1,0 +1,556 @@
+"""Applies the staleness budget (`neuro.features.learning.stale.budget`) to requests.
+
+The engine queries this module before it serves an expired object, and reports what each fetch has
+found (zig/src/fetch/learning/staleness_budget.zig). Stale responses are tracked until their
+revalidation ends. Nothing is written to the slab, so no grace period has to be revoked after a
+restart or purge, or on another node.
+
+The work is charged to the CPU budget of learning, and is the last that a node gives up.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import OrderedDict
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from weakref import WeakKeyDictionary
+
+from neuro import native
+from neuro.config.sites.rules import StaleRule
+from neuro.edge.sites.condition_encoding import PathMode
+from neuro.edge.sites.rule_table import ConditionList
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.http_messages import SOFT_PURGED
+from neuro.engine.cache.key import SITE_PREFIXES, primary_of, target_of
+from neuro.engine.cache.purge_rule import EDIT_ACTOR, INVALIDATION_ACTOR, SelectorKind
+from neuro.engine.internal_request_info import (
+    make_anonymous_request,
+)
+from neuro.engine.work_budget import WorkBudget
+from neuro.features.learning.stale.budget import (
+    PROJECTED_ONE_IN,
+    StalenessBudget,
+    StalenessState,
+    Tally,
+)
+from neuro.features.learning.stale.budget_pool import BudgetPool
+from neuro.features.learning.stale.change_history import (
+    CODE,
+    DATA,
+    DURATION,
+    MEDIA,
+    PAGE,
+    CachedCopy,
+    url_pattern,
+)
+from neuro.features.learning.stale.fetch_report import FetchReport, Finding
+from neuro.features.learning.stale.page_comparer import Fetch, PageComparer
+from neuro.features.learning.stale.variants import remove_other_variants
+from neuro.util.key_parts import split_key
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.edge.peers.service import PeerService
+    from neuro.edge.sites.site_rules import SiteRules
+    from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.engine.cache import SharedCachePolicy
+    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.queries import Queries, Query
+    from neuro.features.learning.ppo.agent import OnlineAgent
+    from neuro.features.learning.status.policy import Stale
+    from neuro.native import Object, Slab
+    from neuro.util.clock import Clock
+
+SAMPLED_MAX: Final = 32
+"""Most access records sampled per block to attribute requests to sites."""
+ENTRIES_MAX: Final = 16_384
+"""Entries in the table of pending stale responses (4 MB)."""
+SHOWN_MAX: Final = 20
+_SHORT_TTL_S: Final = 3
+_HASH_RANGE: Final = 1 << 16
+_KINDS: Final = (
+    (PAGE, (b"text/html", b"application/xhtml")),
+    (CODE, (b"text/css", b"text/javascript", b"application/javascript", b"font/")),
+    (MEDIA, (b"image/", b"audio/", b"video/")),
+)
+_CONTENT_TYPE: Final = re.compile(rb"\ncontent-type:[ \t]*([^\r]*)", re.IGNORECASE)
+_MS_PER_S: Final = 1_000
+_US_PER_S: Final = 1_000_000
+
+
+class RiskEstimator(Protocol):
+    """The part of `neuro.features.learning.checks.site_plan.SitePlan` that a budget needs."""
+
+    def estimate_risk(
+        self, key: bytes, born_s: float, now_s: float, *, is_invalidated: bool = False
+    ) -> float | None: ...
+
+
+class FetchedObject(NamedTuple):
+    """A fetch on a site with a staleness budget or checks, after any comparison of the content."""
+
+    key: bytes
+    """The primary cache key."""
+    handle: int
+    """Slab handle of the response that is stored now, or 0. After a failure, it is the old one."""
+    finding: Finding
+    previous_born_s: int
+    """When the previous response was generated, in Unix seconds, or 0 if there was none."""
+    ended_s: float
+    """The end of the fetch in Unix seconds."""
+    latency_s: float
+    is_from_peer: bool
+    is_background: bool
+    needs_second_rendering: bool = False
+    """Whether another check at once would show which regions differ at every rendering."""
+    was_purged: bool = False
+    """Whether a soft purge or an edit had invalidated the previous response."""
+    was_served_stale: bool = False
+    """Whether a client that got the previous response under the budget has caused the fetch."""
+
+
+@dataclass(slots=True)
+class _PendingStale:
+    """Stale responses served from one object whose revalidation result is not yet known."""
+
+    born_s: int
+    tally: Tally
+    """Counters of the budget that was charged for them."""
+    count: int = 0
+    is_withheld: bool = False
+    """Whether clients must wait until a revalidation confirms the object."""
+
+
+class StaleRegistry:
+    """Registry of a node's staleness budgets, which keeps them across configuration reloads."""
+
+    def __init__(
+        self,
+        slab: Slab,
+        agent: OnlineAgent,
+        feed: AccessFeed,
+        clock: Clock,
+        get_sites: Callable[[], SiteTable],
+        comparer: PageComparer,
+        peers: PeerService | None = None,
+    ) -> None:
+        self.staleness = StalenessState(agent.learner(DURATION))
+        self.clock = clock
+        self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
+        self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
+        self.plans: dict[str, RiskEstimator] = {}
+        """The plans of the sites that have background checks, by title."""
+        self.slab = slab
+        self.fetch_listeners: list[Callable[[FetchedObject], None]] = []
+        self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
+        self._feed = feed
+        self._comparer = comparer
+        self._work = feed.add_budget(WorkBudget("staleness"))
+        self._get_sites = get_sites
+        self._budgets: dict[str, dict[tuple[str, ...], StalenessBudget]] = {}
+        self._subscription: AccessSubscription | None = None
+
+    @property
+    def now_s(self) -> float:
+        """Current Unix time in seconds."""
+        return self.clock.wall_ms() / _MS_PER_S
+
+    def to_unix_s(self, monotonic_us: int) -> float:
+        """Convert a time of the engine to Unix seconds."""
+        return self.now_s - (time.monotonic() - monotonic_us / _US_PER_S)
+
+    def register(self, queries: Queries) -> None:
+        """Handle the engine's queries and notifications about staleness."""
+        queries.register("serve-stale", self._decide)
+        queries.register("staleness", self._record_fetch)
+        queries.register("edit", self._record_edit)
+
+    def open(
+        self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
+    ) -> list[StalenessBudget]:
+        """Return one staleness budget per rule of the site named `title`, reusing existing budgets.
+
+        Args:
+            rules: Pairs of path patterns and N, where 1 in N responses for those paths may be
+                outdated.
+        """
+        known, budgets = self._budgets.get(title, {}), []
+        kept = self._budgets[title] = {}
+        for paths, one_in in rules:
+            if paths not in kept:
+                kept[paths] = known.get(paths) or StalenessBudget(
+                    self.staleness, f"{title} {paths}"
+                )
+                kept[paths].set_limit(one_in)
+            budgets.append(kept[paths])
+        if self._subscription is None:
+            self._subscription = self._feed.subscribe(pick=self._count)
+        return budgets
+
+    def retain(self, titles: set[str]) -> None:
+        """Drop the budgets of all sites except those with these titles."""
+        self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
+        budgets = (each for site in self._budgets.values() for each in site.values())
+        active = self.pool.budgets = {each.name: each for each in budgets if each.is_active}
+        self.staleness.learner.unused_reason = "" if active else "no site has a staleness budget"
+
+    def find_site(self, key: bytes) -> SiteStaleness | None:
+        """Return the staleness budget handler of the site that a cache key belongs to, if any."""
+        key = primary_of(key)
+        if not key.startswith(SITE_PREFIXES):
+            return None
+        site = self._get_sites().find(split_key(key).authority)
+        return None if site is None else self.sites[site.rules]
+
+    def covers(self, key: bytes, at_s: float) -> bool:
+        """Whether the object with this key has expired at `at_s`, but may be served stale."""
+        site = self.find_site(key)
+        return site is not None and site.find_coverage(key, at_s) is not None
+
+    def covers_now(self, key: bytes) -> bool:
+        """Whether the budget would pay for this expired response now. Has no side effects."""
+        return self.covers(key, self.now_s)
+
+    def list_ignored_regions(self, key: bytes) -> list[str]:
+        """Return the regions of a page whose last differences did not count as a change."""
+        return self._comparer.list_ignored(key)
+
+    def record_purge(self, purge: Purge) -> None:
+        """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
+        readily.
+
+        A purge suggests that related pages have changed too. A tag purge affects every site.
+        """
+        if purge.actor != INVALIDATION_ACTOR:  # Any client can cause those.
+            self._comparer.record_purge()
+        if purge.actor == EDIT_ACTOR:
+            return  # It has marked every document that the edit may have changed.
+        is_anywhere = False
+        for selector in purge.selectors:
+            is_anywhere |= selector.kind is SelectorKind.TAG
+            site = self.find_site(selector.text)
+            if site and not (site.has_checks and purge.actor == INVALIDATION_ACTOR):
+                site.record_edit(selector.urls(), is_purge=True)
+        if is_anywhere:
+            self.staleness.record_tag_purge(self.now_s)
+
+    def describe(self) -> Stale:
+        """Return the results of active budgets and the projections of inactive ones, as JSON."""
+        totals, rows = {True: Tally(), False: Tally()}, []
+        for title, budgets in self._budgets.items():
+            for number, (paths, budget) in enumerate(budgets.items(), 1):
+                if budget.is_active or not paths:
+                    totals[budget.is_active].add(budget.tally)
+                    rows.append((title, number if paths else 0, budget))
+        rows.sort(key=lambda row: (not row[2].is_active, -row[2].tally.served_stale))
+        return {
+            "active": totals[True].describe(),
+            "projected": totals[False].describe(),
+            "projected_one_in": PROJECTED_ONE_IN,
+            "budgets": [
+                {
+                    "site": title,
+                    "rule": number,
+                    "is_active": budget.is_active,
+                    "one_in": budget.one_in,
+                    **budget.tally.describe(),
+                }
+                for title, number, budget in rows[:SHOWN_MAX]
+            ],
+        }
+
+    def _decide(self, query: Query, *, may_wait: bool = True) -> None:
+        with self._feed.cpu:
+            key, now_s = query.payload[1:], self.now_s
+            is_bot = query.payload.startswith(b"1")
+            site = self.find_site(query.request.key) if self._is_sampled(key) else None
+            if site is None or (covered := site.find_coverage(key, now_s, is_bot=is_bot)) is None:
+                query.reply()
+            elif covered[0].can_pay:
+                site.charge(key, *covered, is_for_peer=query.request.is_from_node)
+                # A late refund could miss a response that has expired again by then.
+                may_batch = covered[0].has_spare_tokens and now_s - covered[1] > _SHORT_TTL_S
+                query.reply(b"spare" if may_batch else b"scarce")
+            elif may_wait:
+                self.pool.request_tokens(covered[0], partial(self._decide, query, may_wait=False))
+            else:
+                query.reply()
+
+    def _record_fetch(self, query: Query) -> None:
+        with self._feed.cpu:
+            report = FetchReport.from_bytes(query.payload)
+            is_optional = (
+                report.finding == Finding.UNCHANGED
+                and not (report.is_from_peer or report.is_check)
+                and hash(report.key) not in self.pending_stale
+            )
+            if is_optional and not self._is_sampled(report.key):
+                return
+            if (site := self.find_site(key := query.request.key)) is not None:
+                apply = partial(self._apply_fetch, site, key)
+                self._comparer.submit(Fetch(site.title, site.has_checks, key, report, apply))
+
+    def _apply_fetch(
+        self, site: SiteStaleness, key: bytes, report: FetchReport, needs_second_rendering: bool
+    ) -> None:
+        was_served_stale = hash(report.key) in self.pending_stale and not report.is_check
+        site.record_fetch(key, report)
+        is_first = not (report.key or report.is_check)
+        if is_first and self._feed.cpu.get_allowance().is_scarce:
+            return
+        if not (site.is_active or site.has_checks):
+            return
+        handle, is_changed = report.handle, report.finding == Finding.CHANGED
+        if handle and is_changed and site.has_checks and (pinned := self.slab.pin(handle)):
+            remove_other_variants(self.slab, pinned.key)
+            pinned.release()
+        if not handle and (pinned := self.slab.acquire(report.key, touch=False)):
+            handle = pinned.handle
+            pinned.release()
+        fetched = FetchedObject(
+            key,
+            handle,
+            Finding(report.finding),
+            report.born_s,
+            self.to_unix_s(report.ended_us),
+            report.first_byte_us / _US_PER_S,
+            bool(report.is_from_peer),
+            bool(report.is_background),
+            needs_second_rendering,
+            was_purged=bool(report.is_purged),
+            was_served_stale=was_served_stale,
+        )
+        for listener in self.fetch_listeners:
+            listener(fetched)
+
+    def _is_sampled(self, key: bytes) -> bool:
+        """Whether the CPU budget allows work on an object."""
+        share = self._feed.cpu.get_allowance(is_protected=True).share
+        return hash(key) % _HASH_RANGE < share * _HASH_RANGE
+
+    def _record_edit(self, query: Query) -> None:
+        if (site := self.find_site(query.request.key)) is not None and not site.has_checks:
+            site.record_edit(query.payload.splitlines(), is_purge=False)
+
+    def _count(self, block: bytes) -> bytes:
+        """Refill the budgets from a sample of access records.
+
+        Uncached and evicted objects are skipped. Stale objects are soon replaced, so
+        `SiteStaleness.charge` counts those requests itself.
+        """
+        count, now_s = len(block) // RECORD_BYTES, self.now_s
+        sample = self._work.sample(count, SAMPLED_MAX)
+        for index in sample:
+            *_, handle, _, _, outcome, _, _ = RECORD.unpack_from(block, index * RECORD_BYTES)
+            pinned = self.slab.pin(handle) if handle and outcome != Outcome.STALE else None
+            if pinned is not None:
+                key = pinned.key
+                pinned.release()
+                with isolate_failure:
+                    self._refill(key, count / len(sample), now_s)
+        return b""
+
+    def _refill(self, key: bytes, request_count: float, now_s: float) -> None:
+        site_staleness = self.find_site(key)
+        if site_staleness is not None and (budget := site_staleness.find_budget(key)) is not None:
+            budget.record_requests(request_count, now_s)
+
+
+class SiteStaleness:
+    """Per-site handler that serves expired objects within the site's staleness budgets."""
+
+    def __init__(
+        self,
+        registry: StaleRegistry,
+        config: SiteConfig,
+        policy: SharedCachePolicy,
+        one_in: int,
+        *,
+        should_project: bool,
+    ) -> None:
+        """Set up the budgets of a site.
+
+        Args:
+            one_in: Limit for paths without their own rule; 0 disables it.
+            should_project: Whether to project the effect of a budget if none is active. This is
+                true if the node predicts, which checks also require.
+        """
+        self._registry = registry
+        self._title = config.title
+        self._policy = policy
+        self.title = config.title
+        self.has_checks = should_project and config.has_checks
+        """If so, only editors' requests count as edits, and not every unsafe request."""
+        self._rules = ConditionList(config.stale, PathMode.BROAD)
+        rules = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
+        # The recipes have such a rule, and matching it would double the cost of a decision.
+        self._is_unconditional = not config.stale or config.stale[0] == StaleRule(
+            outdated_max=config.stale[0].outdated_max
+        )
+        self.is_active = any(allowed for _, allowed in rules)
+        self._budgets: list[StalenessBudget | None] = [None] * len(rules)
+        if self.is_active or should_project:
+            pairs = zip(rules, registry.open(config.title, rules), strict=True)
+            self._budgets = [
+                each if limit_rule[1] or not limit_rule[0] else None for limit_rule, each in pairs
+            ]
+
+    def find_budget(self, key: bytes) -> StalenessBudget | None:
+        """Return the staleness budget of the first path rule that matches a key, or the site's
+        default.
+
+        Returns None if there is no budget, or if the match depends on how the path is normalized.
+        """
+        if self._is_unconditional:
+            return self._budgets[0]
+        found = self._rules.find(make_anonymous_request(primary_of(key)))
+        if found is not None:
+            return self._budgets[found[0]] if found[1] else None
+        return self._budgets[-1]
+
+    def charge(
+        self, key: bytes, budget: StalenessBudget, born_s: int, *, is_for_peer: bool
+    ) -> None:
+        """Charge for one stale response. `budget` and `born_s` are from `find_coverage`."""
+        self._track(key, born_s, budget).count += 1
+        if not is_for_peer:  # The peer counts the request for its own budget.
+            budget.record_requests(1, self._registry.now_s)
+        budget.charge()
+
+    def record_edit(self, keys: Iterable[bytes], *, is_purge: bool) -> None:
+        """Record a purge or modification, after which objects are revalidated, not served stale.
+
+        Args:
+            keys: The affected cache keys. Empty if they are not known, as for a purge by tag.
+        """
+        names: list[int | None] = [hash(key) for key in keys]
+        for name in names or [None]:
+            for budget in filter(None, self._budgets):
+                budget.record_edit(name, self._registry.now_s, is_purge=is_purge)
+
+    def record_fetch(self, primary_key: bytes, report: FetchReport) -> None:
+        """Learn from a fetch whether the content had changed, and retain the response."""
+        if (budget := self.find_budget(primary_key)) is None:
+            return
+        if report.finding != Finding.UNKNOWN and report.is_covered:
+            self._learn(budget, report)
+        elif (pending := self._find_pending(report.key, report.born_s)) is not None:
+            pending.is_withheld = True
+        if not report.handle or (pinned := self._registry.slab.pin(report.handle)) is None:
+            return
+        try:
+            # A peer's stale response may have been soft-purged, which its copy does not show.
+            if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
+                self._track(pinned.key, pinned.born, budget).is_withheld = True
+            # The budget can serve an expired object only if the slab does not evict it first.
+            if pinned.state == "live":
+                pinned.set_retained(budget.is_active and self._is_eligible(pinned))
+        finally:
+            pinned.release()
+
+    def find_coverage(
+        self, key: bytes, at_s: float, *, is_bot: bool = False
+    ) -> tuple[StalenessBudget, int] | None:
+        """Return the budget that would pay for serving an object stale, and its birth time."""
+        budget = self.find_budget(key) if self.is_active else None
+        if budget is None or not budget.is_active:
+            return None
+        if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
+            return None
+        try:
+            if at_s < pinned.expires or pinned.needs_revalidation or not self._is_eligible(pinned):
+                return None
+            born_s, cached = pinned.born, _read_cached_copy(pinned)
+            is_purged = bool(pinned.flags & SOFT_PURGED)
+        finally:
+            pinned.release()
+        if is_bot and self.has_checks and cached.kind == PAGE:
+            return None  # The budget is kept for people.
+        cached = self._add_risk(key, cached, at_s, is_purged=is_purged)
+        if (pending := self._find_pending(key, born_s)) is not None and pending.is_withheld:
+            return None
+        return (budget, born_s) if budget.may_serve_stale(cached, at_s) else None
+
+    def applies_to(self, pinned: Object) -> bool:
+        """Whether an active budget could serve an object once it has expired."""
+        budget = self.find_budget(pinned.key)
+        return budget is not None and budget.is_active and self._is_eligible(pinned)
+
+    def _add_risk(
+        self, key: bytes, cached: CachedCopy, at_s: float, *, is_purged: bool
+    ) -> CachedCopy:
+        """Add the estimate of the site's checks. Only they can clear a soft-purged page."""
+        if (plan := self._registry.plans.get(self._title)) is None:
+            return cached._replace(risk=1.0) if is_purged else cached
+        risk = plan.estimate_risk(primary_of(key), cached.born_s, at_s, is_invalidated=is_purged)
+        return cached._replace(risk=risk)
+
+    def _is_eligible(self, pinned: Object) -> bool:
+        times, digest = (pinned.born, pinned.expires), self._policy.rules_digest
+        stored = (pinned.status, pinned.flags, *times, pinned.headers, pinned.meta)
+        return bool(native.call_caching_rule("is_eligible_for_staleness_budget", stored, digest))
+
+    def _find_pending(self, key: bytes, born_s: int) -> _PendingStale | None:
+        pending = self._registry.pending_stale.get(hash(key))
+        return pending if pending is not None and pending.born_s == born_s else None
+
+    def _track(self, key: bytes, born_s: int, budget: StalenessBudget) -> _PendingStale:
+        table = self._registry.pending_stale
+        pending = self._find_pending(key, born_s) or _PendingStale(born_s, budget.tally)
+        table[hash(key)] = pending
+        table.move_to_end(hash(key))
+        if len(table) > ENTRIES_MAX:
+            table.popitem(last=False)
+        return pending
+
+    def _learn(self, budget: StalenessBudget, report: FetchReport) -> None:
+        key, born_s, is_changed = report.key, report.born_s, report.finding == Finding.CHANGED
+        served_stale = 0
+        if (pending := self._find_pending(key, born_s)) is not None:
+            served_stale = pending.count * (pending.tally is budget.tally)
+            del self._registry.pending_stale[hash(key)]
+        if is_changed and budget.is_active and (pending is not None or not report.handle):
+            self._track(key, born_s, budget).is_withheld = True
+        cached = _make_cached_copy(
+            key, report.content_type, born_s, report.expires_s, report.size_bytes
+        )
+        budget.learn(
+            self._add_risk(key, cached, self._registry.now_s, is_purged=bool(report.is_purged)),
+            # Whole seconds, like `born_s`. Otherwise a change would seem later than the new copy.
+            self._registry.clock.wall_s(),
+            is_changed=is_changed,
+            served_stale=served_stale,
+            waited=report.weight * report.has_waited,
+            latency_s=report.first_byte_us / _US_PER_S,
+            checked_s=self._registry.to_unix_s(report.ended_us),
+        )
+
+
+def _read_content_type(pinned: Object) -> bytes:
+    found = _CONTENT_TYPE.search(b"\n" + pinned.headers)
+    return found[1] if found else b""
+
+
+def _classify(content_type: bytes) -> int:
+    content_type = content_type.lower()
+    return next((kind for kind, starts in _KINDS if content_type.startswith(starts)), DATA)
+
+
+def _read_cached_copy(pinned: Object) -> CachedCopy:
+    content_type, size_bytes = _read_content_type(pinned), pinned.body_length or 0
+    return _make_cached_copy(pinned.key, content_type, pinned.born, pinned.expires, size_bytes)
+
+
+def _make_cached_copy(
+    key: bytes, content_type: bytes, born_s: int, expires_s: int, size_bytes: int
+) -> CachedCopy:
+    key, kind = primary_of(key), _classify(content_type)
+    pattern = url_pattern(target_of(key))
+    return CachedCopy(hash(key), kind, born_s, expires_s, pattern, size_bytes)

@@ -1,0 +1,400 @@
+"""Schemas for prefetch results, predicted next requests and recorded access patterns."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, NotRequired, get_args
+
+from typing_extensions import TypedDict
+
+from neuro.edge.parsing.status import Parsing
+from neuro.telemetry.schemas.node_stats import LearningCpu
+from neuro.telemetry.stat_declarations import (
+    Counter,
+    Gauge,
+    Nested,
+)
+
+PrefetchKind = Literal["next", "subresources", "sequences", "purged"]
+PREFETCH_KINDS: tuple[PrefetchKind, ...] = get_args(PrefetchKind)
+"""The fields of `Prediction` that together count every prefetch once."""
+
+
+_RESULTS = Counter(
+    "prediction_results",
+    "Prefetch results: `confirmed` (the origin returned 304), `late`, `failed`, `used`, "
+    "`wasted`, and `saved` (misses avoided)",
+    by="result",
+)
+_BYTES = Counter(
+    "prediction_bytes",
+    "Prefetched body bytes: `fetched`, and of these `used` and `wasted`",
+    by="result",
+)
+
+
+class Outcomes(TypedDict):
+    """Results of one kind of prefetch since the node started."""
+
+    fetched: Annotated[
+        int,
+        Counter(
+            "prediction_fetches",
+            "Prefetch requests by kind: `refresh` (refresh-ahead), `next` (predicted next "
+            "request), `subresources`, `sequences` or `purged` (popular pages after a purge)",
+        ),
+    ]
+    confirmed: Annotated[
+        int, "Fetches to which the origin responded with 304", _RESULTS.series("confirmed")
+    ]
+    late: Annotated[
+        int, "Fetches still in progress when a client requested the object", _RESULTS.series("late")
+    ]
+    failed: Annotated[int, _RESULTS.series("failed")]
+    used: Annotated[int, _RESULTS.series("used")]
+    wasted: Annotated[int, "Fetches that were never used", _RESULTS.series("wasted")]
+    saved: Annotated[int, "Misses avoided", _RESULTS.series("saved")]
+    fetched_bytes: Annotated[int, _BYTES.series("fetched")]
+    used_bytes: Annotated[int, _BYTES.series("used")]
+    wasted_bytes: Annotated[int, _BYTES.series("wasted")]
+
+
+class Refresh(Outcomes):
+    """Results of refresh-ahead, which revalidates popular objects before they expire."""
+
+    followed: Annotated[int, "Objects being tracked"]
+    changed_share: Annotated[float, "Share of revalidations that returned a different body"]
+    probabilities: Annotated[
+        list[list[float]],
+        "Probability that an object is requested again, by its number of requests in the "
+        "current TTL period and by how many earlier periods had requests",
+    ]
+
+
+class LoadedModel(TypedDict):
+    """The GPT-2 model that this node runs."""
+
+    name: Annotated[str, "`pretrained`, a model ID, or empty if only the hand rule is available"]
+    error: Annotated[str, "Why the selected model is not in use"]
+
+
+def _count_correct(accuracy: Accuracy) -> dict[str, int]:
+    shares = {"chosen": accuracy["recall"], "baseline": accuracy["rule_recall"]}
+    return {kind: round(share * accuracy["clicks"]) for kind, share in shares.items()}
+
+
+class Accuracy(TypedDict):
+    """Next-page prediction since the node started."""
+
+    urls: Annotated[int, "URLs in the table of counts"]
+    table_bytes: Annotated[int, "Memory of that table"]
+    clicks: Annotated[int, "Page views that followed a prediction", Counter("prediction_clicks")]
+    recall: Annotated[
+        float,
+        "Share of those clicks on one of the 4 likeliest pages, 0 to 1",
+        Counter(
+            "prediction_correct_clicks",
+            "Clicks on one of the 4 likeliest pages, of the prediction in effect (`chosen`) and "
+            "of the hand rule (`baseline`)",
+            by="kind",
+            read=_count_correct,
+        ),
+    ]
+    rule_recall: Annotated[float, "The share that the hand rule alone would have had, 0 to 1"]
+    model_share: Annotated[float, "Share of the predictions that GPT-2 has made, 0 to 1"]
+    model: LoadedModel
+
+
+class Next(Outcomes, Accuracy):
+    """Results of prefetching the predicted next requests."""
+
+
+class RequestCounts(TypedDict):
+    """Requests that the predictor learned from since the node started, and those it skipped, by
+    reason."""
+
+    learned: int
+    cookie: Annotated[int, "Had a session cookie"]
+    bot: Annotated[int, "Came from a bot or had no `User-Agent`"]
+    ineligible: Annotated[
+        int, "Not a GET request for a site, or had credentials or a URL signature"
+    ]
+    not_stored: Annotated[int, "The response was not a complete response in the shared cache"]
+    private_url: Annotated[
+        int, "The URL appears to contain a secret, is excluded, or is no longer cached"
+    ]
+    too_many: Annotated[int, "Skipped to save CPU time"]
+
+
+class PrefetchOrigin(TypedDict):
+    """The limits on prefetching from one origin."""
+
+    url: str
+    window: Annotated[float, "Concurrent prefetches allowed"]
+    paused_for_s: int
+
+
+class FetchQueue(TypedDict):
+    """The prefetch queue."""
+
+    waiting: int
+    running: int
+    held: int
+    rejected: Annotated[
+        dict[str, int],
+        "Dropped prefetches by reason",
+        Counter(
+            "prediction_rejected",
+            "Prefetches dropped from the queue: `twice` (duplicate), `full`, `client` (per-client"
+            " limit), `paused` (origin backoff) or `late`",
+            by="reason",
+        ),
+    ]
+    origins: list[PrefetchOrigin]
+
+
+class Hints(TypedDict):
+    """Counts of the speculation rules sent to browsers, and of the prefetches that they caused."""
+
+    rules: Annotated[int, "Page views whose rules named at least one predicted page"]
+    prefetched: Annotated[
+        int,
+        "Pages that browsers prefetched, by prediction or on hover",
+        Counter("browser_prefetches", "Pages sent to browsers before a click"),
+    ]
+    declined: Annotated[
+        int,
+        "Prefetches that the cache could not serve",
+        Counter("browser_prefetches_declined", "Browser prefetches without a hit"),
+    ]
+    used: Annotated[
+        int,
+        "Prefetched pages that were then displayed",
+        Counter("browser_prefetches_used", "Clicks on a page that the browser had"),
+    ]
+    prefetched_bytes: Annotated[
+        int, Counter("browser_prefetch_bytes", "Body bytes of browser prefetches")
+    ]
+    used_bytes: Annotated[
+        int, Counter("browser_prefetch_used_bytes", "Prefetched bytes then displayed")
+    ]
+
+
+TrainingState = Literal[
+    "collecting", "training", "active", "not_better", "failed", "unavailable", "standby"
+]
+
+
+class Training(TypedDict):
+    """The state of a model that is trained automatically."""
+
+    name: str
+    title: str
+    state: Annotated[TrainingState, "`standby` means that this node does not train the model"]
+    detail: Annotated[str, "The progress, the figures of the last evaluation, or the reason"]
+    is_active: Annotated[bool, "Whether a trained model is in use, also during the next job"]
+    collected: Annotated[int, "Amount of training data"]
+    required: Annotated[int, "Amount of training data from which a job starts"]
+    next_job_in_s: Annotated[int, "Minimum time until the next job"]
+
+
+_OUTCOMES = Nested(Outcomes, by="kind")
+
+
+class Prediction(TypedDict):
+    """Prefetch results and the remaining prefetch budgets."""
+
+    enabled: Annotated[bool, "If false, all other fields are absent"]
+    threshold: NotRequired[
+        Annotated[
+            float,
+            "Minimum expected benefit of a prefetch; rises as the budgets run out",
+            Gauge(
+                "prediction_threshold",
+                "Minimum expected benefit of a prefetch; rises as the prefetch budgets run out",
+            ),
+        ]
+    ]
+    hits_lost: NotRequired[
+        Annotated[
+            int,
+            "Misses because an object was fetched, and expired, early",
+            Counter("prediction_hits_lost"),
+        ]
+    ]
+    budgets: NotRequired[
+        Annotated[
+            dict[str, float],
+            "Remaining share of each budget, 0 to 1",
+            Gauge(
+                "prediction_budget_ratio",
+                "Remaining share of each prefetch budget, 0 to 1",
+                by="kind",
+            ),
+        ]
+    ]
+    refresh: NotRequired[Annotated[Refresh, _OUTCOMES.series("refresh")]]
+    next: NotRequired[Annotated[Next, _OUTCOMES.series("next"), Nested(Accuracy)]]
+    from_model: NotRequired[
+        Annotated[Outcomes, "The part of `next` to which GPT-2 gave the highest probability"]
+    ]
+    requests: NotRequired[RequestCounts]
+    subresources: NotRequired[
+        Annotated[
+            Outcomes,
+            "Prefetches of the scripts, stylesheets and images that pages reference",
+            _OUTCOMES.series("subresources"),
+        ]
+    ]
+    sequences: NotRequired[
+        Annotated[
+            Outcomes,
+            "Prefetches of the next segment or page in a numbered or named sequence",
+            _OUTCOMES.series("sequences"),
+        ]
+    ]
+    purged: NotRequired[
+        Annotated[Outcomes, "Fetches of popular pages after a purge", _OUTCOMES.series("purged")]
+    ]
+    queue: NotRequired[Annotated[FetchQueue, Nested(FetchQueue)]]
+    hints: NotRequired[Annotated[Hints, Nested(Hints)]]
+    cpu: NotRequired[Annotated[LearningCpu, Nested(LearningCpu)]]
+    parsing: NotRequired[Annotated[Parsing, Nested(Parsing)]]
+    training: NotRequired[list[Training]]
+
+
+class Successor(TypedDict):
+    """A URL that clients request after another URL."""
+
+    url: str
+    sessions: Annotated[float, "Observed sessions; older ones have less weight"]
+    share: Annotated[float, "Share of the sessions, 0 to 1"]
+    state: Annotated[str, "`stored` or `missing` in the cache"]
+    may_fetch: Annotated[bool, "Whether the URL is eligible for prefetching"]
+
+
+class Successors(TypedDict):
+    """The URLs that clients request after a given URL."""
+
+    url: str
+    successors: list[Successor]
+
+
+class Forgotten(TypedDict):
+    """The result of deleting learned data."""
+
+    forgotten: int
+    is_replicated: NotRequired[
+        Annotated[
+            bool,
+            "False if the other nodes were not notified because there was no quorum; repeat the "
+            "request",
+        ]
+    ]
+
+
+class Step(TypedDict):
+    """One request of a session."""
+
+    url: str
+    after_s: float
+
+
+class Pattern(TypedDict):
+    """An anonymized client session."""
+
+    client: str
+    started_at: str
+    steps: list[Step]
+
+
+class Patterns(TypedDict):
+    """The most recent stored access patterns, newest last."""
+
+    sessions: list[Pattern]
+
+
+class KnownModel(TypedDict):
+    """A trained prediction model in the cluster."""
+
+    model: Annotated[str, "Model ID: a prefix of its hash"]
+    active: Annotated[bool, "Whether all nodes use the model"]
+    created_s: Annotated[int, "Unix time at which it was trained"]
+    size_bytes: int
+    recall: Annotated[
+        dict[str, float],
+        "Share of held-out clicks on the 4 likeliest pages of this `model`, of the `previous` one "
+        "and of the hand `rule`",
+    ]
+
+
+class ModelList(TypedDict):
+    """The trained models of the cluster, newest first."""
+
+    error: Annotated[str, "Why this node is not using the active model"]
+    models: list[KnownModel]
+
+
+class ActiveModel(TypedDict):
+    """The model that all nodes now use."""
+
+    active: Annotated[str, "Model ID; empty for the pretrained model"]
+
+
+class PatternSampling(TypedDict):
+    """The access patterns that this node has recorded since it started."""
+
+    sampled: Annotated[
+        float,
+        "Share of clients, 0 to 1",
+        Gauge("patterns_sampled_ratio", "Share of clients sampled for access patterns, 0 to 1"),
+    ]
+    clients: int
+    published: Annotated[
+        int, Counter("patterns_published", "Sessions published to the other nodes")
+    ]
+    excluded: Annotated[
+        dict[str, int],
+        "Counts by reason",
+        Counter(
+            "patterns_excluded",
+            "Page views and sessions excluded from the published access patterns, by reason",
+            by="reason",
+        ),
+    ]
+
+
+class PatternStats(TypedDict):
+    """The access patterns that the cluster stores."""
+
+    batches: int
+    bytes: Annotated[
+        int, Gauge("patterns_bytes", "Size of all nodes' access patterns in the KV store")
+    ]
+    lost: Annotated[
+        int,
+        "Sessions that could not be published",
+        Counter(
+            "patterns_lost",
+            "Sessions that could not be published because there was no quorum or too many were "
+            "pending",
+        ),
+    ]
+    sampling: Annotated[
+        PatternSampling | None, "Null if this node records no patterns", Nested(PatternSampling)
+    ]
+
+
+class SitemapPages(TypedDict):
+    """The pages to fetch for warming a whole site."""
+
+    urls: Annotated[list[str], "The front page, and up to 5,000 pages of the sitemap"]
+    detail: Annotated[str, "The result of reading the sitemap"]
+
+
+class WarmResult(TypedDict):
+    """The result of warming one URL."""
+
+    result: Annotated[
+        Literal["fetched", "fresh", "uncacheable", "failed"], "`fresh`: it was in the cache already"
+    ]
+    reason: Annotated[str, "Why the URL is uncacheable or has failed; otherwise empty"]

@@ -1,0 +1,92 @@
+"""The process that fine-tunes the eviction actor on a node's sampled requests.
+
+It trains on the older requests, and compares the result with the active policy on the newer ones.
+"""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro import native
+from neuro.features.learning.train.confidence_interval import find_bounds
+from neuro.features.learning.train.job_reporting import NotEnoughData, ProgressReporter, run_job
+
+if TYPE_CHECKING:
+    from numpy.random import Generator
+
+    from neuro.features.learning.eviction.traces import Scenario
+
+REQUESTS_MIN: Final = 10_000
+HELD_OUT_SHARE: Final = 0.3
+BLOCKS: Final = 10
+"""Consecutive parts of the held-out requests, which count as independent."""
+ITERATIONS: Final = 40
+GAIN_MIN: Final = 0.005
+"""Relative reduction of the miss cost that justifies a change of the weights."""
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the training process with command-line arguments, and return the exit code."""
+    parser = argparse.ArgumentParser(prog="neurocache train-job eviction", description=__doc__)
+    parser.add_argument("--goal", choices=("latency", "hits", "bytes"), required=True)
+    parser.add_argument("--capacity", type=int, required=True, help="cache size in bytes")
+    parser.add_argument("--active", type=Path, required=True, help="weights; empty for the formula")
+    parser.add_argument("requests", type=Path, help="array of nc_cache_request")
+    options = parser.parse_args(arguments)
+    return run_job(lambda: run(options), ("torch",))
+
+
+def run(options: argparse.Namespace) -> dict[str, Any]:
+    """Fine-tune and evaluate the actor. Return its `weights` in hex, `is_won` and a `summary`.
+
+    Raises:
+        NotEnoughData: There are too few requests.
+    """
+    import numpy as np  # noqa: PLC0415
+
+    from neuro.features.learning.eviction import traces, training  # noqa: PLC0415
+    from neuro.features.learning.ppo.ppo import Schedule  # noqa: PLC0415
+
+    requests = np.fromfile(options.requests, traces.REQUEST)
+    if len(requests) < REQUESTS_MIN:
+        raise NotEnoughData(f"{len(requests):,} requests were sampled, of {REQUESTS_MIN:,} needed")
+    first_held_out = int((1 - HELD_OUT_SHARE) * len(requests))
+
+    def draw_scenario(random: Generator) -> Scenario:
+        capacity_bytes = int(options.capacity * random.uniform(0.6, 1.4))
+        return traces.Scenario(requests[:first_held_out], capacity_bytes, options.goal)
+
+    active, progress = options.active.read_bytes() or None, ProgressReporter()
+    weights = training.train_actor(
+        draw_scenario,
+        Schedule(ITERATIONS, learning_rate=0.005, entropy_coefficient=0.005, critic_iterations=4),
+        lambda share, statistics: progress.step("PPO", share, str(statistics)),
+        weights=active or native.pretrained_eviction_weights(),
+        rollout_count=3,
+    )
+    scenario = traces.Scenario(requests, options.capacity, options.goal)
+    return {"weights": weights.hex(), **evaluate(scenario, first_held_out, weights, active)}
+
+
+def evaluate(scenario: Scenario, first: int, weights: bytes, rival: bytes | None) -> dict[str, Any]:
+    """Compare two policies and the formula by the cost of their misses from request `first` on."""
+    import numpy as np  # noqa: PLC0415
+
+    from neuro.features.learning.eviction import traces  # noqa: PLC0415
+
+    costs = traces.compute_costs(scenario.requests, scenario.goal)
+    starts = np.linspace(first, len(costs), BLOCKS, endpoint=False).astype(int)
+    own, previous, formula = (
+        np.add.reduceat(costs * ~traces.simulate(scenario, each), starts) + 1e-9
+        for each in (weights, rival, None)
+    )
+    gain = float(1 - own.sum() / previous.sum())
+    lower, upper = find_bounds(((previous - own) / previous.mean()).tolist())
+    summary = (
+        f"on {len(costs) - first:,} test requests, the fine-tuned actor had {1 - gain:.1%} of the "
+        f"previous policy's miss cost (95% CI: {1 - upper:.1%} to {1 - lower:.1%}), and "
+        f"{own.sum() / formula.sum():.1%} of the formula's"
+    )
+    return {"is_won": lower > 0 and gain >= GAIN_MIN, "summary": summary}

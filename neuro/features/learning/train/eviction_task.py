@@ -1,0 +1,66 @@
+"""Automatic fine-tuning of the eviction actor on a sample of the node's own requests.
+
+Each node trains for itself, because its cache size and its share of the traffic are its own.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.features.learning.train.service import TaskStatus, TrainingResult
+from neuro.util.tasks import finish_in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from neuro.features.learning.eviction.service import EvictionService
+
+REQUESTS_MIN: Final = 60_000
+"""Newly sampled requests from which a job starts."""
+
+
+class EvictionTask:
+    """The `TrainingTask` of the eviction actor."""
+
+    name = "eviction"
+    title = "Eviction policy fine-tuning"
+    unit = "sampled requests to a full cache"
+    memory_bytes = 450 << 20
+
+    def __init__(self, eviction: EvictionService) -> None:
+        self._eviction = eviction
+        self._used_count = 0
+
+    def status(self) -> TaskStatus:
+        """Return the number of requests that no job has used."""
+        eviction = self._eviction
+        return TaskStatus(
+            min(len(eviction.sampled), eviction.sampled.stop - self._used_count),
+            REQUESTS_MIN,
+            eviction.is_fine_tuned and eviction.is_enabled,
+            standby_reason="" if eviction.is_enabled else "`policy.online_learning` is false",
+            load_error=eviction.load_error,
+        )
+
+    async def prepare(self, directory: Path) -> Sequence[str]:
+        """Write the sample and the active weights, and return the job's arguments."""
+        requests, capacity_bytes = self._eviction.read_sample()
+        weights = self._eviction.weights
+
+        def write() -> None:
+            (directory / "requests").write_bytes(requests)
+            (directory / "active").write_bytes(weights or b"")
+
+        await finish_in_thread(write)
+        return [
+            *("--goal", self._eviction.goal, "--capacity", str(capacity_bytes)),
+            *("--active", str(directory / "active"), str(directory / "requests")),
+        ]
+
+    async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:  # noqa: ARG002
+        """Activate a winner."""
+        self._used_count = self._eviction.sampled.stop
+        if result["is_won"]:
+            await self._eviction.activate(bytes.fromhex(result["weights"]))
+        return TrainingResult(result["is_won"], result["summary"])

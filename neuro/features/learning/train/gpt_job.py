@@ -1,0 +1,197 @@
+"""Subprocess that fine-tunes GPT-2: `neurocache train-job gpt --models DIR LOG...`.
+
+Its last output line contains `name` and `report`, or `error`. Import numpy and torch only inside
+functions: the single binary makes them importable in `run_job`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections import Counter
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.features.learning.gpt.model_file import (
+    EXAMPLES_MAX,
+    Model,
+    ModelInvalid,
+    decode_model,
+    encode_model,
+    read_pretrained,
+)
+from neuro.features.learning.gpt.model_store import ModelStore
+from neuro.features.learning.sessions.access_log_parser import is_bot
+from neuro.features.learning.sessions.object_reader import is_page
+from neuro.features.learning.train.confidence_interval import find_bounds
+from neuro.features.learning.train.job_reporting import NotEnoughData, ProgressReporter, run_job
+from neuro.features.learning.train.log_reader import STATUSES, read_logs
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.features.learning.gpt.examples import Examples, View
+    from neuro.features.learning.sessions.access_log_parser import AccessRecord
+
+VIEWS_MAX: Final = 200_000
+"""The latest page views, which are replayed to build the counts."""
+EXAMPLES_MIN: Final = 1_000
+HELD_OUT_SHARE: Final = 0.25
+EPOCHS: Final = 8
+LEARNING_RATE: Final = 0.001
+GAIN_MIN: Final = 0.005
+"""Gain in recall that justifies a change of the model."""
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the GPT-2 training process with command-line arguments, and return the exit code."""
+    parser = argparse.ArgumentParser(prog="neurocache train-job gpt", description=__doc__)
+    parser.add_argument("--models", type=Path, required=True)
+    parser.add_argument("--active", type=Path, help="model file that the new one must beat")
+    parser.add_argument("--links", type=Path, help="JSON object with the links of each page")
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("logs", nargs="+", type=Path)
+    options = parser.parse_args(arguments)
+    return run_job(lambda: run(options), ("torch",))
+
+
+def run(options: argparse.Namespace) -> dict[str, Any]:
+    """Fine-tune, evaluate and store a model, and return its `name` and training `report`.
+
+    Raises:
+        NotEnoughData: Too few page views have a candidate.
+    """
+    from neuro.features.learning.gpt.examples import make_examples  # noqa: PLC0415
+
+    progress = ProgressReporter()
+    views, log_stats = read_views(options.logs, progress)
+    links = {
+        _to_key(page): [*map(_to_key, targets)]
+        for page, targets in (
+            json.loads(options.links.read_bytes()) if options.links else {}
+        ).items()
+    }
+    examples = make_examples(views, links, lambda index: index >= len(views) - EXAMPLES_MAX)
+    if len(examples.labels) < EXAMPLES_MIN:
+        raise NotEnoughData(
+            f"not enough training data: {len(examples.labels):,} usable page views in "
+            f"{log_stats['lines']:,} log lines ({log_stats['bad_lines']} unparsable), and at least "
+            f"{EXAMPLES_MIN:,} are required"
+        )
+    rival = read_pretrained()
+    if options.active:
+        with suppress(ModelInvalid, OSError):  # An unusable model is no competitor.
+            rival = decode_model(options.active.read_bytes())
+    split = int(len(examples.labels) * (1 - HELD_OUT_SHARE))
+    weights = fine_tune(
+        examples.select(slice(split)),
+        options.seed,
+        lambda share, loss: progress.step("training", share, f"loss {loss:.2f}"),
+    )
+    progress.step("evaluating", 1)
+    report = {
+        "created": datetime.now(UTC).isoformat(timespec="seconds"),
+        "logs": log_stats,
+        "page_views": len(views),
+        **evaluate(examples.select(slice(split, None)), weights, rival.weights),
+    }
+    name = ModelStore(options.models).add(encode_model(Model(weights, report)))
+    return {"name": name, "report": report}
+
+
+def fine_tune(examples: Examples, seed: int, on_progress: Callable[[float, float], None]) -> bytes:
+    """Return the pretrained weights after training on `examples`."""
+    from neuro.features.learning.gpt import training  # noqa: PLC0415
+
+    network = training.load_network(read_pretrained().weights)
+    steps = max(1, EPOCHS * len(examples.labels) // training.BATCH)
+    training.fit(
+        network,
+        examples,
+        steps=steps,
+        learning_rate=LEARNING_RATE,
+        seed=seed,
+        on_progress=on_progress,
+    )
+    return training.dump_weights(network)
+
+
+def evaluate(examples: Examples, weights: bytes, rival_weights: bytes) -> dict[str, Any]:
+    """Compare two models and the hand rule by the share of clicks that go to their top 4 pages."""
+    from neuro.features.learning.gpt import training  # noqa: PLC0415
+
+    own, rival = (
+        training.find_predicted(training.load_network(each), examples)
+        for each in (weights, rival_weights)
+    )
+    clicks = max(1, int(examples.is_click.sum()))
+    gains = Counter[int]()  # By client, because a client's clicks are not independent.
+    for client, gain in zip(examples.clients.tolist(), (1 * own - rival).tolist(), strict=True):
+        gains[client] += gain
+    lower, upper = (
+        max(-1, min(1, b * len(gains) / clicks)) for b in find_bounds([*gains.values()])
+    )
+    recall = {
+        "model": int(own.sum()) / clicks,
+        "previous": int(rival.sum()) / clicks,
+        "rule": int((examples.labels < training.TOP_COUNT).sum()) / clicks,
+    }
+    summary = (
+        f"the top 4 pages of the fine-tuned model had {recall['model']:.1%} of {clicks:,} test "
+        f"clicks, those of the previous model {recall['previous']:.1%} (95% CI of the gain: "
+        f"{100 * lower:+.1f} to {100 * upper:+.1f} points), and the hand rule {recall['rule']:.1%}"
+    )
+    is_won = lower > 0 and recall["model"] - recall["previous"] >= GAIN_MIN
+    return {"recall": recall, "summary": summary, "is_won": is_won}
+
+
+def read_views(files: list[Path], progress: ProgressReporter) -> tuple[list[View], dict[str, Any]]:
+    """Return the latest page views in access logs in time order, and counts of the other lines.
+
+    Clients are reduced to hashes that are meaningless outside this process.
+    """
+    from neuro.features.learning.gpt.examples import View  # noqa: PLC0415
+
+    views: list[View] = []
+    excluded, keys = Counter[str](), dict[bytes, bytes]()
+
+    def keep_latest() -> None:
+        views.sort(key=lambda view: view.at_s)
+        del views[:-VIEWS_MAX]
+        keys.clear()
+
+    def consume(records: list[AccessRecord]) -> None:
+        for record in records:
+            key = _to_key((record.host or "-") + record.url)
+            if reason := _find_exclusion(record, key):
+                excluded[reason] += 1
+            else:
+                client = hash(record.client) % 2**63 + 1
+                views.append(View(record.time_s, client, keys.setdefault(key, key)))
+        if len(views) >= 2 * VIEWS_MAX:
+            keep_latest()
+
+    log_stats = read_logs(files, consume, progress)
+    keep_latest()
+    return views, {**log_stats, "excluded": dict(excluded)}
+
+
+def _find_exclusion(record: AccessRecord, key: bytes) -> str:
+    if record.method != "GET":
+        return "method"
+    if is_bot(record.agent):
+        return "bot"
+    if record.status not in STATUSES:
+        return "status"
+    if not is_page(key):
+        return "subresource"
+    return "private" if find_secret(key) else ""
+
+
+def _to_key(url: str) -> bytes:
+    """Return a URL with the scheme `http`, because logs do not record the scheme."""
+    rest = url.removeprefix("https://").removeprefix("http://")
+    return b"http://" + rest.encode("latin-1", "replace")

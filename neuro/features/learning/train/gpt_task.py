@@ -1,0 +1,261 @@
+"""Automatic fine-tuning of GPT-2 on the sessions that the cluster has recorded.
+
+Once there is enough data, a node that can train claims the role of trainer. The claim ends with the
+node's lease, or when it can no longer train, and another node then takes over. The trainer
+publishes its state through the replicated store, and the other nodes display that state. A finished
+job is repeated only when there are enough new page views. `neuro.features.learning.train.service`
+runs the job, and `model_sync` distributes a winner.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import time
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from neuro.cluster.metadata.access_patterns import TICKS_PER_S
+from neuro.engine.cache.key import both_schemes
+from neuro.errors import NeuroCacheError
+from neuro.features.learning.counts.erasure import read_erasures
+from neuro.features.learning.gpt.model_file import EXAMPLES_MAX
+from neuro.features.learning.gpt.model_store import ModelStore
+from neuro.features.learning.train.service import TaskStatus, TrainingResult
+from neuro.util.ml_runtime_loader import explain_missing
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread, sleep_until_tick
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+    from pathlib import Path
+
+    from neuro.cluster.coordination.control_plane import ClusterControlPlane
+    from neuro.cluster.metadata.access_patterns import AccessPattern
+    from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
+    from neuro.features.learning.counts.erasure import Erasure
+    from neuro.features.learning.predictor import Predictor
+    from neuro.features.learning.status.prediction import TrainingState
+    from neuro.features.learning.train.model_sync import ModelSync
+    from neuro.features.learning.train.service import TrainingService
+
+_log = logging.getLogger("neuro.learning")
+
+PAGE_VIEWS_MIN: Final = 2_000
+"""New page views from which a job starts."""
+NEW_SHARE_MIN: Final = 0.25
+"""New page views that a repetition also requires, relative to the data of the last job."""
+POLL_S: Final = 2.0
+_REST_S: Final = 0.0005
+_SESSIONS_AT_ONCE: Final = 16
+_LINKED_PAGES_MAX: Final = 4_096
+_NAME: Final = "models/training"
+_TRAINER: Final = "models/trainer"
+
+
+class _Shared(NamedTuple):
+    """The replicated state of training."""
+
+    state: TrainingState = "collecting"
+    detail: str = ""
+    sequence: int = 0
+    """Last batch of sessions that a finished job has used."""
+    required: int = PAGE_VIEWS_MIN
+
+
+class GptTask(Service):
+    """The `TrainingTask` of the next-page model."""
+
+    name = "gpt"
+    title = "GPT-2 fine-tuning"
+    unit = "page views"
+    memory_bytes = (320 << 20) + 4_096 * EXAMPLES_MAX
+
+    def __init__(
+        self,
+        service: TrainingService,
+        predictor: Predictor,
+        models: ModelSync,
+        plane: ClusterControlPlane | None,
+    ) -> None:
+        """Create the task. `plane` is None if sessions are not recorded."""
+        self._service = service
+        self._predictor = predictor
+        self._models = models
+        self._plane = plane
+        self._patterns = None if plane is None else plane.patterns
+        self._is_trainer = False
+        self._missing = explain_missing("torch", "onnxruntime")
+        self._collected = 0
+        self._counted = 0, 0  # `_collected` covers the batches between these sequence numbers.
+        self._job_sequence = 0
+        self._job_rival = ""
+        self._writing = asyncio.Lock()
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Count the recorded page views, and publish the state of training."""
+        async with run_tasks(self._run):
+            yield
+
+    def status(self) -> TaskStatus:
+        """Return the amount of new data, and the trainer's state if that is another node."""
+        shared, error = (
+            self._read_shared(),
+            self._missing or self._predictor.model.describe()["error"],
+        )
+        collected = self._collected if self._counted[0] == shared.sequence else 0
+        status = TaskStatus(
+            collected, shared.required, bool(self._models.active_name and not error)
+        )
+        if self._missing:
+            return status._replace(standby_reason=error, standby_state="unavailable")
+        if self._patterns is None:
+            reason = "no sessions are recorded with `--no-cluster` or `patterns.enabled = false`"
+            return status._replace(standby_reason=reason)
+        trainer = self._find_trainer()
+        if trainer is None or trainer.id == self._models.node_id:
+            is_due = collected >= shared.required and not (trainer and self._is_trainer)
+            reason = "choosing a node to train" if is_due and self._service.can_run(self) else ""
+            return status._replace(standby_reason=reason, load_error=error)
+        detail = shared.detail or f"{collected:,} of {shared.required:,} {self.unit}"
+        return status._replace(
+            standby_reason=f"{detail}; node {trainer.id} trains for the cluster",
+            standby_state=shared.state,
+            load_error=error,
+        )
+
+    async def prepare(self, directory: Path) -> Sequence[str]:
+        """Write the recorded page views as a JSON access log, and return the job's arguments."""
+        self._job_sequence, views = self._read_views(0)
+        self._job_rival, log = self._models.active_name, directory / "sessions"
+        viewed: dict[str, None] = {}
+
+        def write() -> None:
+            with log.open("w", encoding="ascii") as file:
+                for client, at_s, url in views:
+                    viewed[url] = None
+                    line = {"client": client.hex(), "ts": at_s, "url": url}
+                    file.write(json.dumps(line | {"method": "GET", "status": 200}) + "\n")
+
+        await finish_in_thread(write)
+        links = await self._read_links(list(viewed)[-_LINKED_PAGES_MAX:])
+        await finish_in_thread(lambda: (directory / "links").write_text(json.dumps(links)))
+        rival = ["--active", str(self._models.active_file)] if self._job_rival else []
+        return ["--models", str(directory), "--links", str(directory / "links"), *rival, str(log)]
+
+    async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:
+        """Activate a winner on all nodes, unless another model was activated in the meantime."""
+        report = result["report"]
+        if report["is_won"]:
+            data = await asyncio.to_thread(ModelStore(directory).read, result["name"])
+            is_unchanged = self._models.active_name == self._job_rival
+            await self._models.add(data, should_activate=is_unchanged)
+        required = max(PAGE_VIEWS_MIN, int(NEW_SHARE_MIN * report["page_views"]))
+        await self._publish(sequence=self._job_sequence, required=required)
+        return TrainingResult(report["is_won"], report["summary"])
+
+    # ------------------------------------------------------------- helpers
+
+    async def _run(self) -> None:
+        await self._models.table.wait_current()
+        while True:
+            await sleep_until_tick(POLL_S)
+            shared = self._read_shared()
+            await self._count(shared)
+            has_begun = shared != _Shared() or self._collected >= shared.required
+            self._is_trainer = has_begun and await self._claim()
+            if self._is_trainer:
+                own = next(each for each in self._service.describe() if each["name"] == self.name)
+                # Details that change all the time would fill the replicated log.
+                details = {"collecting": "", "training": "in progress"}
+                await self._publish(
+                    state=own["state"], detail=details.get(own["state"], own["detail"])
+                )
+
+    async def _read_links(self, pages: list[str]) -> dict[str, list[str]]:
+        """Return the links of pages, which access patterns lack. Unknown targets are empty."""
+        links, urls = {}, self._predictor.navigation.urls
+        for count, name in enumerate(pages, 1):
+            if (page := self._predictor.objects.find(name.encode("latin-1"))) is not None:
+                targets = urls.list_links(page)
+                links[name] = [each.key.decode("latin-1") if each else "" for each in targets]
+            if count % _SESSIONS_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        return links
+
+    def _find_trainer(self) -> NodeInfo | None:
+        claim = self._models.table.get(_TRAINER)
+        nodes = self._plane.metadata.nodes() if claim and self._plane is not None else ()
+        return next((node for node in nodes if _make_claim(node) == claim), None)
+
+    async def _claim(self) -> bool:
+        """Claim a vacant role or give it up, and return whether this node holds it.
+
+        A new claim counts from the next call, when the last of any concurrent claims has won.
+        """
+        own, trainer = self._plane.membership.own if self._plane else None, self._find_trainer()
+        if own is None or (trainer is not None and trainer.id != own.id):
+            return False
+        can_train = self._service.can_run(self)
+        if can_train == (trainer is None):
+            await self._put(_TRAINER, _make_claim(own) if can_train else None)
+        return can_train and trainer is not None
+
+    async def _count(self, shared: _Shared) -> None:
+        """Add the page views of new batches, until there are enough."""
+        if self._counted[0] != shared.sequence:
+            self._collected, self._counted = 0, (shared.sequence, shared.sequence)
+        is_new = self._patterns is not None and self._patterns.last_sequence > self._counted[1]
+        if is_new and (wanted := shared.required - self._collected) > 0:
+            last, views = self._read_views(self._counted[1])
+            self._collected += await asyncio.to_thread(sum, (1 for _ in islice(views, wanted)))
+            self._counted = shared.sequence, last
+
+    def _read_views(self, after: int) -> tuple[int, Iterator[tuple[bytes, float, str]]]:
+        """Return the last batch's sequence number, and an iterator for use in another thread."""
+        if (patterns := self._patterns) is None:
+            return after, iter(())
+        sessions = chain.from_iterable(patterns.recent(after))
+        erasures = read_erasures(self._models.table)
+        return patterns.last_sequence, find_page_views(sessions, erasures)
+
+    def _read_shared(self) -> _Shared:
+        return _Shared(*json.loads(self._models.table.get(_NAME) or b"[]"))
+
+    async def _publish(self, **changes: Any) -> None:
+        async with self._writing:
+            if (shared := self._read_shared()._replace(**changes)) != self._read_shared():
+                await self._put(_NAME, json.dumps(shared).encode())
+
+    async def _put(self, name: str, value: bytes | None) -> None:
+        try:
+            await self._models.table.put(name, value)
+        except (OSError, NeuroCacheError) as error:
+            _log.debug("publishing training state failed", extra={"reason": str(error)})
+
+
+def _make_claim(node: NodeInfo) -> bytes:
+    return b"%d %d" % (node.id, node.epoch)
+
+
+def find_page_views(
+    sessions: Iterable[AccessPattern], erasures: Sequence[Erasure]
+) -> Iterator[tuple[bytes, float, str]]:
+    """Yield the client ID, Unix time and URL of each page view that has not been erased.
+
+    The iterator sleeps regularly, to release the GIL for the event loop.
+    """
+    prefixes = [
+        (start, each.at_s)
+        for each in erasures
+        for start in both_schemes(each.prefix.encode("latin-1", "replace"))
+    ]
+    for count, session in enumerate(sessions, 1):
+        erased = tuple(start for start, at_s in prefixes if session.started_s <= at_s)
+        for key, ticks in zip(session.urls, session.times, strict=True):
+            if not key.startswith(erased):
+                at_s = session.started_s + ticks / TICKS_PER_S
+                yield session.client_id, at_s, key.decode("latin-1")
+        if count % _SESSIONS_AT_ONCE == 0:
+            time.sleep(_REST_S)

@@ -1,0 +1,257 @@
+"""Distribution of trained prediction models across the cluster.
+
+The system table holds the last few models, and the name of the active one. Each node copies the
+active model to a file, from which it is loaded without waiting for the cluster. As with revisions,
+a model is listed before its parts are written, so parts of an unlisted model are garbage.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+import time
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from neuro.cluster.metadata import owners
+from neuro.cluster.system.table import join_parts, split_parts
+from neuro.errors import NeuroCacheError
+from neuro.features.learning.gpt.active_model import SHORT_NAME_LENGTH
+from neuro.features.learning.gpt.model_file import (
+    ModelInvalid,
+    decode_model,
+    hash_model,
+)
+from neuro.features.learning.gpt.model_store import ModelStore
+from neuro.util.service import Service, run_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from neuro.cluster.system.table import SystemTable
+    from neuro.features.learning.status.prediction import ActiveModel, ModelList
+    from neuro.features.learning.status.prediction import KnownModel as KnownModelDocument
+
+_log = logging.getLogger("neuro.server")
+
+CHECK_INTERVAL_S: Final = 30.0
+"""Interval between checks that the file of the active model is intact."""
+_KNOWN: Final = "models/catalog/"
+_IN_USE: Final = "models/in-use"
+_PARTS: Final = "models/part/"
+MODELS_MAX: Final = 4
+"""Newest models kept in the registry. An older one is kept while it is active."""
+REPORT_BYTES_MAX: Final = 16_384
+
+
+class ModelSync(Service):
+    """Service that manages trained models and keeps this node on the cluster's active one.
+
+    All methods must be called on the event loop.
+    """
+
+    def __init__(self, model_store: ModelStore, table: SystemTable, node: int) -> None:
+        self._model_store = model_store
+        self.node_id = node
+        self.table = table
+        self._registry = ModelRegistry(table)
+        self._has_changed = asyncio.Event()
+        self._sync_error = ""
+        self._restore_due_s = 0.0
+
+    @property
+    def active_name(self) -> str:
+        """Name of the cluster's active model, or "" if there is none."""
+        return self._registry.active_name
+
+    @property
+    def active_file(self) -> Path:
+        """Where this node keeps the active model."""
+        return self._model_store.locate(self.active_name)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        unsubscribe = self.table.watch(owners.MODELS, lambda _: self._has_changed.set())
+        async with run_tasks(self._run):
+            yield
+        unsubscribe()
+
+    # ----------------------------------------------------------- admin API
+
+    async def describe(self) -> ModelList:
+        """Return all known models, newest first, and the last sync error, as JSON data."""
+        return {
+            "error": self._sync_error,
+            "models": [self._describe(model) for model in self._registry.list_all()],
+        }
+
+    async def add(self, data: bytes, *, should_activate: bool) -> KnownModelDocument:
+        """Register a model with the cluster, optionally activate it, and describe it.
+
+        Raises:
+            ModelInvalid: `data` is not a valid model.
+            OSError, NeuroCacheError: The model could not be stored.
+        """
+        model, name = decode_model(data), hash_model(data)
+        await asyncio.to_thread(self._model_store.add, data)
+        known = KnownModel(name, int(time.time()), len(data), model.report)
+        await self._registry.add(known, data)
+        if should_activate:
+            await self._registry.activate(name)
+        return self._describe(self._registry.find(name))
+
+    async def activate(self, id_prefix: str) -> ActiveModel:
+        """Activate the model whose hash starts with `id_prefix` on all nodes, and return its short
+        name.
+
+        An empty prefix returns to the pretrained model.
+
+        Raises:
+            ModelInvalid: The prefix does not match exactly one complete model.
+            OSError, NeuroCacheError: The change could not be replicated.
+        """
+        await self._registry.activate(self._registry.find(id_prefix).name if id_prefix else "")
+        return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
+
+    def _describe(self, model: KnownModel) -> KnownModelDocument:
+        return {
+            "model": model.name[:SHORT_NAME_LENGTH],
+            "active": model.name == self._registry.active_name,
+            "created_s": model.created_s,
+            "size_bytes": model.size_bytes,
+            "recall": _read_recall(model.report),
+        }
+
+    # ----------------------------------------------------------- the file
+
+    async def _run(self) -> None:
+        await self.table.wait_current()  # A stale replica would activate an outdated model.
+        while True:
+            self._has_changed.clear()
+            try:
+                await self._install(self.active_name)
+                await self._restore_active()
+                self._sync_error = ""
+            except (OSError, NeuroCacheError) as error:
+                if not self._sync_error:
+                    _log.warning("model sync failed", extra={"reason": str(error)})
+                self._sync_error = str(error)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL_S):
+                    await self._has_changed.wait()
+
+    async def _install(self, name: str) -> None:
+        """Activate a model on this node, and first write its file if that is missing or corrupt."""
+        try:
+            await asyncio.to_thread(self._model_store.activate, name)
+        except (ModelInvalid, FileNotFoundError):
+            await asyncio.to_thread(self._model_store.add, self._registry.read(name))
+            await asyncio.to_thread(self._model_store.activate, name)
+
+    async def _restore_active(self) -> None:
+        """Upload the active model again if another upload dropped it during its activation."""
+        try:
+            if self.active_name:
+                self._registry.read(self.active_name)
+        except ModelInvalid:
+            if time.monotonic() >= self._restore_due_s:  # A failed attempt wakes the loop too.
+                self._restore_due_s = time.monotonic() + CHECK_INTERVAL_S
+                data = await asyncio.to_thread(self.active_file.read_bytes)
+                await self.add(data, should_activate=False)
+
+
+# The replicated registry of models.
+
+
+class KnownModel(NamedTuple):
+    """Registry entry for a trained prediction model."""
+
+    name: str
+    created_s: int  # Unix time at which it was registered.
+    size_bytes: int
+    report: dict[str, Any]  # Training report.
+
+
+class ModelRegistry:
+    """The trained models in the system table, and the name of the active one.
+
+    Reads never block. Writes raise the errors of the underlying store.
+    """
+
+    def __init__(self, table: SystemTable) -> None:
+        self._table = table
+
+    def list_all(self) -> list[KnownModel]:
+        """Return all registered models, newest first."""
+        found = self._table.items(_KNOWN)
+        models = [_read(name.removeprefix(_KNOWN), value) for name, value in found.items()]
+        return sorted(models, key=lambda model: (model.created_s, model.name), reverse=True)
+
+    def find(self, prefix: str) -> KnownModel:
+        """Return the model whose name starts with `prefix`.
+
+        Raises:
+            ModelInvalid: There is not exactly one match.
+        """
+        found = [model for model in self.list_all() if model.name.startswith(prefix)]
+        if len(found) != 1:
+            problem = "no model name starts" if not found else f"{len(found)} model names start"
+            raise ModelInvalid(f"{problem} with `{prefix[:64]}`: expected exactly one match")
+        return found[0]
+
+    @property
+    def active_name(self) -> str:
+        """Name of the active model, or "" if there is none."""
+        return self._table.get(_IN_USE).decode("ascii")
+
+    def read(self, name: str) -> bytes:
+        """Return a model's file.
+
+        Raises:
+            ModelInvalid: The model is not listed, or its upload was interrupted.
+        """
+        data = join_parts(self._table.items(_PARTS), f"{_PARTS}{name}.", self.find(name).size_bytes)
+        if data is None or hash_model(data) != name:
+            raise ModelInvalid(f"model `{name[:SHORT_NAME_LENGTH]}` is incomplete: upload it again")
+        return data
+
+    async def add(self, model: KnownModel, data: bytes) -> None:
+        """Register a model, dropping the oldest beyond `MODELS_MAX` except the active one."""
+        attributes = model._asdict()
+        del attributes["name"]
+        value = json.dumps(attributes, separators=(",", ":")).encode()
+        if len(value) > REPORT_BYTES_MAX:
+            raise ModelInvalid(
+                f"the model's report is too large: {len(value)} bytes, the limit is "
+                f"{REPORT_BYTES_MAX}"
+            )
+        known = [each for each in self.list_all() if each.name != model.name]
+        for old in known[MODELS_MAX - 1 :]:
+            if old.name != self.active_name:
+                await self._table.put(_KNOWN + old.name, None)
+        await self._table.put(_KNOWN + model.name, value)
+        listed = tuple(_PARTS + each.name for each in self.list_all())
+        for name in self._table.items(_PARTS):
+            if not name.startswith(listed):
+                await self._table.put(name, None)
+        for name, part in split_parts(f"{_PARTS}{model.name}.", data):
+            await self._table.put(name, part)
+
+    async def activate(self, name: str) -> None:
+        """Record `name` as the active model. An empty name deactivates the current one."""
+        if name != self.active_name:
+            if name:
+                self.read(name)  # Raises unless all nodes can load it.
+            await self._table.put(_IN_USE, name.encode("ascii") or None)
+
+
+def _read_recall(report: dict[str, Any]) -> dict[str, float]:
+    """Return the valid figures of a report, which an operator may have uploaded."""
+    recall = report.get("recall")
+    items = recall.items() if isinstance(recall, dict) else ()
+    return {name: value for name, value in items if isinstance(value, float) and 0 <= value <= 1}
+
+
+def _read(name: str, value: bytes) -> KnownModel:
+    return KnownModel(name, **json.loads(value))

@@ -1,0 +1,309 @@
+"""Automatic training: runs a node's training jobs when they have enough data.
+
+One job runs at a time, in a child process, so that the node never imports torch and a failure
+affects no request. The process has the lowest CPU priority, is the first victim of the OOM killer,
+and exits with the node. A job that fails or does not beat the baseline is repeated with exponential
+backoff, which is saved across restarts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import shutil
+from dataclasses import asdict, dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
+
+from neuro.config.cache_sizing import read_available_memory_bytes
+from neuro.errors import NeuroCacheError
+from neuro.features.learning.train.job_process import NICE_MAX, JobProcess
+from neuro.util.atomic_files import replace_file
+from neuro.util.scaled_clock import to_real_s
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread, sleep_until_tick
+from neuro.util.units import format_size_rounded
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+    from pathlib import Path
+
+    from neuro.features.learning.status.prediction import Training, TrainingState
+    from neuro.util.clock import Clock
+
+_log = logging.getLogger("neuro.learning")
+
+FILE_NAME: Final = "training.json"
+DIRECTORY_NAME: Final = "training"
+"""Holds the files of the running job."""
+POLL_S: Final = 2.0
+START_DELAY_S: Final = 60.0
+"""Uptime before the first job, so that training does not compete with filling the cache."""
+DEADLINE_S: Final = 3_600.0
+"""A job needs minutes of CPU time at most, but gets little of it on a busy host."""
+RETRAIN_S: Final = 3_600
+"""Time from a successful job to the next one."""
+BACKOFF_S: Final = (60, 300, 1_200, 3_600, 4 * 3_600, 12 * 3_600)
+"""Time to the next job, by the number of consecutive jobs that have failed or lost."""
+_DETAIL_CHARS_MAX: Final = 400
+
+_Result = Literal["", "better", "not_better", "failed", "unavailable"]
+
+
+class TaskStatus(NamedTuple):
+    """The amount of training data that a task has, and whether its model is in use."""
+
+    collected: int
+    required: int
+    """A job may start once `collected` reaches this."""
+    is_active: bool
+    standby_reason: str = ""
+    """Why this node must not train, for example because another node does. Empty if it may."""
+    standby_state: TrainingState = "standby"
+    """State to display with `standby_reason`, such as that of the node that trains."""
+    load_error: str = ""
+    """Why this node cannot run the model that has been activated."""
+
+
+class TrainingResult(NamedTuple):
+    """Whether a trained model beat the baseline on held-out data."""
+
+    is_better: bool
+    summary: str
+    """One line with the figures. It is public, so it must not contain URLs."""
+
+
+class TrainingTask(Protocol):
+    """A model that the node trains. Methods run on the event loop; an exception fails the job."""
+
+    name: str
+    """The job's name in `neurocache train-job`."""
+    title: str
+    unit: str
+    """What `TaskStatus.collected` counts, in the plural."""
+    memory_bytes: int
+    """Available memory without which the job does not start."""
+
+    def status(self) -> TaskStatus:
+        """Return the current status. This is called often and must be fast."""
+        ...
+
+    async def prepare(self, directory: Path) -> Sequence[str]:
+        """Write the job's input to an empty directory, and return the job's arguments."""
+        ...
+
+    async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:
+        """Take the job's last message, and activate a winner. `directory` is deleted afterward."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class _LastJob:
+    result: _Result = ""
+    detail: str = ""
+    ended_s: int = 0
+    setbacks: int = 0
+    """Consecutive jobs that have failed or lost."""
+
+    def compute_wait_s(self, now_s: int) -> int:
+        """Return the time until the next job may start. A clock step cannot prolong it much."""
+        delay_s = BACKOFF_S[min(self.setbacks, len(BACKOFF_S)) - 1] if self.setbacks else RETRAIN_S
+        return max(0, int(to_real_s(delay_s)) - abs(now_s - self.ended_s))
+
+
+class TrainingService(Service):
+    """Scheduler of a node's training jobs."""
+
+    def __init__(
+        self,
+        data_dir: Path,
+        clock: Clock,
+        *,
+        is_enabled: bool = True,
+        missing: str | None = None,
+    ) -> None:
+        """Create the service.
+
+        Args:
+            missing: Why this installation cannot train, if so.
+        """
+        self._missing = missing
+        self._file = data_dir / FILE_NAME
+        self._directory = data_dir.absolute() / DIRECTORY_NAME
+        self._clock = clock
+        self._is_enabled = is_enabled
+        self._tasks: list[TrainingTask] = []
+        self._last = self._load()
+        self._shortages: dict[str, str] = {}
+        self._running: TrainingTask | None = None
+        self._progress = ""
+
+    def register(self, task: TrainingTask) -> None:
+        """Add a task. If several are due, they run in the order of registration."""
+        self._tasks.append(task)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Run the jobs that are due, and kill the running one at the end."""
+        loops = [self._run] if self._is_enabled and not self._missing else []
+        async with run_tasks(*loops):
+            yield
+
+    def describe(self) -> list[Training]:
+        """Return the state of each task as JSON data."""
+        return [self._describe(task) for task in self._tasks]
+
+    def can_run(self, task: TrainingTask) -> bool:
+        """Whether this node has the settings, packages and memory for a task's job."""
+        if not self._is_enabled or self._missing:
+            return False
+        return task is self._running or read_available_memory_bytes() >= task.memory_bytes
+
+    async def run_due_jobs(self) -> None:
+        """Run the job of each task that has enough data and memory, and is not backing off."""
+        for task in self._tasks:
+            status, last = task.status(), self._last.get(task.name, _LastJob())
+            self._shortages.pop(task.name, None)
+            is_ready = status.collected >= status.required and not status.standby_reason
+            if not is_ready or self._compute_wait_s(last):
+                continue
+            if (available_bytes := read_available_memory_bytes()) < task.memory_bytes:
+                self._shortages[task.name] = (
+                    f"training needs {format_size_rounded(task.memory_bytes)} of memory, "
+                    f"but {format_size_rounded(available_bytes)} is available"
+                )
+                continue
+            self._running, self._progress = task, ""
+            try:
+                await self._record(task, last, *await self._train(task, last))
+            finally:
+                self._running = None
+                await self._remove_directory()
+
+    # ------------------------------------------------------------- helpers
+
+    async def _run(self) -> None:
+        await self._remove_directory()  # A crash may have left it behind.
+        await asyncio.sleep(to_real_s(START_DELAY_S))
+        while True:
+            await self.run_due_jobs()
+            await sleep_until_tick(POLL_S)
+
+    def _compute_wait_s(self, last: _LastJob) -> int:
+        return last.compute_wait_s(self._clock.wall_s())
+
+    async def _remove_directory(self) -> None:
+        if self._directory.exists():
+            await finish_in_thread(partial(shutil.rmtree, self._directory, ignore_errors=True))
+
+    async def _train(self, task: TrainingTask, last: _LastJob) -> tuple[_Result, str]:
+        # If the job takes the node down with it, as in a container, the backoff must still grow.
+        await self._record(task, last, "failed", "the node stopped during training")
+        result: _Result = "failed"
+        try:
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            message = await self._run_job(task, await task.prepare(self._directory))
+            if "error" in message:
+                result = "unavailable" if message.get("code") == "missing" else "failed"
+                detail = str(message["error"])
+            else:
+                is_better, detail = await task.accept(message, self._directory)
+                result = "better" if is_better else "not_better"
+        except NeuroCacheError as error:
+            detail = error.message
+        except Exception as error:  # noqa: BLE001 (any failure must lead to a backoff)
+            detail = repr(error)
+        fields = {"job": task.name, "result": result, "detail": detail}
+        if result == "failed":
+            _log.warning("training failed", extra=fields)
+        else:
+            _log.info("training ended", extra=fields)
+        return result, detail
+
+    async def _run_job(self, task: TrainingTask, args: Sequence[str]) -> dict[str, Any]:
+        """Return a job's last message, which has an `error` if it did not succeed."""
+        with (self._directory / "stderr").open("w+b") as stderr:
+            job = JobProcess(task.name, args, NICE_MAX, stderr)
+            _log.info("training started", extra={"job": task.name, "job_pid": job.pid})
+            waiting = asyncio.create_task(asyncio.to_thread(job.wait, self._record_progress))
+            try:
+                done, _ = await asyncio.wait([waiting], timeout=DEADLINE_S)
+            finally:
+                job.kill()
+                message = await waiting
+            if not done:
+                return {"error": f"the job did not finish within {DEADLINE_S:.0f} s"}
+            if (status := message["status"]) < 0:
+                return {"error": f"the job was killed by signal {-status}"}
+            if status and "error" not in message:
+                stderr.seek(max(0, stderr.tell() - _DETAIL_CHARS_MAX))
+                line = stderr.read().decode(errors="replace").strip().rpartition("\n")[2]
+                return {"error": f"the job exited with code {status}: {line}"}
+            return message
+
+    def _record_progress(self, message: dict[str, Any]) -> None:
+        if "step" in message:
+            self._progress = f"{message['step']} {message['share']:.0%}"
+            fields = {"progress": self._progress, "detail": message.get("note", "")}
+            _log.debug("training progress", extra=fields)
+
+    async def _record(
+        self, task: TrainingTask, last: _LastJob, result: _Result, detail: str
+    ) -> None:
+        setbacks = 0 if result == "better" else last.setbacks + 1
+        now_s = self._clock.wall_s()
+        self._last[task.name] = _LastJob(result, detail[:_DETAIL_CHARS_MAX], now_s, setbacks)
+        data = json.dumps({name: asdict(job) for name, job in self._last.items()}).encode()
+        try:
+            await finish_in_thread(partial(replace_file, self._file, data))
+        except OSError as error:
+            _log.warning("training state not saved", extra={"reason": str(error)})
+
+    def _load(self) -> dict[str, _LastJob]:
+        try:
+            return {
+                name: _LastJob(
+                    job["result"],
+                    str(job["detail"]),
+                    int(job["ended_s"]),
+                    max(0, int(job["setbacks"])),
+                )
+                for name, job in json.loads(self._file.read_bytes()).items()
+            }
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, TypeError, KeyError, AttributeError, OverflowError) as error:
+            _log.warning("saved training state ignored", extra={"reason": repr(error)})
+        return {}
+
+    def _describe(self, task: TrainingTask) -> Training:
+        status, last = task.status(), self._last.get(task.name, _LastJob())
+        reason = status.standby_reason if self._is_enabled else "`prediction.training` is false"
+        state: TrainingState
+        if task is self._running:
+            state, detail = "training", self._progress
+        elif status.load_error:
+            state, detail = "unavailable", status.load_error
+        elif status.is_active:
+            state, detail = "active", reason or self._shortages.get(task.name, last.detail)
+        elif reason:
+            state, detail = status.standby_state if self._is_enabled else "standby", reason
+        elif self._missing:
+            state, detail = "unavailable", self._missing
+        elif task.name in self._shortages:
+            state, detail = "unavailable", self._shortages[task.name]
+        elif last.result in ("not_better", "failed", "unavailable"):
+            state, detail = last.result, last.detail
+        else:
+            state, detail = "collecting", f"{status.collected:,} of {status.required:,} {task.unit}"
+        is_waiting = not reason and task is not self._running
+        return {
+            "name": task.name,
+            "title": task.title,
+            "state": state,
+            "detail": detail,
+            "is_active": status.is_active,
+            "collected": status.collected,
+            "required": status.required,
+            "next_job_in_s": self._compute_wait_s(last) if is_waiting else 0,
+        }

@@ -1,0 +1,242 @@
+"""Applies the cluster's replicated purges on this node, in order.
+
+The node's position in the replicated log is stored in the local purge journal together with the
+purges, so the two cannot disagree.
+
+A starting node may have missed purges. During purge catch-up, its older objects are hidden but not
+removed, until its replica is current and all purges are applied. Newly fetched objects are served.
+Without a quorum this can take long, which costs origin requests but never serves purged content.
+
+If the log has another identity than the recorded one, it was wiped or restored. The purges that it
+has lost could have matched anything, so the entire cache is purged.
+
+A node that has never had a peer writes purges only to its local journal, which halves their disk
+writes. One purge of everything per start represents them in the replicated log. A node that joins
+later applies that placeholder to whatever it has cached until then. Its author skips it only while
+it has no peer, and records a position after it only once it has one. An older copy of the data
+directory, which may lack any of those purges, thus applies the placeholder under any node ID.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Final, Protocol
+
+from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import sleep_until_tick
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Sequence
+
+    from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
+    from neuro.features.purge.log import LocalPurgeLog, PurgeJob
+
+_log = logging.getLogger("neuro.edge")
+
+APPLIED_WAIT_S: Final = 2.0
+"""Maximum wait for other live nodes to apply a purge. On one host they need about 20 ms."""
+JOBS_KEPT: Final = 2_048
+RETRY_S: Final = 1.0
+FIRST_PEER_POLL_S: Final = 0.5
+_EVERYTHING: Final = (Selector(SelectorKind.ALL, b""),)
+
+
+class PurgeTarget(Protocol):
+    """Interface for applying purges to the local cache and hiding objects during catch-up."""
+
+    def hide(self) -> None: ...
+    def show(self) -> None: ...
+    def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob: ...
+    async def record_position(self, shared: tuple[bytes, int]) -> None: ...
+    async def wait_for_recovery_scan(self) -> None: ...
+
+
+class ClusterPurges(Service):
+    """Background service that applies the cluster's purge log to this node's cache."""
+
+    def __init__(
+        self,
+        purger: PurgeTarget,
+        local: LocalPurgeLog,
+        shared: SharedPurgeLog,
+        has_had_peers: Callable[[], bool],
+        *,
+        node: int,
+        may_have_missed: bool,
+    ) -> None:
+        self.has_had_peers = has_had_peers
+        self._placeholder = Purge(0, 0, False, f"node {node} before it had peers", _EVERYTHING)
+        self._placeholder_lock = asyncio.Lock()
+        self._placeholder_sequence = 0
+        self._purger = purger
+        self._local = local
+        self._shared = shared
+        self._position = 0
+        self._identity = b""
+        self._jobs: dict[int, PurgeJob] = {}
+        self._has_updates = asyncio.Event()
+        self._moved = asyncio.Condition()
+        self._failure: OSError | None = None
+        self._is_running = False
+        self.is_catching_up = may_have_missed
+        """Whether purge catch-up is active, so that objects from before the start are not served.
+        """
+
+    @property
+    def position(self) -> int:
+        """Sequence number up to which all cluster purges are durably in effect on this node."""
+        return self._position
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Apply the cluster's purges. Those still pending at the end follow the next start."""
+        self._load_position()
+        if self.is_catching_up:
+            self._purger.hide()
+        unsubscribe = self._shared.watch_purges(self._has_updates.set)
+        self._has_updates.set()
+        async with run_tasks(self._run, self._wake_at_first_peer):
+            self._is_running = True
+            yield
+            self._is_running = False
+            unsubscribe()
+        async with self._moved:
+            self._moved.notify_all()
+
+    async def submit(self, purge: Purge) -> tuple[int, PurgeJob | None]:
+        """Append a purge to the cluster's log, and wait until it is in effect on this node.
+
+        Returns:
+            Its sequence number, and its local job if that is still known.
+
+        Raises:
+            PurgeRejected, PurgeUncertain: There is no quorum.
+            OSError: The local disk write failed. Other nodes still apply the purge.
+        """
+        sequence = await self._shared.append(purge)
+        async with self._moved:
+            self._failure = None  # Clear an earlier failure, so that the disk is retried.
+            self._has_updates.set()
+            await self._moved.wait_for(lambda: self._position >= sequence or self._is_stuck)
+        if self._position < sequence and self._failure is not None:
+            raise self._failure
+        return sequence, self._jobs.get(sequence)
+
+    async def submit_batched(self, purge: Purge) -> None:
+        """Append a purge together with those of other nodes, and wait only for its commit."""
+        await self._shared.append_batched(purge)
+
+    async def submit_placeholder(self) -> None:
+        """Record in the cluster's log that it lacks some purges. Raises the errors of `submit`."""
+        async with self._placeholder_lock:
+            # A copy of this node would not apply a placeholder at or before its recorded position.
+            while (
+                self._placeholder_sequence <= self._recorded_position and not self.has_had_peers()
+            ):
+                self._placeholder_sequence, _ = await self.submit(self._placeholder)
+
+    @property
+    def _recorded_position(self) -> int:
+        return self._local.position_in(self._identity)
+
+    @property
+    def _is_stuck(self) -> bool:
+        return not self._is_running or self._failure is not None
+
+    async def wait_applied(self, sequence: int) -> PurgeProgress:
+        """Wait up to `APPLIED_WAIT_S` for live nodes to apply a purge, and return the progress."""
+        return await self._shared.wait_applied(sequence, APPLIED_WAIT_S)
+
+    async def _wake_at_first_peer(self) -> None:
+        """Have the position recorded then, so that the next start does not apply a placeholder."""
+        while not self.has_had_peers():
+            await sleep_until_tick(FIRST_PEER_POLL_S)
+        self._has_updates.set()
+
+    async def _run(self) -> None:
+        while True:
+            await self._has_updates.wait()
+            self._has_updates.clear()
+            try:
+                # Read this first: a current replica already contains all earlier purges.
+                is_current = self._shared.is_current
+                target = self._shared.last_sequence
+                while await self._apply_next(is_current=is_current) and self._position < target:
+                    # Until the scan ends, every purge is a rule, and each batch encodes all rules.
+                    await self._purger.wait_for_recovery_scan()
+            except OSError as error:
+                _log.error("cannot write cluster purges to disk", extra={"reason": str(error)})
+                async with self._moved:
+                    self._failure = error
+                    self._moved.notify_all()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(RETRY_S):
+                        await self._has_updates.wait()
+                self._has_updates.set()
+                continue
+            if self._shared.has_left:
+                await self._hide_forever()
+            if self.is_catching_up and is_current:
+                self.is_catching_up = False
+                self._purger.show()
+                _log.info("purge catch-up finished", extra={"position": self._position})
+
+    async def _hide_forever(self) -> None:
+        """Hide all cached objects repeatedly until the node stops, since it gets no purges."""
+        _log.error(
+            "node removed from the cluster no longer receives purges",
+            extra={"fix": "stop this node"},
+        )
+        self.is_catching_up = True
+        while True:
+            self._purger.hide()
+            await asyncio.sleep(RETRY_S)
+
+    def _load_position(self) -> None:
+        """Load this node's position when the log's identity becomes known or changes."""
+        identity = self._shared.identity
+        if identity != self._identity:
+            self._identity = identity
+            self._position = self._recorded_position
+            self._jobs.clear()
+            self._shared.mark_applied(self._position)
+
+    async def _apply_next(self, *, is_current: bool) -> bool:
+        """Apply the next batch of purges, and return whether there was one."""
+        self._load_position()
+        replay = self._shared.replay(self._position)
+        purges = replay.purges
+        recorded = self._local.shared_identity
+        # The identity is provisional until the replica has received anything from the cluster.
+        is_replaced = recorded not in (None, self._identity) and (is_current or bool(purges))
+        if is_replaced or not replay.is_complete:
+            # The purges that the log no longer has could have matched anything.
+            reason = "the log was replaced" if is_replaced else "the log no longer has them"
+            _log.warning("cluster purges missed, entire cache purged", extra={"reason": reason})
+            last = max(self._shared.last_sequence, self._position)
+            purges = (Purge(last, 0, False, "missed purges", _EVERYTHING),)
+        is_alone = not self.has_had_peers()
+        if not purges:
+            position = 0 if is_alone else self._position
+            if is_current and (recorded is None or position > self._recorded_position):
+                await self._purger.record_position((self._identity, position))
+            return False
+        skipped = self._placeholder.actor if is_alone else None
+        await self._apply([purge for purge in purges if purge.actor != skipped])
+        async with self._moved:
+            self._failure = None
+            self._position = purges[-1].sequence
+            self._shared.mark_applied(self._position)
+            self._moved.notify_all()
+        while len(self._jobs) > JOBS_KEPT:
+            del self._jobs[next(iter(self._jobs))]
+        return True
+
+    async def _apply(self, purges: Sequence[Purge]) -> None:
+        identity = self._identity
+        jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]
+        for purge, job in zip(purges, jobs, strict=True):
+            self._jobs[purge.sequence] = job
+        await asyncio.gather(*(asyncio.shield(job.in_effect) for job in jobs))

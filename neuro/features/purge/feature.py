@@ -1,0 +1,168 @@
+"""Connects purging to the edge port and to the cluster's log."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+from neuro.edge.feature import Feature
+from neuro.errors import StartError
+from neuro.features.purge.cluster_invalidation import ClusterInvalidation
+from neuro.features.purge.edit_invalidation import EditInvalidation
+from neuro.features.purge.history import PurgeHistory
+from neuro.features.purge.http_purge_handler import PurgeMethod
+from neuro.features.purge.lag_monitor import PurgeLagMonitor
+from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.features.purge.purger import Purger
+from neuro.features.purge.status import PurgeStats
+from neuro.telemetry.alerts import make_alerts
+from neuro.util.service import run_tasks
+from neuro.util.tasks import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import (
+        AsyncIterator,
+        Iterator,
+    )
+
+    from neuro.cluster.lifecycle.membership_admin import Control
+    from neuro.config import Config
+    from neuro.edge.service import EdgeService
+    from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.settings import EdgeSettings
+    from neuro.features.purge.history import PurgeListener
+    from neuro.telemetry.schemas.status import Alert
+    from neuro.telemetry.stat_declarations import Stats
+
+
+CATCH_UP_WAIT_S: Final = 5.0
+"""How long a replacement worker lets connections wait for purge catch-up. Enough for an election,
+if there is a quorum.
+"""
+
+
+class PurgeFeature(Feature):
+    """The purges of a node. `control` is None without a cluster.
+
+    Raises:
+        StartError: The purge log cannot be opened.
+    """
+
+    routes = ("neuro.features.purge.routes",)
+
+    def __init__(
+        self,
+        config: Config,
+        edge: EdgeService,
+        control: Control | None,
+        *,
+        listener: PurgeListener,
+        has_cache: bool,
+    ) -> None:
+        self._edge, self._control, self._has_cache = edge, control, has_cache
+        self._log = _open_purge_log(config)
+        self.history = PurgeHistory(edge.engine, listener)
+        self.purger = Purger(
+            edge.store,
+            self._log,
+            self.history,
+            edge.clock,
+            # A bound method would keep the site table that a reload replaces.
+            lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108
+        )
+        self._edits = EditInvalidation(self.purger, edge.queries)
+        self._method = PurgeMethod(
+            self.purger, edge.settings.purge_tokens, edge.clock, edge.get_sites
+        )
+        self.rejections = self._method.rejections
+        edge.router.register("purge", self._method.handle)
+        if control is not None:
+            self._join(config, control)
+
+    def _join(self, config: Config, control: Control) -> None:
+        edge, log = self._edge, control.plane.purges
+        self._shared = self.purger.use_cluster_log(
+            log,
+            lambda: control.has_had_peers,
+            node=config.node.id,
+            may_have_missed=control.has_peers,
+        )
+        self._invalidation = ClusterInvalidation(
+            edge.engine, edge.queries, self.purger, lambda: control.has_peers
+        )
+        self._lag = PurgeLagMonitor(
+            log,
+            edge.store.slab,
+            lambda: control.has_peers,
+            lag_max_s=config.cluster.purge_lag_max_ms / 1_000,
+            now_s=asyncio.get_running_loop().time(),
+        )
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        loops = () if self._control is None else (self._invalidation.run, self._lag.run)
+        with contextlib.closing(self._log):
+            async with self.purger, self._edits, run_tasks(*loops):
+                yield
+
+    async def invalidate_pages(self, site: Site) -> None:
+        """Expire the documents of a site with checks on all reachable nodes. This never raises.
+
+        It returns within seconds, and takes effect on this node even without a quorum. Listeners
+        recognize the purge with `Purge.find_edited_site`.
+        """
+        await self._edits.invalidate_pages(site.rules.title)
+
+    def is_catching_up(self) -> bool:
+        """Whether objects from before the start are hidden until missed purges are applied."""
+        return self._control is not None and self._shared.is_catching_up
+
+    def is_lagging(self) -> bool:
+        """Whether cached objects are revalidated, because this node may be missing purges."""
+        return self._control is not None and self._lag.is_lagging
+
+    def get_position(self) -> int:
+        """Return the sequence number of the cluster's last purge that this node has applied."""
+        return 0 if self._control is None else self._shared.position
+
+    async def finish_start(self, *, is_first_worker: bool) -> None:
+        if not is_first_worker:
+            await wait_until(lambda: not self.is_catching_up(), CATCH_UP_WAIT_S)
+
+    def install_sites(self, settings: EdgeSettings, _table: SiteTable, /) -> None:
+        self._method.set_allowed_clients(settings.purge_from, proxies=settings.trusted_proxies)
+        self._method.set_tag_headers(
+            site.rules.purge.request_header_name for site in settings.sites if site.rules
+        )
+        self._edge.router.set_purge_methods(self._method.methods)
+
+    def read_metrics(self) -> Iterator[Stats]:
+        if self._control is not None:
+            stats: PurgeStats = {
+                "catchup_active": int(self.is_catching_up()),
+                "lag": max(0, self._control.plane.purges.last_sequence - self.get_position()),
+                "revalidating": int(self.is_lagging()),
+            }
+            yield PurgeStats, stats
+
+    def list_alerts(self, _status: object) -> list[Alert]:
+        return make_alerts("", self.rejections.list_alerts())
+
+    def find_unready_reasons(self) -> list[str]:
+        return ["purges_failing"] if self._has_cache and self.purger.is_disk_failing else []
+
+    def find_lag_warnings(self) -> list[str]:
+        return ["purges_lagging"] if self.is_lagging() else []
+
+
+def _open_purge_log(config: Config) -> LocalPurgeLog:
+    """Open the purge log in the data directory, or raise `StartError`."""
+    path = config.node.data_dir / PURGE_LOG_NAME
+    try:
+        return LocalPurgeLog(path)
+    except OSError as error:
+        raise StartError(
+            f"cannot open the purge log `{path}`: {error.strerror}",
+            hint="choose a directory that this user can write with `--data DIR`",
+        ) from error

@@ -1,0 +1,95 @@
+"""Node-local certificate authority, for HTTPS without an external CA.
+
+The CA is created once in the data directory. Server keys stay in memory, and each start generates a
+new one. Trusting the CA means trusting only those who can read its key.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+from typing import TYPE_CHECKING, Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from neuro.cluster.pki import ca
+from neuro.config.sections.https import LOCAL_CA_FILE
+from neuro.features.tls.pem import ServerCertificate, make_server_certificate
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+DAYS: Final = 90
+"""Validity of a server certificate, which is renewed well before. Apple clients reject more than
+825 days.
+"""
+NAMES_MAX: Final = 1_000
+"""Names per certificate. Clients reject handshakes over 100 KB, so further sites need their own
+certificates.
+"""
+_HOST_LENGTH_MAX: Final = 24  # A common name is limited to 64 characters.
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+
+
+def get_local_ca_path(data_dir: Path) -> Path:
+    """Return the path of the local CA's certificate, which clients must trust."""
+    return data_dir / LOCAL_CA_FILE
+
+
+def ensure_local_ca(data_dir: Path) -> Path:
+    """Create the node's own CA unless it exists, and return the path of its certificate.
+
+    Raises:
+        CertificateError: The CA cannot be written.
+    """
+    ca_file = get_local_ca_path(data_dir)
+    if not ca_file.exists() or not ca_file.stat().st_size:
+        # Remove leftovers of a start that was interrupted or ran out of disk space.
+        ca_file.unlink(missing_ok=True)
+        ca_file.with_suffix(".key").unlink(missing_ok=True)
+        host = socket.gethostname()[:_HOST_LENGTH_MAX]
+        ca.init_ca(ca_file.parent, name=f"NeuroCache on {host}:")
+    return ca_file
+
+
+def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
+    """Issue a server certificate for this host and `names`, creating the local CA if needed.
+
+    Raises:
+        CertificateError: The CA cannot be read or written.
+    """
+    ca_file = ensure_local_ca(data_dir)
+    issuer, issuer_key = ca.read_ca(ca_file.parent)
+    hosts = tuple(dict.fromkeys((*_LOOPBACK, *_get_host_names(), *names)))[:NAMES_MAX]
+    key = ec.generate_private_key(ec.SECP256R1())
+    title = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "NeuroCache edge")])
+    builder = (
+        ca.start_certificate(title, issuer.subject, key.public_key(), DAYS)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(ca.make_key_usage(is_ca=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(
+            x509.SubjectAlternativeName([ca.make_host(host) for host in hosts]), critical=False
+        )
+    )
+    certificate = ca.add_authority_key_id(builder, issuer).sign(issuer_key, hashes.SHA256())
+    return make_server_certificate([certificate], key, f"the local CA in {ca_file.parent}")
+
+
+def _get_host_names() -> list[str]:
+    """Return this host's names, without a DNS lookup, which could be slow."""
+    host = socket.gethostname().lower().rstrip(".")
+    names = [host] if "." in host else [host, f"{host}.local"]
+    return [name for name in names if name and name.isascii() and not _is_address(name)]
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,133 @@
+"""Tests of what the content recipes share, with the headers that real applications send."""
+
+from __future__ import annotations
+
+import itertools
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.config.sites.recipe_detection import suggest_recipe
+from neuro.edge.files.responses import TTL_S
+from neuro.engine.cache.purge_rule import parse_selector
+from tests.support.edge import run_edge
+from tests.support.site_toml import TEXT, read_site
+
+if TYPE_CHECKING:
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+ZERO = b"Cache-Control: public, max-age=0"
+WIKI = (
+    TEXT,
+    b"Cache-Control: private, must-revalidate, max-age=0",
+    b"Expires: Thu, 01 Jan 1970 00:00:00 GMT",
+    b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT",
+    b"Vary: Accept-Encoding, Cookie",
+)
+Responses = dict[bytes, tuple[bytes, ...]]
+SHARED: dict[str, Responses] = {
+    "website": {
+        b"/wagtail/": (TEXT, b"Vary: Cookie"),
+        b"/express": (TEXT, ZERO),
+        b"/reordered": (TEXT, b"Cache-Control: Max-Age=0,must-revalidate,public"),
+        b"/app.js": (b"Content-Type: text/javascript", ZERO),
+        b"/logo.png": (b"Content-Type: image/png",),
+    },
+    "ghost": {b"/": (TEXT, ZERO), b"/tag/ghost/": (TEXT, ZERO)},
+    "mediawiki": dict.fromkeys(
+        (b"/wiki/A", b"/index.php/Caf%C3%A9_(1)", b"/index.php?title=A"), WIKI
+    ),
+}
+UNSHARED: dict[str, Responses] = {
+    "website": {
+        b"/form": (TEXT, ZERO, b"Set-Cookie: csrftoken=1"),
+        b"/gitea": (TEXT, b"Cache-Control: max-age=0, private, must-revalidate, no-transform"),
+        b"/wiki": WIKI,
+        b"/live": (TEXT, b"Cache-Control: no-cache, max-age=0"),
+        b"/targeted": (TEXT, ZERO, b"CDN-Cache-Control: max-age=0"),
+        b"/api/time": (b"Content-Type: application/json",),
+        b"/admin/": (TEXT,),
+    },
+    "ghost": dict.fromkeys((b"/ghost/", b"/p/1/", b"/members/api/member/"), (TEXT, ZERO)),
+    "mediawiki": {
+        b"/wiki/Spezial:X": WIKI,
+        b"/wiki/Special%3aX": WIKI,
+        b"/wiki/Special%26colon;X": WIKI,
+        b"/index.php?title=Special%3AX": WIKI,
+        b"/index.php?title=A&action=edit": WIKI,
+        b"/wiki/Session": (*WIKI, b"Set-Cookie: wiki_session=1"),
+        b"/wiki/Denied": (TEXT, b"Cache-Control: no-cache, no-store, max-age=0, must-revalidate"),
+    },
+}
+
+
+@pytest.mark.parametrize("recipe", SHARED)
+async def test_only_anonymous_public_responses_are_shared(
+    origin: ScriptedOrigin, recipe: str
+) -> None:
+    responses, serials = SHARED[recipe] | UNSHARED[recipe], itertools.count()
+
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(b"%d" % next(serials), *responses[request.target])
+
+    sessions = (b"Cookie: id=1", b"Cookie: csrftoken=1")
+    async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
+        for target, lines in responses.items():
+            origin.on(target.partition(b"?")[0])(respond)
+            own = [
+                await edge.get(target, line) for line in (*sessions, b"Authorization: Basic eA==")
+            ]
+            first, second = [await edge.get(target, b"Cookie: _ga=%d" % n) for n in (1, 2)]
+            own += [await edge.get(target, line) for line in sessions]
+            assert (first.body == second.body) == (target in SHARED[recipe]), target
+            assert len({reply.body for reply in (first, *own)}) == 1 + len(own), target
+            if WIKI[1] in lines:
+                assert all(b"private" in (each.get(b"cache-control") or b"") for each in own)
+
+
+async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrigin) -> None:
+    @origin.on(b"/wiki/A")
+    async def _(request: OriginRequest) -> None:
+        await request.respond(request.get(b"if-modified-since") or b"none", *WIKI)
+
+    async with run_edge(origin.url, rules=read_site('recipe = "mediawiki"')) as edge:
+        await edge.get(b"/wiki/A")
+        await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
+        edge.service.queries.register("serve-stale", lambda query: query.reply())
+        reply = await edge.get(b"/wiki/A")
+        assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
+
+
+@pytest.mark.parametrize("target", [b"/feed/", b"/?feed=rss2"])
+async def test_wordpress_feed_is_revalidated_without_its_etag(
+    origin: ScriptedOrigin, target: bytes
+) -> None:
+    @origin.on(target.partition(b"?")[0])
+    async def _(request: OriginRequest) -> None:
+        await request.respond(request.get(b"if-none-match") or b"none", b'ETag: "1"')
+
+    async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
+        await edge.get(target)
+        await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
+        edge.service.queries.register("serve-stale", lambda query: query.reply())
+        reply = await edge.get(target)
+        assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
+
+
+def test_website_recipe_names_the_header_of_directories() -> None:
+    header = f"max-age=0, s-maxage={TTL_S}, must-revalidate"
+    assert any(header in rule.cache_control for rule in read_site('recipe = "website"').ttl)
+
+
+@pytest.mark.parametrize(
+    ("line", "body", "expected"),
+    [
+        (b'Link: <http://a/wp-json/>; rel="https://api.w.org/"', b"", "wordpress"),
+        (b"X-Powered-By: Next.js", b"", "nextjs"),
+        (TEXT, b'<meta name="generator" content="Ghost 5.130">', "ghost"),
+        (TEXT, b"<p>Ghost stories", "website"),
+        (b"Content-Type: application/json", b"{}", ""),
+    ],
+)
+def test_response_suggests_a_recipe(line: bytes, body: bytes, expected: str) -> None:
+    assert suggest_recipe(200, [line.partition(b": ")[::2]], body) == expected

@@ -1,0 +1,167 @@
+"""The engine's background fetches of the kinds `check` and `download`, and their reports."""
+
+from __future__ import annotations
+
+import gzip
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.config.sites.rules import CompressionConfig
+from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome
+from neuro.engine.http.headers import Headers
+from neuro.features.learning.stale.fetch_report import Finding
+from tests.features.learning.checks.checked_edge import (
+    BASE,
+    BROWSER,
+    PAGE,
+    CheckedEdge,
+    run_checked_edge,
+)
+from tests.support.edge import run_edge
+from tests.support.peer_cluster import run_cluster
+
+if TYPE_CHECKING:
+    from tests.support.scripted_origin import ScriptedOrigin
+
+COMPRESSION = CompressionConfig(encodings=("zstd", "br", "gzip"))
+OLD, NEW = b"old " * 1_000, b"new " * 1_000
+
+
+@pytest.mark.parametrize("directives", [b"max-age=600", b"max-age=0, must-revalidate"])
+async def test_check_is_sent_in_any_state_and_reports_its_finding(
+    origin: ScriptedOrigin, directives: bytes
+) -> None:
+    lines = PAGE[0], b"Cache-Control: " + directives, b'ETag: "1"'
+    async with run_checked_edge(origin.url) as edge:
+        for body, status, outcome, finding in (
+            (OLD, b"200 OK", FetchOutcome.STORED, Finding.UNKNOWN),
+            (b"", b"304 Not Modified", FetchOutcome.REVALIDATED, Finding.UNCHANGED),
+            (OLD, b"200 OK", FetchOutcome.STORED, Finding.UNCHANGED),
+            (NEW, b"200 OK", FetchOutcome.STORED, Finding.CHANGED),
+        ):
+            origin.gives(b"/a", body, *lines, status=status)
+            result, fetched = await edge.check(b"/a"), await edge.next_fetched()
+            assert result.outcome == outcome
+            assert fetched[:3] == (BASE + b"/a", result.handle, finding)
+            assert fetched.is_background
+            assert bool(fetched.previous_born_s) == (finding != Finding.UNKNOWN)
+    assert [each.get(b"if-none-match") for each in origin.requests] == [None, *[b'"1"'] * 3]
+
+
+@pytest.mark.parametrize(
+    ("status", "line", "is_withdrawn"),
+    [
+        (404, PAGE[1], True),
+        (301, b"Location: /b", True),
+        (200, b"Cache-Control: private", True),
+        (200, b"Set-Cookie: a=b\r\n" + PAGE[1], True),
+        (429, PAGE[1], False),
+        (503, PAGE[1], False),
+    ],
+)
+async def test_check_removes_all_variants_only_of_a_page_that_is_no_longer_public(
+    origin: ScriptedOrigin, status: int, line: bytes, is_withdrawn: bool
+) -> None:
+    origin.gives(b"/a", OLD, *PAGE)
+    async with run_checked_edge(origin.url, compression=COMPRESSION) as edge:
+        await edge.compare(b"/a")
+        await edge.get(b"/a")
+        await edge.next_fetched()
+        origin.gives(b"/a", NEW, PAGE[0], line, status=b"%d X" % status)
+        result = await edge.check(b"/a")
+        assert (*result[:2], result.is_withdrawn) == (FetchOutcome.FAILED, status, is_withdrawn)
+        assert bool((await edge.next_fetched()).handle) != is_withdrawn
+        assert (await edge.get(b"/a")).body == (NEW if is_withdrawn else OLD)
+
+
+async def test_check_replaces_a_stored_404(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", OLD, *PAGE, status=b"404 Not Found")
+    async with run_checked_edge(origin.url) as edge:
+        await edge.get(b"/a", BROWSER)
+        await edge.next_fetched()
+        origin.gives(b"/a", OLD, *PAGE)
+        assert (await edge.compare(b"/a")).finding == Finding.CHANGED
+        assert (await edge.get(b"/a", BROWSER)).status == 200
+    assert origin.counts[b"/a"] == 2
+
+
+@pytest.mark.parametrize("was_requested", [False, True])
+async def test_one_check_serves_all_browsers_and_leaves_no_old_variant(
+    origin: ScriptedOrigin, was_requested: bool
+) -> None:
+    offers = BROWSER, b"Accept-Encoding: gzip, deflate, br", b"Accept-Encoding: gzip, deflate"
+    origin.gives(b"/a", OLD, *PAGE)
+    async with run_checked_edge(origin.url, compression=COMPRESSION) as edge:
+        for offer in (*offers, b"Accept-Encoding: identity") * was_requested:
+            await edge.get(b"/a", offer)
+            await edge.next_fetched()
+        origin.gives(b"/a", NEW, *PAGE)
+        await edge.compare(b"/a")
+        for offer in offers:
+            reply = await edge.get(b"/a", offer)
+            assert b"; hit" in reply.cache_status
+            assert gzip.decompress(reply.body) == NEW
+        assert (await edge.get(b"/a")).body == NEW
+
+
+async def test_unrequested_pages_displace_nothing_and_are_evicted_first(
+    origin: ScriptedOrigin,
+) -> None:
+    paths = [b"/page-%d-x" % number for number in range(500)]
+    for path in paths:
+        origin.gives(path, bytes(60_000), *PAGE)
+    requested, listed, later = paths[:30], paths[30:400], paths[400:]
+    async with run_checked_edge(origin.url, arena_bytes=16 << 20) as edge:
+        for path in requested * 2:
+            await edge.get(path, BROWSER)
+        results = [await edge.check(path) for path in listed]
+        stored = [*filter(edge.has, listed)]
+        assert results[-1][:2] == (FetchOutcome.FAILED, 200)
+        assert not results[-1].is_withdrawn
+        assert len(stored) == sum(each.outcome == FetchOutcome.STORED for each in results) > 100
+        for path in requested + stored:
+            assert (await edge.check(path)).outcome == FetchOutcome.STORED
+        for path in later:
+            for _ in range(2):
+                await edge.get(path, BROWSER)
+        assert all(map(edge.has, requested))
+        assert not all(map(edge.has, stored))
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_only_the_owner_checks_at_the_origin(origin: ScriptedOrigin) -> None:
+    async with run_cluster(run_edge, origin.url, count=2) as group:
+        for count, body in enumerate((OLD, NEW), 1):
+            origin.gives(b"/a", body, *PAGE)
+            for node in group.ranked(b"/a"):
+                assert (await CheckedEdge(node.edge).check(b"/a")).outcome == FetchOutcome.STORED
+                assert (await node.edge.get(b"/a", BROWSER)).body == body
+            assert origin.counts[b"/a"] == count
+
+
+async def test_reports_of_checks_are_not_rate_limited(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", b"a", PAGE[1])
+    async with run_checked_edge(origin.url) as edge:
+        for _ in range(600):
+            await edge.compare(b"/a")
+
+
+@pytest.mark.parametrize("size_bytes", [0, 700_000, DOWNLOAD_BYTES_MAX + 1])
+async def test_download_bypasses_the_cache_and_is_bounded(
+    origin: ScriptedOrigin, size_bytes: int
+) -> None:
+    origin.gives(b"/a", OLD, *PAGE)
+    async with run_checked_edge(origin.url) as edge:
+        await edge.get(b"/a")
+        origin.gives(b"/a", bytes(size_bytes), *PAGE)
+        started = edge.fetcher.download(BASE + b"/a", Headers([(b"If-None-Match", b'"1"')]))
+        assert started is not None
+        result = await started
+        assert (await edge.get(b"/a")).body == OLD
+    assert origin.requests[-1].get(b"if-none-match") == b'"1"'
+    assert PAGE[0] in result.header_lines
+    if size_bytes > DOWNLOAD_BYTES_MAX:
+        assert result.outcome == FetchOutcome.FAILED
+    else:
+        assert (result.outcome, result.body) == (FetchOutcome.DOWNLOADED, bytes(size_bytes))

@@ -1,0 +1,192 @@
+"""Pages are compared by their content, without the regions that differ at every rendering."""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import itertools
+import math
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from neuro.config.sites.checks import ChecksConfig
+from neuro.config.sites.rules import StaleRule
+from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX, Comparison, compare_pages
+from neuro.features.learning.stale import page_comparer, volatile_regions
+from neuro.features.learning.stale.fetch_report import Finding
+from neuro.features.purge.feature import PurgeFeature
+from tests.features.learning.checks.checked_edge import PAGE, CheckedEdge, run_checked_edge
+from tests.support.explain import explain
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+HIDDEN = b'<!-- RANDOM --><form><input type="hidden" name="ak_js" value="RANDOM"/></form>'
+VISIBLE = b'<aside class="tip"><a href="/RANDOM">RANDOM</a></aside>'
+ARTICLE = b"<p>%b</p><p>End</p>" % (b"text " * 300)
+PATHS = [b"/posts/%c/" % letter for letter in b"abcdefghijklmnopqrst"]
+
+
+@pytest.fixture(autouse=True)
+def _without_time_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(page_comparer, "PAIR_GAP_S_MAX", math.inf)
+    monkeypatch.setattr(page_comparer, "QUEUE_TIMEOUT_S", math.inf)
+
+
+class Blog:
+    """An origin that replaces RANDOM in its template at each rendering."""
+
+    def __init__(self, origin: ScriptedOrigin, extra: bytes) -> None:
+        self.template = b"<body><nav>Home</nav>" + ARTICLE + extra
+        self._numbers = itertools.count()
+        origin.paths.update(dict.fromkeys(PATHS, self._render))
+
+    def edit(self, old: bytes, new: bytes) -> None:
+        self.template = self.template.replace(old, new)
+
+    async def _render(self, request: OriginRequest) -> None:
+        number = next(self._numbers)
+        body = gzip.compress(self.template.replace(b"RANDOM", b"%d" % number), mtime=number)
+        await request.respond(body, *PAGE, b"Content-Encoding: gzip")
+
+
+async def crawl(edge: CheckedEdge) -> tuple[set[Finding], int]:
+    """Check all pages, and return the findings and the number of second renderings."""
+    findings, count = set(), 0
+    for path in PATHS:
+        fetched = await edge.compare(path)
+        findings.add(fetched.finding)
+        if fetched.needs_second_rendering:
+            count += 1
+            assert not (await edge.compare(path)).needs_second_rendering
+    return findings, count
+
+
+def compare(old: bytes, new: bytes) -> Comparison:
+    return compare_pages(old + new, len(old), None, None)
+
+
+async def test_volatile_regions_are_known_before_the_first_edit_and_after_a_restart(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    blog = Blog(origin, HIDDEN + VISIBLE + b"<p>Rendered in RANDOM ms</p>")
+    async with run_checked_edge(origin.url, data_dir=tmp_path) as edge:
+        assert await crawl(edge) == ({Finding.UNKNOWN}, 2)
+        assert await crawl(edge) == ({Finding.UNCHANGED}, 0)
+        blog.edit(b"Home", b"Start")
+        assert await crawl(edge) == ({Finding.CHANGED}, 2)
+        blog.edit(b"End", b"Fin")  # This text shares its region with the time.
+        assert (await crawl(edge))[0] == {Finding.CHANGED}
+    async with run_checked_edge(origin.url, data_dir=tmp_path) as edge:
+        await edge.get(PATHS[0], b"Accept-Encoding: gzip")
+        await edge.next_fetched()
+        assert (await edge.compare(PATHS[0])).finding == Finding.UNCHANGED
+        ignored = explain(edge, PATHS[0])["ignored_regions"]
+    assert {"body/#comment", "body/form/input[ak_js]", "body/aside.tip/a"} < set(ignored)
+
+
+async def test_without_checks_only_repeated_hidden_differences_are_ignored(
+    origin: ScriptedOrigin,
+) -> None:
+    blog, stale = Blog(origin, HIDDEN), (StaleRule(outdated_max=100),)
+    async with run_checked_edge(origin.url, checks=ChecksConfig(), stale=stale) as edge:
+        for finding in (Finding.UNKNOWN, Finding.CHANGED, Finding.UNCHANGED):
+            assert await crawl(edge) == ({finding}, 0)
+        blog.template += VISIBLE
+        for _ in range(3):
+            assert await crawl(edge) == ({Finding.CHANGED}, 0)
+
+
+@pytest.mark.parametrize("size_bytes", [300, PAGE_BYTES_MAX])
+async def test_large_volatile_region_is_a_change(origin: ScriptedOrigin, size_bytes: int) -> None:
+    Blog(origin, b"<div>RANDOM" + b"x" * size_bytes)
+    async with run_checked_edge(origin.url) as edge:
+        await edge.compare(PATHS[0])
+        for _ in range(3):
+            fetched = await edge.compare(PATHS[0])
+            assert (fetched.finding, fetched.needs_second_rendering) == (Finding.CHANGED, False)
+
+
+async def test_renderings_around_an_edit_are_not_a_pair(origin: ScriptedOrigin) -> None:
+    blog = Blog(origin, b"")
+    async with run_checked_edge(origin.url) as edge:
+        assert (await edge.compare(PATHS[0])).needs_second_rendering
+        blog.edit(b"Home", b"Start")
+        site = edge.fetcher.get_sites().find(b"site.test")
+        assert site is not None
+        await edge.service.features[PurgeFeature].invalidate_pages(site)
+        assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
+
+
+async def test_edit_between_two_renderings_does_not_hide_the_next_one(
+    origin: ScriptedOrigin,
+) -> None:
+    blog = Blog(origin, b"")
+    async with run_checked_edge(origin.url) as edge:
+        await edge.compare(PATHS[0])
+        blog.edit(b"Home", b"Start")
+        await edge.compare(PATHS[0])
+        blog.edit(b"Start", b"Top")
+        assert (await edge.compare(PATHS[0])).needs_second_rendering
+        assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
+        blog.edit(b"Top", b"Home")
+        assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
+
+
+def test_region_is_tested_daily_and_expires() -> None:
+    site, found = volatile_regions.VolatileRegions(), compare(ARTICLE + b"1", ARTICLE + b"2")
+    for _ in range(2):
+        site.learn_pair(found, (), 0)
+    assert not site.admit_test(found, 1)
+    tests = [site.admit_test(found, volatile_regions.RETEST_S + 1) for _ in range(100)]
+    assert sum(tests) == volatile_regions.TESTS_BURST
+    assert site.list_ignored(found, 1, includes_visible=True)
+    assert not site.list_ignored(found, 1, includes_visible=False)
+    assert not site.list_ignored(found, volatile_regions.EXPIRY_S, includes_visible=True)
+
+
+def test_only_the_differing_part_of_a_script_counts_toward_its_size() -> None:
+    template = b'<script>config = {"id": "%b", "page": 1}</script>'
+    (difference,) = compare(template % b"abc", template % b"de").differences
+    assert (difference.name, difference.size_bytes) == ("script/#text", 3)
+
+
+def test_moved_elements_are_a_change() -> None:
+    with pytest.raises(ValueError, match="structure"):
+        compare(b"<h1>a</h1><p>b</p>", b"<p>b</p><h1>a</h1>")
+
+
+@pytest.mark.parametrize(
+    "template",
+    [b"<script><!-- %d --></script>", b"<!-->%d-->", b'<input data-type="hidden" value=%d>'],
+)
+def test_markup_that_only_looks_hidden_is_visible(template: bytes) -> None:
+    (difference,) = compare(template % 1, template % 2).differences
+    assert not difference.is_hidden
+
+
+PIECES = b"< > <!-- --> <p> </p> <script> </script <input type=hidden class=a / \xff".split()
+MARKUP = st.lists(st.sampled_from([*PIECES, b" "])).map(b"".join)
+
+
+@given(MARKUP, MARKUP, MARKUP)
+def test_fuzzed_pages_differ_in_a_region_exactly_if_their_bytes_do(
+    start: bytes, old: bytes, new: bytes
+) -> None:
+    try:
+        found = compare(start + old, start + new)
+    except ValueError:
+        return
+    assert bool(found.differences) == (old != new)
+    assert page_comparer.decode_comparison(found) == found
+
+
+@given(st.lists(st.tuples(*[st.sampled_from([-1, 1, 1 << 40, True, "a", "\n", None])] * 6)))
+def test_malformed_comparison_is_a_value_error(value: Any) -> None:
+    with contextlib.suppress(ValueError):
+        page_comparer.decode_comparison([value, 1])

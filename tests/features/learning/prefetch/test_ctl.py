@@ -1,0 +1,58 @@
+"""`neurocache ctl predict` renders the admin API's statistics as text."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from neuro.cli.ctl.prediction import describe
+from neuro.features.learning.actions.prefetch_budget import Outcomes
+from neuro.features.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
+
+
+def state(**changes: Any) -> Any:
+    return {
+        "enabled": True,
+        "threshold": 3.87,
+        "budgets": {"extra_requests": 0.5, "origin_growth": 1.0, "wasted_bytes": -0.1},
+        "refresh": Outcomes().describe(),
+        "queue": PrefetchQueue().describe(0),
+        **changes,
+    }
+
+
+def test_a_node_that_does_not_predict_says_how_to_begin() -> None:
+    (line,) = describe({"enabled": False})
+    assert "prediction.enabled" in line
+
+
+def test_unused_features_are_omitted() -> None:
+    text = "\n".join(describe(state()))
+    assert "refresh-ahead" not in text
+    assert "extra origin requests: 50% left" in text
+    assert "wasted bytes: 0% left" in text
+
+
+def test_fetches_accuracy_and_pauses_are_shown() -> None:
+    queue = PrefetchQueue()
+    queue.offer(PrefetchRequest(b"k", "http://origin", 1, 9), 0)
+    (begun,), _ = queue.pop_ready(0)
+    queue.end(begun, 0, status=503, retry_after_s=60)
+    accuracy = {"clicks": 9, "recall": 0.7, "rule_recall": 0.4, "model_share": 1.0}
+    model = {"name": "pretrained", "error": "it is corrupt"}
+    learned = Outcomes(fetched=3, used=2).describe() | accuracy | {"model": model}
+    text = "\n".join(
+        describe(
+            state(
+                refresh=Outcomes(fetched=7, confirmed=5, used=6, saved=4).describe(),
+                next=learned,
+                from_model=Outcomes().describe(),
+                cpu={"cores": 0.4, "is_scarce": True, "sampled": 1.0},
+                queue=queue.describe(10),
+            )
+        )
+    )
+    assert "fetched: 7 (0 B), 5 of them not modified (304)" in text
+    assert "GPT-2 model: pretrained\n  error: it is corrupt\n" in text
+    assert "4 likeliest pages: 70% of 9 (hand rule: 40%)" in text
+    assert "CPU time: 0.4 cores, exceeded; the hand rule replaces GPT-2" in text
+    assert "http://origin: concurrency limit 1, paused for 50 s" in text

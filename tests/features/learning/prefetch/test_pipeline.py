@@ -1,0 +1,447 @@
+"""On a running edge, the pretrained GPT-2 feeds the speculation rules and origin prefetch."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import math
+import time
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+import httpx
+import pytest
+
+from neuro.engine.cache.purge_rule import parse_selector
+from neuro.engine.cpu_budget import Allowance, CpuBudget
+from neuro.features.learning import predictor
+from neuro.features.learning.actions import speculation_rules
+from neuro.features.learning.gpt.model_store import ModelStore
+from neuro.features.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
+from tests.support.edge import poll_until
+from tests.support.http_client import make_http_client
+from tests.support.models import make_model
+from tests.support.prefetch import AGENT, GENEROUS, OWN
+from tests.support.site_toml import read_site
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+
+PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
+SITE = "predictive_delivery = true\n"
+
+
+class Browser:
+    """A client with one connection."""
+
+    def __init__(self, client: httpx.AsyncClient) -> None:
+        self.client = client
+
+    async def view(self, *paths: str) -> list[str]:
+        """View the pages, and return those that the rules of the last one prefetch at once."""
+        rules = []
+        for path in paths:
+            assert (await self.client.get(path)).status_code == 200
+            response = await self.client.get("/.neurocache/next/" + quote(path, ""))
+            rules = json.loads(response.text)["prefetch"]
+        by_eagerness = {each["eagerness"]: each["urls"] for each in rules}
+        return list(by_eagerness.get("immediate", ()))
+
+
+@contextlib.asynccontextmanager
+async def open_browser(
+    edge: Any, address: int, *, has_http2: bool = True, **headers: str
+) -> AsyncIterator[Browser]:
+    transport = httpx.AsyncHTTPTransport(
+        verify=False, http1=not has_http2, http2=has_http2, local_address=f"127.0.1.{address}"
+    )
+    headers = {"Host": "site.test", "User-Agent": "Mozilla/5.0"} | {
+        name.replace("_", "-"): value for name, value in headers.items()
+    }
+    url = f"http://127.0.0.1:{edge.service.port}"
+    async with make_http_client(transport=transport, base_url=url, headers=headers) as client:
+        yield Browser(client)
+
+
+async def view(edge: Any, address: int, *paths: str, **options: Any) -> list[str]:
+    async with open_browser(edge, address, **options) as browser:
+        return await browser.view(*paths)
+
+
+@contextlib.contextmanager
+def delay_responses(origin: Any, path: bytes) -> Iterator[None]:
+    """Keep a prefetch of `path` from finishing until the block ends."""
+    respond, released = origin.paths[path], asyncio.Event()
+
+    async def respond_later(request: Any) -> None:
+        await released.wait()
+        await respond(request)
+
+    origin.paths[path] = respond_later
+    try:
+        yield
+    finally:
+        released.set()
+
+
+def list_prefetched(origin: Any) -> list[Any]:
+    return [each for each in origin.requests if each.get(OWN[0]) == OWN[1]]
+
+
+@pytest.mark.parametrize("has_damaged_model", [False, True])
+async def test_first_visitor_gets_the_links_that_gpt2_predicts(
+    origin: Any, start_edge: Any, tmp_path: Path, has_damaged_model: bool
+) -> None:
+    store = ModelStore(tmp_path / "models")
+    if has_damaged_model:
+        store.activate(name := store.add(make_model("")))
+        store.locate(name).write_bytes(b"nonsense")
+    origin.gives(b"/new", b"<a href=/logout></a><a href=https://site.test/old></a>", *PAGE)
+    origin.gives(b"/old", b"page", *PAGE)
+    origin.gives(b"/logout", b"", PAGE[0], b"Cache-Control: no-store")
+    settings = replace(GENEROUS, models=store.directory)
+    async with start_edge(origin.url, prediction=settings, rules=read_site(SITE)) as edge:
+        for path in (b"/old", b"/logout"):
+            await edge.get(path, b"User-Agent: Googlebot")
+        assert await view(edge, 1, "/new") == ["/old"]
+        state = edge.service.prediction.describe()["next"]
+    assert state["model_share"] == 1
+    assert state["model"]["name"] == "pretrained"
+    assert ("is corrupt" in state["model"]["error"]) == has_damaged_model
+
+
+@pytest.mark.slow
+async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
+    origin: Any, start_edge: Any
+) -> None:
+    """Each visitor follows the link of an article that has no earlier click."""
+    for number in range(40):
+        origin.gives(b"/article/%d" % number, b"<a href=/related/%d>" % number, *PAGE)
+        origin.gives(b"/related/%d" % number, b"page", *PAGE)
+    ttl_s = 4  # The page must still be fresh when it arrives.
+    origin.gives(b"/related/39", b"page", PAGE[0], b"Cache-Control: max-age=%d" % ttl_s)
+    eager = replace(GENEROUS, parameters=replace(GENEROUS.parameters, origin_cost=0.05))
+    async with start_edge(origin.url, prediction=eager, rules=read_site(SITE)) as edge:
+        await view(edge, 100, "/related/39")
+        expired_s = time.monotonic() + ttl_s + 1
+        for number in range(39):
+            await view(edge, 101 + number, f"/related/{number}")
+            await view(edge, 1 + number, f"/article/{number}", f"/related/{number}")
+        await asyncio.sleep(expired_s - time.monotonic())
+        with delay_responses(origin, b"/related/39"):
+            assert await view(edge, 99, "/article/39") != ["/related/39"], "it is not cached"
+        await poll_until(lambda: edge.service.prediction.describe()["from_model"]["fetched"])
+    assert [each.target for each in list_prefetched(origin)] == [b"/related/39"]
+
+
+async def test_rules_never_depend_on_another_visitor_at_the_same_address(
+    origin: Any, start_edge: Any
+) -> None:
+    """The page after /hub is determined by the one before it."""
+    topics = "abcdef"
+    html = "".join(f"<a href=/out-{topic}></a>" for topic in topics).encode()
+    for path in ("/hub", *(f"/{kind}-{topic}" for topic in topics for kind in ("in", "out"))):
+        origin.gives(path.encode(), html, *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address, topic in enumerate(topics * 4, 1):
+            await view(edge, address, f"/in-{topic}", "/hub", f"/out-{topic}")
+        # Without new counts, the rules can change only with the history that they use.
+        edge.service.prediction.predictor.read_records = lambda *_, **__: None
+        without_history = await view(edge, 99, "/hub")
+        for address, topic in enumerate(topics, 100):
+            async with open_browser(edge, address) as browser:
+                await browser.view(f"/in-{topic}")
+                assert await view(edge, address, "/hub") == without_history
+                assert (await browser.view("/hub"))[0] == f"/out-{topic}"
+            for shared in (
+                {"has_http2": False},
+                {"Via": "2 proxy"},
+                {"X_Forwarded_For": "192.0.2.1"},
+            ):
+                assert (
+                    await view(edge, address, f"/in-{topic}", "/hub", **shared) == without_history
+                )
+
+
+@pytest.mark.parametrize(
+    ("rules", "vary", "name", "values"),
+    [
+        ("", b"Accept-Language, Cookie", "Accept-Language", ("de", "fr")),
+        ("", b"X-Edition", "X-Edition", ("1", "2")),
+        ("key.device = true", b"Accept-Encoding", "User-Agent", ("Mozilla iPhone", "Mozilla iPad")),
+    ],
+)
+async def test_prediction_uses_the_visitors_own_variant(
+    origin: Any, start_edge: Any, rules: str, vary: bytes, name: str, values: tuple[str, str]
+) -> None:
+    origin.gives(b"/", b"<a href=/b>", *PAGE)
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"page", *PAGE, b"Vary: " + vary)
+    first, second = ({name: value} for value in values)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE + rules)) as edge:
+        for headers in ({}, first, second):
+            await view(edge, 50, "/", **headers)
+        for address in range(1, 9):
+            await view(edge, address, "/a", "/b", **first)
+        assert await view(edge, 10, "/a", **first) == ["/b"]
+        with delay_responses(origin, b"/b"):
+            assert await view(edge, 11, "/a", **second) == [], "that variant of /b is not cached"
+        await poll_until(lambda: edge.service.prediction.describe()["next"]["fetched"])
+        assert await view(edge, 12, "/a", **second) == ["/b"]
+        await view(edge, 12, "/b", **second)
+    assert origin.counts[b"/b"] == 2
+
+
+async def test_hand_rule_predicts_while_cpu_time_is_scarce(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scarce = Allowance(has_spare=False, is_scarce=True)
+    monkeypatch.setattr(speculation_rules, "BUSY_MS", 0)  # No rules are reused.
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"<a href=/b>", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        assert await view(edge, 9, "/a") == []  # This parses the page, but has no candidate.
+        monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: scarce)
+        await asyncio.gather(*(view(edge, address, "/a", "/b") for address in (1, 2, 3)))
+        assert await view(edge, 4, "/a") == ["/b"]
+        await edge.get(b"/a", AGENT)
+        state = edge.service.prediction.describe()
+    assert (state["next"]["model_share"], state["cpu"]["is_scarce"]) == (0, True)
+
+
+async def test_only_popular_pages_are_parsed_while_cpu_time_is_scarce(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def allow(_: CpuBudget, *, is_protected: bool = False) -> Allowance:
+        return Allowance(has_spare=False, is_scarce=not is_protected)
+
+    monkeypatch.setattr(CpuBudget, "get_allowance", allow)
+    monkeypatch.setattr(predictor, "FAIRNESS_S", math.inf)  # No site becomes protected.
+    monkeypatch.setattr(speculation_rules, "BUSY_MS", 0)
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"<a href=/b>", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        assert await view(edge, 9, "/b", "/a") == []
+        await asyncio.gather(*(view(edge, address, "/a", "/b") for address in range(1, 7)))
+        assert await view(edge, 8, "/a") == ["/b"]
+
+
+@pytest.mark.slow
+async def test_unused_prefetches_exhaust_only_their_visitors_budget(
+    origin: Any, start_edge: Any
+) -> None:
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"<a href=/b>".ljust(100_000), PAGE[0], PAGE[1] + b", no-transform")
+    speculative = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
+    async with (
+        start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge,
+        open_browser(edge, 9) as wasteful,
+        open_browser(edge, 9) as thrifty,
+        open_browser(edge, 9, has_http2=False) as proxied,
+    ):
+        for address in (1, 2):
+            await view(edge, address, "/a", "/b")
+        for rule_count in (2, 1, 0):  # The prediction ends first, and then the hover rule.
+            for browser in (wasteful, thrifty, proxied):
+                rules = (await browser.client.get("/.neurocache/next/%2Fa")).json()["prefetch"]
+                assert len(rules) == (2 if browser is thrifty else rule_count)
+                assert (await browser.client.get("/b", headers=speculative)).status_code == 200
+                # A shared budget gets no refund, which others could see.
+                if browser is not wasteful:
+                    await browser.client.get("/.neurocache/next/%2Fb")
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_page_that_a_reload_makes_private_is_no_longer_named(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, is_busy: bool
+) -> None:
+    if is_busy:
+        monkeypatch.setattr(speculation_rules, "BUSY_BATCH", 1)
+    origin.gives(b"/a", b"<a href=/b>", *PAGE)
+    origin.gives(b"/b", b"page", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 9):
+            await view(edge, address, "/b", "/a", "/b")
+        edge.service.prediction.speculation.forget_pages()
+        assert await view(edge, 9, "/a") == ["/b"]
+        public = edge.service.settings
+        rules = read_site(f'{SITE}forward_auth = [{{ path = ["/b"], url = "{origin.url}/auth" }}]')
+        site = replace(public.sites[0], rules=rules, routes=public.sites[0].origin_sets)
+        await edge.service.reload(replace(public, sites=(site,)))
+        assert await view(edge, 10, "/a") == []
+
+
+@pytest.mark.parametrize("name", ["Referer", "X-Api-Key", "X-Account"])
+async def test_links_of_a_personal_variant_are_not_used(
+    origin: Any, start_edge: Any, name: str
+) -> None:
+    origin.gives(b"/seen", b"page", *PAGE)
+    origin.gives(b"/a", b"<a href=/seen>", *PAGE, b"Vary: " + name.encode())
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        await view(edge, 1, "/seen")
+        await view(edge, 2, "/a", **{name: "http://site.test/seen"})
+        async with open_browser(edge, 3) as browser:
+            assert "/seen" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
+
+
+async def test_links_of_a_withdrawn_page_are_not_used(origin: Any, start_edge: Any) -> None:
+    origin.gives(b"/draft", b"page", *PAGE)
+    origin.gives(b"/a", b"<a href=/draft>", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        await view(edge, 1, "/draft")
+        async with open_browser(edge, 2) as browser:
+            await browser.client.get("/a")
+            assert "/draft" in (await browser.client.get("/.neurocache/next/%2Fa")).text
+            edge.slab.delete(b"http://site.test/a")
+            assert "/draft" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
+
+
+STAFF = BROWSER_HEADERS.without(b"accept-encoding").extend(
+    [(b"Accept-Language", b"staff"), (b"Accept-Encoding", b"gzip, deflate, br, zstd")]
+)
+UNLISTED = ("/s/Qx7mK2pL9vRt4Zw", "/about?chosen=1")
+
+
+@pytest.mark.parametrize("unlisted", UNLISTED)
+async def test_counts_add_no_page_that_is_not_linked(
+    origin: Any, start_edge: Any, unlisted: str
+) -> None:
+    """Many readers open the page from a mail, right after a public one."""
+    for path in ("/", "/about", UNLISTED[0]):
+        origin.gives(
+            path.encode(), b"<a href=/about></a><!-- <a href=%b> -->" % unlisted.encode(), *PAGE
+        )
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 21):
+            await view(edge, address, "/", unlisted if address % 2 else "/about")
+        predictor = edge.service.prediction.predictor
+        home = predictor.objects.find(b"http://site.test/")
+        ranked = predictor.navigation.predict_pages([home.key_hash], False).rank(0.1)
+        assert b"http://site.test" + unlisted.encode() in [url.key for url, _ in ranked]
+        assert await view(edge, 99, "/") == ["/about"]
+        assert unlisted not in await view(edge, 98, "/", "/about")
+
+
+@pytest.mark.parametrize("linking", ["/", "/list", "/a"])
+@pytest.mark.parametrize("change", ["edit", "purge"])
+async def test_page_is_named_only_while_a_page_of_the_visitor_links_to_it(
+    origin: Any, start_edge: Any, tmp_path: Path, linking: str, change: str
+) -> None:
+    menu = b"".join(b"<a href=/menu/%d></a>" % number for number in range(500))
+    for path in ("/", "/list", "/a", "/b"):
+        html = menu + b"<a href=/b>" * (path == linking)
+        origin.gives(path.encode(), html, *PAGE, b"Surrogate-Key: " + path.encode())
+    rules = read_site(SITE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=rules, data_dir=tmp_path) as edge:
+        await view(edge, 50, "/")
+        for address in range(1, 9):
+            await view(edge, address, "/list", "/a", "/b")
+        assert await view(edge, 10, "/list", "/a") == ["/b"]
+        assert ("/b" in await view(edge, 11, "/a")) == (linking != "/list")
+        origin.gives(linking.encode(), menu, *PAGE)
+        if change == "purge":
+            await edge.service.purger.purge(
+                [parse_selector("tag", linking)], is_soft=False, actor=""
+            )
+        else:
+            await edge.request(b"POST", linking.encode())
+            await edge.get(linking.encode(), b"User-Agent: Googlebot")
+        assert "/b" not in await view(edge, 12, "/list", "/a")
+
+
+async def test_links_of_another_variant_or_of_an_expired_page_are_not_used(
+    origin: Any, start_edge: Any
+) -> None:
+    @origin.on(b"/")
+    async def respond(request: Any) -> None:
+        html = b"<a href=/draft>" if request.get(b"accept-language") == b"staff" else b"page"
+        await request.respond(
+            html, PAGE[0], b"Cache-Control: max-age=300", b"Vary: Accept-Language"
+        )
+
+    for path in (b"/a", b"/draft"):
+        origin.gives(path, b"page", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 9):
+            await view(edge, address, "/a", "/draft")
+        for language in ("en", "staff"):
+            await view(edge, 10, "/", Accept_Language=language)
+        assert await view(edge, 11, "/a", Accept_Language="staff") == ["/draft"]
+        assert await view(edge, 12, "/a", Accept_Language="en") == []
+        speculation = edge.service.prediction.speculation
+        home = speculation._cached.find(b"http://site.test/", STAFF).handle
+        pinned = edge.slab.pin(home)
+        pinned.refresh(1, 2, 0, 0)
+        pinned.release()
+        speculation.record_purge()
+        assert await view(edge, 13, "/a", Accept_Language="staff") == []
+
+
+async def test_parser_worker_starts_with_the_first_page_view(origin: Any, start_edge: Any) -> None:
+    origin.gives(b"/a.js", b"<a href=/b>", PAGE[1])
+    origin.gives(b"/a", b"<a href=/b>", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        describe = edge.service.prediction.describe
+        await edge.get(b"/a", b"User-Agent: kube-probe/1.30")
+        await edge.get(b"/a.js", AGENT)
+        await poll_until(lambda: describe()["requests"]["learned"])
+        assert describe()["parsing"]["worker_starts"] == 0
+        await view(edge, 1, "/a")
+        assert describe()["parsing"]["worker_starts"] == 1
+
+
+@pytest.mark.parametrize("name", [b"x-api-key", b"x-auth-token", b"x-user", b"authorization"])
+def test_prefetch_never_repeats_a_credential(name: bytes) -> None:
+    meta: Any = SimpleNamespace(vary_names=(name,), vary_values=(b"secret",))
+    assert find_selecting_headers(meta) is None
+
+
+async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cache_it(
+    origin: Any, start_edge: Any
+) -> None:
+    origin.gives(b"/kept", b"page", *PAGE)
+    origin.gives(b"/shared", b"page", PAGE[0], b"Cache-Control: max-age=0, s-maxage=600")
+    for target in (b"kept", b"shared"):
+        origin.gives(b"/to-" + target, b"<a href=/%b>" % target, *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 17):
+            name = "kept" if address % 2 else "shared"
+            await view(edge, address, f"/{name}", f"/to-{name}", f"/{name}")
+        assert await view(edge, 20, "/to-kept") == ["/kept"]
+        assert await view(edge, 21, "/kept", "/to-kept") == []
+        assert await view(edge, 22, "/shared", "/to-shared") == ["/shared"]
+
+
+async def test_reduced_learning_begins_with_repeated_requests(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(CpuBudget, "is_reduced", True)
+    monkeypatch.setattr("neuro.features.learning.pipeline.REDUCED_TICKS", 1)
+    origin.gives(b"/a", b"<a href=/b>", *PAGE)
+    origin.gives(b"/b", b"page", *PAGE)
+    origin.gives(b"/a.png", b"image", b"Content-Type: image/png", PAGE[1])
+    origin.gives(b"/1.ts", b"segment", b"Content-Type: video/mp2t", PAGE[1])
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        pipeline = edge.service.prediction
+        find = pipeline.predictor.objects.find
+
+        async def visit(address: int) -> None:
+            async with open_browser(edge, address) as browser:
+                for path in ("/a", "/a.png", "/b", "/1.ts"):
+                    await browser.client.get(path)
+            await poll_until(
+                lambda: getattr(find(b"http://site.test/1.ts"), "visits", 0) == address
+            )
+
+        await visit(1)
+        assert find(b"http://site.test/a.png") is None
+        await visit(2)
+        assert find(b"http://site.test/a.png") is not None
+        assert pipeline.parser._task is None
+        await visit(3)
+        assert await view(edge, 4, "/a") == ["/b"]

@@ -1,0 +1,344 @@
+"""Speculative requests stay within the cache and their budget."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import re
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from neuro.edge.peers.settings import LEARNED_BYTES_MAX
+from neuro.engine.cpu_budget import Allowance, CpuBudget
+from tests.edge.access.configured_edge import open_edge
+from tests.support.edge import poll_until
+from tests.support.parsing import parse_page
+from tests.support.peer_cluster import PATIENT, run_cluster
+from tests.support.prefetch import AGENT, GENEROUS
+from tests.support.site_toml import read_site, reload_site
+
+HTML = b"Content-Type: text/html"
+CACHED = b"Cache-Control: max-age=600"
+SPECULATIVE = (b"Sec-Purpose: prefetch", b'Sec-Speculation-Tags: "neurocache"')
+DOCUMENT, SCRIPT = b"Sec-Fetch-Dest: document", b"Sec-Fetch-Dest: empty"
+DISCARD = b'"prefetchCache"'
+SITE = """
+predictive_delivery = true
+compression.encodings = ["zstd", "gzip"]
+bypass = [{ path = ["/bypassed"] }]
+redirect = [{ path = "/sso", to = "https://sso.site.test/logout" }]
+access = [{ path = ["/internal"], allow = ["127.0.0.0/8"] }]
+"""
+
+
+@pytest.fixture
+async def edge(origin: Any, start_edge: Any) -> Any:
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as running:
+        yield running
+        assert running.service.queries.failures == 0
+
+
+async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
+    client = await edge.connect(local_addr=(f"127.{visitor}.0.1", 0))
+    client.send(b"GET", target, (AGENT, b"Accept-Encoding: gzip, deflate, br, zstd", *lines), b"")
+    reply = await client.read(b"GET")
+    client.close()
+    return reply
+
+
+async def get_rules(edge: Any, visitor: int, page: bytes, *lines: bytes) -> dict[str, list[str]]:
+    """Return the URLs in the rules of a page, by eagerness."""
+    reply = await get(edge, visitor, b"/.neurocache/next/" + quote(page, "").encode(), *lines)
+    rules = json.loads(reply.body).get("prefetch", [])
+    assert all(rule["tag"] == "neurocache" for rule in rules)
+    assert reply.get(b"vary") == b"*"
+    return {rule["eagerness"]: rule["urls"] for rule in rules}
+
+
+async def wait_for_prediction(edge: Any, page: bytes) -> list[str]:
+    async with asyncio.timeout(30):
+        while "immediate" not in (rules := await get_rules(edge, 99, page)):
+            await asyncio.sleep(0.05)
+    return rules["immediate"]
+
+
+async def cache_linked_pages(origin: Any, edge: Any) -> None:
+    """Cache `/` and `/b`, so that the rules of `/` are not empty."""
+    for page in (b"/", b"/b"):
+        origin.gives(page, b"<a href=/b>", HTML, CACHED)
+        await get(edge, 90 + len(page), page)
+
+
+async def test_another_site_does_not_name_the_links_of_its_predecessor(
+    origin: Any, edge: Any
+) -> None:
+    await cache_linked_pages(origin, edge)
+    assert await get_rules(edge, 1, b"/")
+    await reload_site(edge, f'name = "other"\n{SITE}')
+    assert await get_rules(edge, 1, b"/") == {}
+
+
+async def test_speculative_request_gets_a_cached_page_or_is_declined(
+    origin: Any, edge: Any
+) -> None:
+    origin.gives(b"/page", b"page", HTML, CACHED)
+    origin.gives(b"/bypassed", b"page", HTML, CACHED)
+    origin.gives(b"/logout", b"", HTML, b"Cache-Control: no-store")
+    origin.gives(b"/checked", b"page", HTML, b"Cache-Control: no-cache", b'ETag: "1"')
+    origin.gives(b"/moved", b"", HTML, CACHED, b"Location: //sso.site.test/", status=b"302 Found")
+    origin.gives(b"/file", b"zip", b"Content-Type: application/zip", CACHED)
+    origin.gives(b"/large", b" " * 140_000, HTML, CACHED + b", no-transform")
+    declined = (b"/bypassed", b"/logout", b"/checked", b"/moved", b"/file", b"/large", b"/sso")
+    for target in (b"/page", *declined):
+        await get(edge, 1, target)
+    origin.requests.clear()
+    assert (await get(edge, 1, b"/page", *SPECULATIVE)).status == 200
+    assert (await get(edge, 1, b"/page", *SPECULATIVE, b"Cookie: sid=1")).status == 300
+    for target in (*declined, b"/new"):
+        reply = await get(edge, 1, target, *SPECULATIVE)
+        assert (reply.status, reply.get(b"location")) == (300, None), target
+        assert (reply.get(b"cache-control"), reply.get(b"vary")) == (b"no-store", b"*")
+    assert not origin.requests
+    also_by_the_site = (SPECULATIVE[0], b'Sec-Speculation-Tags: null, "neurocache"')
+    assert (await get(edge, 1, b"/logout", *also_by_the_site)).status == 200
+
+
+async def test_speculation_causes_no_errors_and_uses_no_miss_limit(
+    origin: Any, start_edge: Any
+) -> None:
+    site = read_site("""
+        predictive_delivery = true
+        rate_limit = [{ rate = "1/h", burst = 1, applies_to = "misses" }]
+        access = [{ path = ["/.*denied"], allow = ["192.0.2.1"] }]
+    """)
+    origin.gives(b"/new", b"", b"Cache-Control: no-store")
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        await cache_linked_pages(origin, edge)
+        assert await get_rules(edge, 1, b"/")
+        assert await get_rules(edge, 1, b"/denied") == {}
+        replies = [await get(edge, 1, b"/new", *lines) for lines in (SPECULATIVE, (), ())]
+    assert [reply.status for reply in replies] == [300, 200, 429]
+
+
+@pytest.mark.slow
+async def test_each_node_of_a_cluster_declines_an_uncached_prefetch(
+    origin: Any, start_edge: Any
+) -> None:
+    async with run_cluster(
+        start_edge,
+        origin.url,
+        prediction=GENEROUS,
+        rules=replace(PATIENT, learned_bytes_max=LEARNED_BYTES_MAX),
+        own_options={node: {"rules": read_site(SITE)} for node in (1, 2, 3)},
+    ) as cluster:
+        for node in (1, 2, 3):
+            edge = cluster[node].edge
+            assert (await get(edge, 1, b"/logout", *SPECULATIVE)).status == 300
+    assert not origin.counts[b"/logout"]
+
+
+async def test_no_rules_for_signed_in_visitors_or_with_save_data(origin: Any, edge: Any) -> None:
+    await cache_linked_pages(origin, edge)
+    assert await get_rules(edge, 1, b"/", b"Cookie: _ga=1")
+    for line in (b"Save-Data: on", b"Cookie: sid=1", b"Authorization: Bearer 1"):
+        assert await get_rules(edge, 1, b"/", line) == {}
+
+
+async def test_only_displayed_prefetches_are_learned(origin: Any, edge: Any) -> None:
+    shown = b"/caf%C3%A9"
+    for page in (b"/a", shown, b"/unused"):
+        html = b"<a href=%b></a><a href=/unused>" % shown if page == b"/a" else b"page"
+        origin.gives(page, html, HTML, CACHED)
+        await edge.get(page, b"Accept-Encoding: gzip, deflate, br, zstd")
+    for visitor in (1, 2):
+        await get(edge, visitor, b"/a")
+        await get_rules(edge, visitor, b"/a")
+        for page in (b"/unused", shown):
+            await get(edge, visitor, page, *SPECULATIVE)
+        await get_rules(edge, visitor, shown)
+    assert (await wait_for_prediction(edge, b"/a"))[0] == shown.decode()
+    predictor = edge.service.prediction.predictor
+    clicks = predictor.navigation.urls.list_next_pages(
+        predictor.objects.find(b"http://site.test/a")
+    )
+    assert [url.key for url, _, _ in clicks] == [b"http://site.test" + shown]
+    counts = edge.service.prediction.describe()["hints"]
+    assert (counts["used"], counts["used_bytes"], counts["prefetched_bytes"]) == (2, 8, 16)
+
+
+async def test_rules_do_not_reveal_restricted_pages(origin: Any, edge: Any) -> None:
+    for visitor, page in enumerate((b"/internal", b"/internal", b"/b", b"/b"), 1):
+        for target in (b"/a", page, b"/b"):
+            origin.gives(target, b"<a href=/internal></a><a href=/b>", HTML, CACHED)
+            assert (await get(edge, visitor, target)).status == 200
+    assert await wait_for_prediction(edge, b"/a") == ["/b"]
+    assert await get_rules(edge, 9, b"/internal") == {}
+
+
+async def test_forward_authentication_hides_learned_rules(origin: Any, edge: Any) -> None:
+    origin.gives(b"/verify", b"", status=b"401 Unauthorized")
+    for visitor, page in itertools.product((1, 2), (b"/a", b"/page", b"/b")):
+        html = b"<a href=/page></a><a href=/b>"
+        origin.gives(page, html, HTML, CACHED)
+        await get(edge, visitor, page)
+    assert "/page" in await wait_for_prediction(edge, b"/a")
+    assert "/b" in await wait_for_prediction(edge, b"/page")
+    public = edge.service.settings
+    rule = f'forward_auth = [{{ path = ["/page"], url = "{origin.url}/verify", cache = true }}]'
+    site = replace(
+        public.sites[0], rules=read_site(SITE + rule), routes=public.sites[0].origin_sets
+    )
+    protected = replace(public, sites=(site,))
+    await edge.service.reload(protected)
+    assert "/page" not in str(await get_rules(edge, 9, b"/a"))
+    assert await get_rules(edge, 9, b"/page") == {}
+
+
+@pytest.mark.slow
+async def test_flood_of_one_client_is_served_without_python(origin: Any, edge: Any) -> None:
+    await cache_linked_pages(origin, edge)
+    started_s, before = time.monotonic(), edge.count("slow_path")
+    for _ in range(300):
+        await get_rules(edge, 1, b"/")
+    assert edge.count("slow_path") - before <= 31 + 2 * (time.monotonic() - started_s)
+    assert await get_rules(edge, 2, b"/")
+
+
+async def test_hover_covers_only_links_to_public_cached_pages(origin: Any, edge: Any) -> None:
+    for page in (
+        b"/d/b",
+        b"/caf%C3%A9?a&b",
+        b"/bypassed",
+        b"/internal",
+        b"/unlinked",
+        b"/?token=1",
+    ):
+        origin.gives(page.partition(b"?")[0], b"page", HTML, CACHED)
+        await get(edge, 1, page)
+    origin.gives(b"/logout", b"", HTML, b"Cache-Control: no-store")
+    origin.gives(b"/moved", b"", HTML, CACHED, b"Location: /logout", status=b"302 Found")
+    origin.gives(b"/file", b"zip", b"Content-Type: application/zip", CACHED)
+    others = "/bypassed /internal /?token=1 /logout /moved /file /new b?add=1 //other.test/d/b"
+    links = (f'<A data-href=/ href="{link}">' for link in ("b#c", "/café?a&amp;b", *others.split()))
+    origin.gives(b"/a", f"<base href=/d/>{' ' * 100_000}{''.join(links)}".encode(), HTML, CACHED)
+    for page in (b"/logout", b"/moved", b"/file", b"/a"):
+        await get(edge, 1, page)
+    rules = await get_rules(edge, 2, b"/a")
+    assert rules["moderate"] == ["/d/b", "/caf%C3%A9?a&b"]
+    assert set(rules["immediate"]) <= set(rules["moderate"])
+    await edge.request(b"POST", b"/d/b")
+    assert all(urls == ["/caf%C3%A9?a&b"] for urls in (await get_rules(edge, 2, b"/a")).values())
+
+
+async def test_busy_node_reuses_the_links_of_a_page(
+    origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await cache_linked_pages(origin, edge)
+    await get_rules(edge, 1, b"/")
+    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: Allowance(False, True))
+    assert (await get_rules(edge, 1, b"/"))["moderate"] == ["/b"]
+
+
+def set_lifetime(edge: Any, key: bytes, born_s: float, expires_s: float) -> None:
+    stored = edge.slab.acquire(key)
+    stored.refresh(int(born_s), int(expires_s), 0, 0)
+    stored.release()
+
+
+@pytest.mark.parametrize("budget", ["", 'stale = [{ outdated_max = "1/1000" }]'])
+async def test_rules_follow_the_state_of_a_linked_page_with_one_dry_run(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, budget: str
+) -> None:
+    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: Allowance())
+    site, key = read_site(f"predictive_delivery = true\n{budget}"), b"http://site.test/b"
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        fetcher = edge.service.prediction.fetcher
+        monkeypatch.setattr(fetcher, "fetch", lambda *_: None)
+        await cache_linked_pages(origin, edge)
+        assert (await get_rules(edge, 1, b"/"))["moderate"] == ["/b"]
+        monkeypatch.setattr(fetcher, "peek_public", lambda *_: None)
+        set_lifetime(edge, key, time.time() - 700, time.time() - 100)
+        assert await get_rules(edge, 2, b"/") == ({"moderate": ["/b"]} if budget else {})
+        set_lifetime(edge, key, time.time(), time.time() + 600)
+        assert (await get_rules(edge, 3, b"/"))["moderate"] == ["/b"]
+        edge.slab.delete(key)
+        assert await get_rules(edge, 4, b"/") == {}
+
+
+@given(st.text(), st.binary())
+def test_anchors_stay_on_the_host_of_their_page(target: str, rest: bytes) -> None:
+    for url in parse_page("https://site.test/", f'<a href="{target}">'.encode() + rest).links:
+        assert re.fullmatch(r"https://site\.test/[!-~]*", url)
+
+
+async def test_service_worker_gets_neither_rules_nor_prefetches(origin: Any, edge: Any) -> None:
+    await cache_linked_pages(origin, edge)
+    origin.gives(b"/own", b"", HTML, CACHED, b'Speculation-Rules: "/rules"')
+    assert (await get(edge, 1, b"/", DOCUMENT)).get(b"speculation-rules")
+    for lines in ((SCRIPT,), (DOCUMENT, b"Service-Worker-Navigation-Preload: true")):
+        assert not (await get(edge, 1, b"/", *lines)).get(b"speculation-rules")
+        assert (await get(edge, 1, b"/own", *lines)).get(b"speculation-rules")
+    assert await get_rules(edge, 1, b"/", SCRIPT) == {}
+    for line, expected in ((DOCUMENT, (200, b"*", None)), (SCRIPT, (300, b"*", DISCARD))):
+        reply = await get(edge, 1, b"/b", line, *SPECULATIVE)
+        assert (reply.status, reply.get(b"vary"), reply.get(b"clear-site-data")) == expected
+
+
+async def test_every_change_of_state_discards_prefetched_pages(
+    origin: Any, start_edge: Any
+) -> None:
+    site = read_site("""
+        predictive_delivery = true
+        key.cookies = ["theme"]
+        respond = [{ path = ["/fixed"], status = 204 }]
+    """)
+    image = b"Sec-Fetch-Dest: image"
+    origin.gives(b"/data", b"", CACHED + b", public")
+    origin.gives(b"/login", b"", b"Set-Cookie: sid=1")
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        for *sent, expected in (
+            (b"GET", b"/data", SCRIPT, b"Cookie: _ga=1", None),
+            (b"GET", b"/data", SCRIPT, b"Cookie: cart=1", DISCARD),
+            (b"GET", b"/data", SCRIPT, b"Cookie: theme=1", DISCARD),
+            (b"GET", b"/data", image, b"Cookie: theme=1", DISCARD),
+            (b"GET", b"/data", DOCUMENT, *SPECULATIVE, b"Cookie: theme=1", DISCARD),
+            (b"GET", b"/data", SCRIPT, b"Authorization: Bearer 1", DISCARD),
+            (b"GET", b"/data", DOCUMENT, SPECULATIVE[0], b"Cookie: cart=1", None),
+            (b"GET", b"/login", image, DISCARD),
+            (b"GET", b"/login", image, b"Cookie: banner=1", DISCARD),
+            (b"GET", b"/login", None),
+            (b"POST", b"/data", SCRIPT, DISCARD),
+            (b"DELETE", b"/fixed", SCRIPT, DISCARD),
+        ):
+            assert (await edge.request(*sent)).get(b"clear-site-data") == expected, sent
+        await cache_linked_pages(origin, edge)
+        assert await get_rules(edge, 1, b"/")
+        assert await get_rules(edge, 1, b"/", b"Cookie: theme=1") == {}
+
+
+async def test_clear_site_data_of_a_shield_is_not_stored(origin: Any, tmp_path: Path) -> None:
+    lines = (b"Content-Type: text/css", CACHED + b", public", b"Clear-Site-Data: " + DISCARD)
+    origin.gives(b"/a.css", b"", *lines)
+    rules = f'predictive_delivery = true\nshield = ["{origin.url}"]'
+    style = b"Sec-Fetch-Dest: style"
+    async with open_edge(tmp_path, "http://unused.test", rules) as edge:
+        first = await edge.get(b"/a.css", style, b"Cookie: sid=1")
+        hit = await edge.get(b"/a.css", style)
+    assert b"; hit" in hit.cache_status
+    assert (first.get(b"clear-site-data"), hit.get(b"clear-site-data")) == (DISCARD, None)
+
+
+async def test_response_times_omit_speculation_rules(origin: Any, edge: Any) -> None:
+    await cache_linked_pages(origin, edge)
+    await get_rules(edge, 1, b"/")
+    await poll_until(lambda: edge.service.stats()["status_class"][2] == 3)
+    stats = edge.service.stats()
+    assert sum(stats["hit_duration"]) + sum(stats["other_duration"]) == 2

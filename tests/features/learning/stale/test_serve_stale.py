@@ -1,0 +1,401 @@
+"""Tests that expired responses are served immediately, but only within the staleness budget."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from typing import TYPE_CHECKING, Any
+from unittest import mock
+
+import pytest
+
+from neuro.cli.ctl.policy_report import describe
+from neuro.config.sections.prediction import PredictionConfig
+from neuro.config.sites.rules import StaleRule, TtlRule
+from neuro.engine import cpu_budget
+from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.engine.http.dates import format_date
+from neuro.engine.settings import PredictionSettings, PrefetchParameters
+from neuro.features.learning.stale.fetch_report import FetchReport
+from tests.features.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget
+from tests.support.edge import Edge, run_edge
+from tests.support.explain import explain
+from tests.support.peer_cluster import run_cluster
+from tests.support.prefetch import request_many
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.site_toml import site
+from tests.support.waiting import DEADLINE_S, wait_for
+from tests.telemetry.samples import POLICY
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+ONE_IN = 10
+REVALIDATIONS = 40
+"""Unchanged revalidations after which the risk of one stale response fits any budget here."""
+
+
+class Page:
+    """A resource that is expired on arrival. Its origin responds when `gate` is open."""
+
+    def __init__(
+        self,
+        origin: ScriptedOrigin,
+        path: bytes,
+        control: bytes = b"max-age=10",
+        *,
+        has_tag: bool = True,
+        media_type: bytes = b"text/html",
+        is_old: bool = True,
+    ) -> None:
+        self.text = b"first"
+        self.status = b"200 OK"
+        self.gate = asyncio.Event()
+        self.gate.set()
+        self._has_tag = has_tag
+        self._lines = [b"Cache-Control: %b, stale-if-error=999" % control]
+        self._lines += [b"Age: 100"] * is_old
+        self._lines.append(b"Content-Type: " + media_type)
+        origin.on(path)(self._respond)
+
+    async def _respond(self, request: OriginRequest) -> None:
+        await self.gate.wait()
+        tag = b'"%b"' % self.text
+        date = b"Date: " + format_date(int(time.time()))
+        lines = [date, *self._lines, *([b"ETag: " + tag] if self._has_tag else [])]
+        if request.get(b"if-none-match") == tag and self.status == b"200 OK":
+            await request.respond(b"", *lines, status=b"304 Not Modified")
+        else:
+            await request.respond(self.text, *lines, status=self.status)
+
+
+async def settle(edge: Edge) -> None:
+    await wait_for(lambda: not edge.service.stats()["background_tasks"])
+    assert edge.service._dispatcher is not None
+    edge.service._dispatcher.poll_events()  # The reports of the finished fetches may still be queued.
+
+
+async def is_served_stale(edge: Edge, path: bytes, *lines: bytes) -> bool:
+    reply = await edge.get(path, *lines)
+    await settle(edge)
+    return STALE_DETAIL in reply.cache_status
+
+
+@contextlib.asynccontextmanager
+async def trusting(origin: ScriptedOrigin, **options: Any) -> AsyncIterator[Edge]:
+    """An edge with a full budget whose site has never changed."""
+    Page(origin, b"/steady")
+    async with run_edge(origin.url, **{"outdated_one_in": ONE_IN, **options}) as edge:
+        await fill_budget(edge, origin, 10 * ONE_IN)
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, b"/steady")
+        async with asyncio.timeout(DEADLINE_S):  # The engine ignores a decision that is late.
+            while not await is_served_stale(edge, b"/steady"):
+                pass
+        yield edge
+
+
+@pytest.mark.parametrize("has_tag", [True, False])
+async def test_stale_hit_is_immediate_and_revalidation_counts_outdated_responses(
+    origin: ScriptedOrigin, has_tag: bool
+) -> None:
+    page = Page(origin, b"/a", has_tag=has_tag)
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        before = count(edge)
+        assert explain(edge, b"/a")["decision"]["reason"] == "stale-by-budget"
+        assert await is_served_stale(edge, b"/a")
+        assert count(edge)["confirmed"] == before["confirmed"] + 1
+        assert count(edge)["requests"] >= 10 * ONE_IN + count(edge)["served_stale"] - 1
+        page.text = b"other"
+        page.gate.clear()
+        replies = [await edge.get(b"/a") for _ in range(3)]
+        assert [reply.body for reply in replies] == [b"first"] * 3
+        assert all(int(reply.get(b"age") or 0) >= 100 for reply in replies)
+        assert b"; ttl=-" in replies[0].cache_status
+        page.gate.set()
+        await wait_for(lambda: count(edge)["outdated"] == 3)
+        assert origin.counts[b"/a"] == 3
+        assert (await edge.get(b"/a")).body == b"other"
+
+
+@pytest.mark.extended
+async def test_charges_are_settled_although_a_flood_of_misses_is_only_sampled(
+    origin: ScriptedOrigin,
+) -> None:
+    page, targets = Page(origin, b"/a"), [b"/flood/%d" % number for number in range(1_500)]
+    for target in targets:
+        origin.gives(target, b"x", b"Cache-Control: max-age=600")
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        started_s = time.monotonic()
+        with mock.patch.object(FetchReport, "from_bytes", wraps=FetchReport.from_bytes) as reports:
+            await request_many(edge, "127.0.6.6", targets, 1)
+            await settle(edge)
+        assert reports.call_count <= 513 + 10 * (time.monotonic() - started_s)
+        for _ in range(20):
+            assert await is_served_stale(edge, b"/a")
+        page.status = b"410 Gone"
+        assert await is_served_stale(edge, b"/a")
+        assert (await edge.get(b"/a")).status == 410
+        tally = count(edge)
+        assert (tally["confirmed"], tally["outdated"]) == (tally["served_stale"] - 1, 1)
+
+
+async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        page.text = b"other"
+        page.gate.clear()
+        served_count = count(edge)["served_stale"]
+        crowd = [asyncio.create_task(edge.get(b"/a")) for _ in range(60)]
+        await wait_for(
+            lambda: (
+                count(edge)["served_stale"]
+                - served_count
+                + explain(edge, b"/a")["fetch"]["waiting"]
+                >= len(crowd) - 1  # One client may be fetching.
+            )
+        )
+        page.gate.set()
+        old = [reply.body for reply in await asyncio.gather(*crowd)].count(b"first")
+        await settle(edge)
+        assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
+
+
+@pytest.mark.slow
+async def test_decisions_continue_beyond_the_burst_of_the_engine(origin: ScriptedOrigin) -> None:
+    async with trusting(origin) as edge:
+        stale = [await is_served_stale(edge, b"/steady") for _ in range(800)]
+        assert sum(stale[-200:]) > 190
+
+
+async def test_decisions_are_the_last_work_that_the_cpu_budget_stops(
+    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cpu_budget, "monotonic", lambda: 1e9)
+    async with trusting(origin) as edge:
+        cpu = edge.service.access.cpu
+        while cpu.get_allowance().share > 0.1:
+            cpu.charge(0.01)
+        assert await is_served_stale(edge, b"/steady")
+        cpu.charge(1_000)
+        for target in (targets := [b"/steady?%d" % number for number in range(8)]):
+            await edge.get(target)
+        assert sum([await is_served_stale(edge, target) for target in targets]) < 2
+
+
+async def test_client_goes_to_the_origin_if_python_does_not_reply(
+    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.undo()  # This test needs the real timeout.
+    async with trusting(origin) as edge:
+        edge.service.queries.register("serve-stale", lambda _: None)
+        assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status
+
+
+async def test_origin_or_client_can_forbid_serving_stale(origin: ScriptedOrigin) -> None:
+    forced = TtlRule(path=("/forced*",), ttl_ms=10_000, mode="force")
+    ttl = (forced, TtlRule(path=("/graced",), ttl_ms=10_000, stale_if_error_ms=10_000))
+    stale = (StaleRule(path=("/cart/*",), outdated_max=0),)
+    kept_out = {
+        b"/must": b"max-age=10, must-revalidate",
+        b"/proxy": b"max-age=10, proxy-revalidate",
+        b"/no-cache": b"max-age=10, no-cache",
+        b"/shared": b"s-maxage=10",
+        b"/no-time": b"max-age=0",
+        b"/forced-private": b"private",
+        b"/forced-no-cache": b"no-cache",
+        b"/cart/1": b"max-age=10",
+        b"/x/..%2fcart/1": b"max-age=10",
+        b"/CART/1": b"max-age=10",
+    }
+    async with trusting(origin, rules=site(ttl=ttl, stale=stale)) as edge:
+        for path, control in {**kept_out, b"/graced": b"s-maxage=10"}.items():
+            Page(origin, path, control)
+            await edge.get(path)
+            assert await is_served_stale(edge, path) == (path not in kept_out), path
+        for line in (b"Cookie: session=1", b"Cache-Control: max-age=0", b"Pragma: no-cache"):
+            assert not await is_served_stale(edge, b"/steady", line), line
+        Page(origin, b"/public", b"public, max-age=10")
+        await edge.get(b"/public")
+        assert not await is_served_stale(edge, b"/public", b"Authorization: Basic YTpi")
+        assert await is_served_stale(edge, b"/steady", b"Cookie: _ga=1")
+
+
+async def test_a_rule_gives_a_budget_to_its_paths_alone(origin: ScriptedOrigin) -> None:
+    rules = site(stale=(StaleRule(path=("/steady", "/fresh"), outdated_max=ONE_IN),))
+    Page(origin, b"/other")
+    async with trusting(origin, rules=rules, outdated_one_in=0) as edge:
+        assert [await is_served_stale(edge, b"/other") for _ in range(3)] == [False] * 3
+
+
+@pytest.mark.parametrize("status", [b"404 Not Found", b"503 Service Unavailable"])
+async def test_next_client_waits_after_a_failed_revalidation(
+    origin: ScriptedOrigin, status: bytes
+) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        page.status = status
+        confirmed = count(edge)["confirmed"]
+        assert [await is_served_stale(edge, b"/a") for _ in range(2)] == [True, False]
+        assert count(edge)["confirmed"] == confirmed
+        assert count(edge)["outdated"] == status.startswith(b"404")
+
+
+async def test_object_known_to_be_gone_is_not_served_stale(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, b"/a")
+        page.status = b"410 Gone"
+        prefetch = edge.service.learning.make_fetcher(()).fetch(b"http://site.test/a")
+        assert prefetch is not None
+        await prefetch
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, b"/steady")
+        assert (await edge.get(b"/a")).status == 410
+
+
+def test_a_rule_without_paths_is_rejected() -> None:
+    errors = StaleRule(path=(), outdated_max=ONE_IN).find_condition_errors()
+    assert [key for key, _ in errors] == ["path"]
+
+
+@pytest.mark.parametrize("how", ["post", "purge"])
+async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
+    origin: ScriptedOrigin, how: str
+) -> None:
+    Page(origin, b"/image", media_type=b"image/png")
+    origin.gives(b"/comment", b"thanks")
+    async with trusting(origin) as edge:
+        await edge.get(b"/image")
+        if how == "post":
+            await edge.request(b"POST", b"/comment", body=b"hello")
+        else:
+            selector = Selector(SelectorKind.URL, b"http://site.test/edited")
+            edge.service.learning.stale_budget.record_purge(Purge(0, 0, False, "", (selector,)))
+        assert await is_served_stale(edge, b"/image")
+        assert [await is_served_stale(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_tag", [True, False])
+async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
+    origin: ScriptedOrigin, has_tag: bool
+) -> None:
+    Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
+    prediction = PredictionSettings(
+        PrefetchParameters(disabled=("refresh",)), PredictionConfig(next_pages=False)
+    )
+    async with run_edge(origin.url, prediction=prediction) as edge:
+        await fill_budget(edge, origin, 3_000, "projected")
+        async with asyncio.timeout(DEADLINE_S):
+            while count(edge, "projected")["served_stale"] < 50:
+                await wait_for(lambda: explain(edge, b"/a?99")["decision"]["reason"] != "fresh")
+                for number in range(100):
+                    assert STALE_DETAIL not in (await edge.get(b"/a?%d" % number)).cache_status
+        assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
+        state = POLICY | {"stale": edge.service.learning.stale_budget.describe()}
+    text = "\n".join(describe(state))
+    assert "site default: with a budget of 1/1000, " in text
+    assert '\n    [policy]\n    outdated_max = "1/1000"' in text
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("patient_peers")
+async def test_revalidation_by_a_peer_counts_as_unchanged(origin: ScriptedOrigin) -> None:
+    Page(origin, b"/a", b"max-age=2", is_old=False)
+    async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        edge = group[1].edge
+        await fill_budget(edge, origin, 10 * ONE_IN)
+        async with asyncio.timeout(DEADLINE_S):
+            while count(edge)["served_stale"] < 30:
+                await wait_for(lambda: explain(edge, b"/a?29")["decision"]["reason"] != "fresh")
+                for number in 2 * [*range(30)]:
+                    await is_served_stale(edge, b"/a?%d" % number)
+        await wait_for(lambda: count(edge)["confirmed"] == count(edge)["served_stale"])
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: ScriptedOrigin) -> None:
+    """It may have been purged softly, of which a copy has no mark."""
+    Page(origin, b"/steady")
+    page = Page(origin, b"/a", b"max-age=10, stale-while-revalidate=999")
+    async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        owner, edge = group[1].edge, group[2].edge
+        steady, path = find_own(group, edge, b"/steady"), find_own(group, owner, b"/a")
+        await fill_budget(edge, origin, 10 * ONE_IN)
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, steady)
+        assert await is_served_stale(edge, steady)
+        await owner.get(path)
+        page.gate.clear()
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, path)
+        copy = edge.slab.acquire(b"http://site.test" + path)
+        assert copy is not None
+        copy.refresh(copy.born, copy.expires, 0, copy.stale_if_error_s)
+        copy.release()
+        was_served_stale = await is_served_stale(edge, path)
+        page.gate.set()
+        assert not was_served_stale
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_budget_of_the_owner_covers_clients_of_a_peer(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/a")
+    async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        owner, edge = group[1].edge, group[2].edge
+        path = find_own(group, owner, b"/a")
+        await fill_budget(owner, origin, 10 * ONE_IN)
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(owner, path)
+        page.text = b"other"
+        assert (await edge.get(path)).body == b"first"
+        await settle(owner)
+        assert count(owner)["outdated"] == 1
+        page.text = b"third"
+        assert (await edge.get(path, b"Cookie: session=1")).body == b"third"
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_owner_without_clients_spends_the_tokens_of_a_peer(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/a")
+    async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        owner, edge = group[1].edge, group[2].edge
+        path = find_own(group, owner, b"/a")
+        await fill_budget(edge, origin, 10 * ONE_IN)
+        async with asyncio.timeout(DEADLINE_S):
+            while count(owner)["served_stale"] < REVALIDATIONS:
+                await edge.get(path)
+                await settle(owner)
+        assert count(owner)["requests"] < ONE_IN
+        page.text = b"other"
+        assert (await edge.get(path)).body == b"first"
+        await wait_for(lambda: count(owner)["outdated"] == 1)
+
+
+@pytest.mark.parametrize("control", [b"max-age=10", b"max-age=10, stale-while-revalidate=999"])
+async def test_browser_prefetch_is_served_stale_and_revalidates_the_normal_response(
+    origin: ScriptedOrigin, control: bytes
+) -> None:
+    page = Page(origin, b"/a", control)
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        page.text = b"other"
+        assert (await edge.get(b"/a", b"Sec-Purpose: prefetch")).body == b"first"
+        await wait_for(lambda: origin.counts[b"/a"] == 2)
+        await settle(edge)
+        assert origin.requests[-1].get(b"sec-purpose") is None
+        assert origin.requests[-1].get(b"if-none-match") == b'"first"'
+        assert edge.slab.acquire(b"http://site.test/a#") is None
+        assert (await edge.get(b"/a")).body == b"other"
+
+
+def find_own(group: Any, edge: Edge, path: bytes) -> bytes:
+    targets = (path + b"?%d" % number for number in range(99))
+    return next(target for target in targets if group.ranked(target)[0].edge is edge)

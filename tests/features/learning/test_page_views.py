@@ -1,0 +1,110 @@
+"""Tests of the page views without a wait and of the outdated ones."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.cli.ctl.page_view_report import describe
+from neuro.features.learning.page_views import COPIES_MAX, _Page, _SiteCounts
+from neuro.features.learning.stale.fetch_report import Finding
+from neuro.features.learning.stale.serve_stale import FetchedObject
+from neuro.features.learning.status.page_views import sum_by_site
+from tests.support.edge import run_edge
+from tests.support.peer_cluster import run_cluster
+from tests.support.waiting import wait_for
+from tests.telemetry.samples import CHECKS, PAGE_VIEWS
+
+if TYPE_CHECKING:
+    from tests.support.edge import Edge
+    from tests.support.scripted_origin import ScriptedOrigin
+
+BROWSER = b"User-Agent: Mozilla/5.0"
+HTML, FRESH = b"Content-Type: text/html", b"Cache-Control: max-age=9999"
+
+
+def count(edge: Edge) -> list[tuple[int, int, float | None]]:
+    rows = edge.service.learning.describe_page_views()
+    return [(row["views"], row["without_wait"], row["outdated"]) for row in rows]
+
+
+async def test_bots_prefetches_and_assets_are_not_page_views(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/", b"page", HTML, FRESH, b"Age: 60")
+    origin.gives(b"/last", b"page", HTML, FRESH)
+    origin.gives(b"/style", b"css", b"Content-Type: text/css", FRESH)
+    async with run_edge(origin.url) as edge:
+        for target in (b"/", b"/", b"/style", b"/style"):
+            await edge.get(target, BROWSER)
+        await edge.get(b"/", b"User-Agent: Googlebot")
+        await edge.get(b"/", BROWSER, b"Sec-Purpose: prefetch")
+        await edge.get(b"/last", BROWSER)
+        await wait_for(lambda: count(edge) == [(3, 1, None)])
+
+
+async def test_copy_from_a_peer_is_not_a_wait(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/", b"page", HTML, FRESH, b"Age: 60")
+    async with run_cluster(run_edge, origin.url, count=2) as cluster:
+        owner, other = (member.edge for member in cluster.ranked(b"/"))
+        await owner.get(b"/", BROWSER)
+        assert b"peer" in (await other.get(b"/", BROWSER)).cache_status
+        await wait_for(lambda: count(other) == [(1, 1, None)])
+
+
+async def test_stale_view_of_a_changed_page_is_outdated(origin: ScriptedOrigin) -> None:
+    lines = HTML, b"Cache-Control: max-age=10, stale-while-revalidate=9999", b"Age: 60"
+    origin.gives(b"/", b"<p>old</p>", *lines)
+    async with run_edge(origin.url, outdated_one_in=1_000) as edge:
+        await edge.get(b"/", BROWSER)
+        await wait_for(lambda: count(edge) == [(1, 0, 0)])
+        origin.gives(b"/", b"<p>new</p>", HTML, FRESH)
+        assert (await edge.get(b"/", BROWSER)).body == b"<p>old</p>"
+        await wait_for(lambda: count(edge) == [(2, 1, 1)])
+
+
+@pytest.mark.parametrize("is_record_late", [False, True])
+@pytest.mark.parametrize(
+    ("finding", "was_purged", "outdated"),
+    [(Finding.UNCHANGED, False, 0), (Finding.CHANGED, True, 1), (Finding.CHANGED, False, 5)],
+)
+def test_views_within_the_ttl_are_outdated_unless_they_precede_an_edit(
+    finding: Finding, was_purged: bool, outdated: int, is_record_late: bool
+) -> None:
+    page = _Page(_SiteCounts())
+    page.record_view(1_100, 1_000, 4, is_stale=False)  # After 1/4 of the time between the fetches.
+    page.record_view(1_300, 1_000, 4, is_stale=False)
+    page.record_view(1_402, 1_400, 9, is_stale=False)  # The new copy, during the comparison.
+    fetched = FetchedObject(b"", 0, finding, 1_000, 1_401, 1, False, True, was_purged=was_purged)
+    page.record_view(1_400, 0, not is_record_late, is_stale=True)
+    page.record_fetch(fetched, 1_400)
+    page.record_view(1_400, 0, is_record_late, is_stale=True)
+    assert page.site.outdated == outdated
+    for born_s in range(2_000, 2_010):
+        page.record_view(born_s, born_s, 1, is_stale=False)
+    assert len(page.hits) == COPIES_MAX
+
+
+def test_status_adds_up_the_nodes_and_shows_the_slowest() -> None:
+    checks = CHECKS | {"state": "paused", "edit_delay_s": 9, "sitemap": "pending"}
+    sites = sum_by_site([PAGE_VIEWS, PAGE_VIEWS | {"without_wait": 100, "checks": checks}])
+    assert [*describe({"sites": sites, "gaps": [{"node": 3, "error": "unreachable"}]})][1:] == [
+        "  site blog: 200 views, 95.0% without a wait",
+        "    outdated, estimated: 1.0 (0.50%)",
+        "    background checks: paused, 20 pages, 2 due",
+        "    origin time: 8.0 s in 40 requests, 120 s left",
+        "    edits: 2; pages were current 9.0 s after the last one",
+        "    sitemap: found. It lists 20 pages.",
+        "  node 3 is missing: unreachable",
+    ]
+
+
+def test_status_suggests_edit_paths_until_an_edit_is_counted() -> None:
+    for edits in (0, 1):
+        sites = sum_by_site([PAGE_VIEWS | {"checks": CHECKS | {"edits": edits}}])
+        text = "\n".join(describe({"sites": sites, "gaps": []}))
+        assert ("checks.edit_paths" in text) == (edits == 0)
+
+
+def test_status_uses_the_singular_for_one_view() -> None:
+    lines = describe({"sites": [PAGE_VIEWS | {"views": 1, "without_wait": 1}], "gaps": []})
+    assert "  site blog: 1 view, 100.0% without a wait" in lines

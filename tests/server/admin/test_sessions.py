@@ -1,0 +1,198 @@
+"""Authorization on the admin server: browser sessions and tokens."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import httpx
+import pytest
+
+from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
+from neuro.edge.api.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
+from neuro.engine.http.bearer_auth import Tokens
+from neuro.errors import ClusterChangeRejected
+from tests.support.admin_node import TOKEN
+from tests.support.http_client import make_http_client
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from tests.support.admin_node import Admin
+
+ACTION = {"X-NeuroCache-Action": "1"}
+PURGE = {"urls": ["http://a/"]}
+PURGE_TOKEN = "of-a-program-that-purges"
+with_purge_token = pytest.mark.parametrize(
+    "admin", [Tokens(own=TOKEN, for_purges=(PURGE_TOKEN,))], indirect=True, ids=["purge token"]
+)
+LAST_NODE = 1
+
+
+@pytest.fixture(autouse=True)
+def fake_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def call(_: object, op: str, **arguments: Any) -> dict[str, Any]:
+        if op == "transfer":
+            return {"leader": arguments["target"]}
+        if arguments["changes"][0]["node"] == LAST_NODE:
+            raise ClusterChangeRejected("the cluster would stop", reason="invalid_change")
+        raise ClusterChangeRejected("timed out", reason="outcome_unknown", is_certain=False)
+
+    monkeypatch.setattr(MembershipAdmin, "_call", call)
+
+
+@pytest.fixture
+async def browser(admin: Admin) -> AsyncIterator[httpx.AsyncClient]:
+    async with make_http_client(base_url=admin.url) as client:
+        yield client
+
+
+async def make_code(browser: httpx.AsyncClient, **options: Any) -> str:
+    headers = ACTION | {"Authorization": f"Bearer {TOKEN}"}
+    response = await browser.post("/api/v1/session/code", json=options, headers=headers)
+    assert response.status_code == 200
+    code: str = response.json()["code"]
+    return code
+
+
+async def test_a_link_opens_one_session_that_may_purge(browser: httpx.AsyncClient) -> None:
+    assert (await browser.post("/api/v1/session/code", headers=ACTION)).status_code == 403
+    assert (await browser.post("/api/v1/purge", json=PURGE, headers=ACTION)).status_code == 403
+    code = await make_code(browser)
+    opened = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
+    cookie = opened.headers["set-cookie"]
+    assert "HttpOnly" in cookie
+    assert "SameSite=strict" in cookie
+    assert "Path" not in cookie  # The path defaults to that of the API (RFC 6265 section 5.1.4).
+    proof = {"X-NeuroCache-Action": opened.json()["proof"]}
+    assert (await browser.get("/api/v1/session", headers=proof)).json()["can_purge"]
+    assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 200
+    again = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
+    assert (again.status_code, again.json()["code"]) == (403, "code_invalid")
+
+
+async def open_session(browser: httpx.AsyncClient, **options: Any) -> dict[str, str]:
+    """Log in and return the header that the dashboard sends with the cookie."""
+    code = await make_code(browser, **options)
+    opened = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
+    return {"X-NeuroCache-Action": opened.json()["proof"]}
+
+
+async def test_session_cannot_create_a_login_code(browser: httpx.AsyncClient) -> None:
+    proof = await open_session(browser)
+    assert (await browser.get("/api/v1/session", headers=proof)).json()["can_operate"]
+    assert (await browser.post("/api/v1/session/code", headers=proof)).status_code == 403
+
+
+@with_purge_token
+async def test_login_code_has_the_rights_of_the_token_and_not_of_the_session(
+    browser: httpx.AsyncClient,
+) -> None:
+    headers = await open_session(browser) | {"Authorization": f"Bearer {PURGE_TOKEN}"}
+    code = (await browser.post("/api/v1/session/code", headers=headers)).json()["code"]
+    opened = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
+    proof = {"X-NeuroCache-Action": opened.json()["proof"]}
+    assert not (await browser.get("/api/v1/session", headers=proof)).json()["can_operate"]
+
+
+async def test_the_cookie_alone_changes_nothing(browser: httpx.AsyncClient) -> None:
+    """A cross-site form sends the cookie, but not the header or the right `Origin`.
+
+    An application on another port of this host receives the cookie and can forge any header.
+    """
+    proof = await open_session(browser)
+    for headers in ({}, ACTION, proof | {"Origin": "http://evil.example"}):
+        assert (await browser.post("/api/v1/purge", json=PURGE, headers=headers)).status_code == 403
+    assert not (await browser.get("/api/v1/session", headers=ACTION)).json()["can_purge"]
+    browser.cookies.clear()
+    assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 403
+
+
+async def test_read_only_session_cannot_change_anything(browser: httpx.AsyncClient) -> None:
+    proof = await open_session(browser, read_only=True)
+    known = (await browser.get("/api/v1/session", headers=proof)).json()
+    assert (known["can_read"], known["can_purge"]) == (True, False)
+    assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 403
+    forget = {"url_prefix": "http://site.test/"}
+    response = await browser.post("/api/v1/prediction/forget", json=forget, headers=proof)
+    assert response.status_code == 403
+    headers = ACTION | {"Authorization": f"Bearer {TOKEN}"}
+    response = await browser.post("/api/v1/prediction/forget", json=forget, headers=headers)
+    assert response.json()["code"] == "prediction_off"
+
+
+@pytest.mark.parametrize("body", [b"[]", b"{", b"9" * 2_000])
+async def test_non_object_bodies_are_rejected(browser: httpx.AsyncClient, body: bytes) -> None:
+    headers = ACTION | {"Authorization": f"Bearer {TOKEN}"}
+    response = await browser.post("/api/v1/session/code", content=body, headers=headers)
+    assert response.status_code in (400, 413)
+    response = await browser.post("/api/v1/session", content=body, headers=ACTION)
+    assert response.status_code in (400, 413)
+
+
+def test_codes_and_sessions_end_and_are_bounded() -> None:
+    sessions = SessionStore()
+    late = sessions.create_code(0.0, may_purge=True)
+    assert sessions.open(late, CODE_TTL_S + 1) is None
+    first, *others = [sessions.create_code(0.0, may_purge=True) for _ in range(CODES_MAX + 1)]
+    assert sessions.open(first, 1.0) is None
+    halves = sessions.open(others[0], 1.0)
+    assert halves is not None
+    assert sessions.find(*halves, SESSION_TTL_S) is not None
+    assert sessions.find("".join(halves), "", SESSION_TTL_S) is None
+    assert sessions.find(*halves, SESSION_TTL_S + 2) is None
+    assert sessions.find("", "", 0.0) is None
+
+
+# -- Authorization and errors of cluster changes.
+
+
+async def post(admin: Admin, path: str, body: Any, token: str = TOKEN) -> httpx.Response:
+    headers = {"Authorization": f"Bearer {token}"}
+    async with make_http_client(base_url=admin.url) as client:
+        return await client.post(f"/api/v1/{path}", json=body, headers=headers)
+
+
+@with_purge_token
+async def test_purge_token_cannot_change_the_cluster(admin: Admin) -> None:
+    order = {"node": 2}
+    assert (await post(admin, "purge", {"all": True}, PURGE_TOKEN)).status_code == 200
+    for path in ("members/transfer", "members/remove", "drain"):
+        assert (await post(admin, path, order, PURGE_TOKEN)).status_code == 401
+    assert (await post(admin, "members/transfer", order)).json() == {"leader": 2}
+
+
+@with_purge_token
+async def test_purge_token_cannot_change_models(admin: Admin) -> None:
+    for path in ("models", "models/activate", "prediction/forget"):
+        assert (await post(admin, path, {}, PURGE_TOKEN)).status_code == 401, path
+        assert (await post(admin, path, {})).status_code != 401, path
+
+
+@with_purge_token
+async def test_purge_token_session_cannot_change_the_cluster(admin: Admin) -> None:
+    for token, status in ((PURGE_TOKEN, 401), (TOKEN, 200)):
+        code = (await post(admin, "session/code", {}, token)).json()["code"]
+        headers = {"X-NeuroCache-Action": "1"}
+        async with make_http_client(base_url=admin.url, headers=headers) as browser:
+            opened = await browser.post("/api/v1/session", json={"code": code})
+            browser.headers["X-NeuroCache-Action"] = opened.json()["proof"]
+            assert (await browser.get("/api/v1/session")).json()["can_purge"]
+            response = await browser.post("/api/v1/members/transfer", json={"node": 2})
+            assert response.status_code == status
+
+
+async def test_rejected_cluster_change_differs_from_unknown_outcome(admin: Admin) -> None:
+    refused = await post(admin, "members/remove", {"node": LAST_NODE})
+    assert (refused.status_code, refused.json()["code"]) == (409, "invalid_change")
+    unknown = await post(admin, "members/remove", {"node": 3})
+    assert (unknown.status_code, unknown.json()["code"]) == (503, "outcome_unknown")
+    for wrong in ({}, {"node": "2"}, {"node": 0}, {"node": True}):
+        assert (await post(admin, "members/remove", wrong)).status_code == 400
+
+
+async def test_drained_node_reports_not_ready(admin: Admin) -> None:
+    assert (await post(admin, "drain", {"drained": True})).json()["reasons"] == ["drained"]
+    assert (await admin.get("/readyz")).status_code == 503
+    assert (await post(admin, "drain", {"drained": False})).json()["ready"]
+    assert (await admin.get("/readyz")).status_code == 200
+    assert (await post(admin, "drain", {})).status_code == 400

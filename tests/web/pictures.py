@@ -1,0 +1,90 @@
+"""Regenerates the screenshots in docs/pictures from the demo, in about 4 minutes.
+
+python -m tests.web.pictures
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from tests.support.demo import RunningDemo, running_demo
+from tests.support.program import SOURCES
+from tests.support.repository import ROOT
+from tests.web import browser as web
+
+if TYPE_CHECKING:
+    from playwright.async_api import Page
+
+EDIT_S = 10
+TRAFFIC_S = 180
+"""The charts have one point per minute."""
+SHOW_DEFAULT_DIRECTORY = """(temporary) => {
+  const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+  for (let text; (text = texts.nextNode()); ) {
+    if (text.data.includes(temporary)) text.data = text.data.replace(temporary, "~/.local/state");
+  }
+}"""
+
+
+async def save(page: Page, name: str, last: str = "main > :last-child") -> None:
+    """Save the page down to the first element that matches `last`, or to the end of the window."""
+    await asyncio.sleep(web.SETTLE_S)
+    box = await page.locator(last).first.bounding_box()
+    assert box is not None
+    await page.set_viewport_size(
+        {"width": 1_440, "height": min(1_000, int(box["y"] + box["height"]) + 15)}
+    )
+    await page.screenshot(path=ROOT / "docs" / "pictures" / f"{name}.png")
+    await page.set_viewport_size({"width": 1_440, "height": 1_000})
+
+
+async def take_pictures(demo: RunningDemo) -> None:
+    async with web.open_browser() as browser:
+        editor = await browser.new_page()
+        await demo.type_headline(editor, "The pass is open")
+        await asyncio.sleep(EDIT_S)
+        await web.press(editor, "Save")
+        await asyncio.sleep(TRAFFIC_S - EDIT_S)
+        status = demo.read("status")
+        link = demo.paste(
+            f"{shlex.join(SOURCES)} ctl dashboard --admin {status['admin']['address']}"
+        )
+        page = await web.open_page(browser, link.strip())
+        await save(page, "overview", ".charts")
+        await web.navigate(page, "Learning")
+        await save(page, "learning", ".columns")
+        await web.navigate(page, "Traffic")
+        await asyncio.sleep(5)
+        await save(page, "traffic")
+
+        await web.navigate(page, "Sites")
+        await page.get_by_text("Add a site").click()
+        await page.get_by_role("textbox").nth(0).fill("www.example.org")
+        await page.get_by_role("textbox").nth(1).fill(status["origins"][0]["url"])
+        await page.get_by_role("radio", name="WordPress").check()
+        await save(page, "sites")
+
+        await web.navigate(page, "Configuration")
+        await page.get_by_role("textbox", name="Cluster configuration").press("Control+End")
+        await page.keyboard.insert_text('\n[[site.ttl]]\npath = ["/*.png"]\nttl = "30d"\n')
+        await page.get_by_label("Canary phase").select_option("10 minutes")
+        await page.get_by_role("button", name="Push to all nodes").click()
+        await page.get_by_role("progressbar").wait_for()
+        await page.evaluate("scrollTo(0, 0)")
+        await page.evaluate(SHOW_DEFAULT_DIRECTORY, demo.environment["XDG_STATE_HOME"])
+        await save(page, "configuration")
+
+        await page.goto(f"http://localhost:{demo.dashboard}/#/cluster")
+        demo.paste(demo.stop_leader)
+        await page.get_by_role("img", name=re.compile("is down")).wait_for()
+        await save(page, "cluster", ".terms")
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as state, running_demo(SOURCES, Path(state)) as started:
+        asyncio.run(take_pictures(started))

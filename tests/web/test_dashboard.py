@@ -1,0 +1,164 @@
+"""Browser test of the dashboard on one node with two sites: the selectors, explain and purge."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import signal
+from typing import TYPE_CHECKING
+
+import pytest
+from playwright.async_api import expect
+
+from neuro.cli.main import main
+from neuro.server.admin.cache_inspection_routes import TOP_COUNT
+from tests.support.node_process import DEADLINE_S, ServedNode, request, served
+from tests.support.recording_origin import RecordingOrigin
+from tests.support.revisions import running_origin, site_table
+from tests.web import browser as web
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from playwright.async_api import Locator, Page
+
+pytestmark = pytest.mark.slow
+
+SHOP = """[[site]]
+name = "shop"
+hosts = ["b.test", "www.b.test", "*.img.test"]
+origins = ["http://127.0.0.1:{port}"]
+"""
+SHOP_HOSTS = ("b.test", "www.b.test", "x.img.test")
+OTHER = "ab.test"  # contains the shop's first host as a substring
+
+
+@contextlib.contextmanager
+def two_sites(directory: Path) -> Iterator[tuple[ServedNode, RecordingOrigin]]:
+    """Yield the node and the shop's origin. The other site's URLs overflow the top list."""
+    with running_origin() as origin, running_origin() as shop:
+        text = site_table(origin, host=OTHER) + SHOP.format(port=shop.port)
+        (directory / "neurocache.toml").write_text(text)
+        with served(directory, "--no-cluster", "--set", "prediction.enabled=false") as node:
+            for host in SHOP_HOSTS * 2:
+                request(node.edge, "GET", "/page", headers={"Host": host})
+            for turn in range(3 * (TOP_COUNT + 1)):
+                request(node.edge, "GET", f"/b.test/{turn // 3}", headers={"Host": OTHER})
+            yield node, shop
+
+
+async def wait_for_shop(table: Locator) -> None:
+    """Wait until the table lists every host of the shop, and check that it omits the other site."""
+    for host in SHOP_HOSTS:
+        await table.get_by_role("link", name=f"{host}/page", exact=True).first.wait_for()
+    assert OTHER not in await table.inner_text()
+
+
+async def select_shop(page: Page) -> None:
+    requests, hit_ratio = (page.locator(".tiles > div > dd:not(.note)").nth(n) for n in (0, 1))
+    await page.get_by_text("No active alerts").wait_for()
+    await expect(requests).to_have_text("69")
+    await page.get_by_label("Time range").select_option("Last 5 minutes")
+    await expect(page.get_by_label("Site", exact=True)).to_be_enabled()
+    await page.get_by_label("Time range").select_option("Last 12 months")
+    await page.get_by_role("link", name="shop").click()
+    await expect(requests).to_have_text("6")
+    await expect(hit_ratio).to_have_text("50.0%")
+
+
+async def check_pages_of_shop(page: Page, shop: RecordingOrigin) -> None:
+    await web.navigate(page, "Origins")
+    origins = page.get_by_role("table", name="Origin health").get_by_role("rowheader")
+    await expect(origins).to_have_text([f"http://127.0.0.1:{shop.port}shop"])
+    await expect(page.get_by_label("Time range")).to_have_value("year")
+    await web.navigate(page, "Sites")
+    await page.get_by_role("link", name="All sites").click()
+    await page.get_by_role("table", name="2 sites").wait_for()
+    await page.get_by_label("Search").fill("IMG.test")
+    await expect(page.get_by_role("table", name="1 site")).to_contain_text("650.0%")
+    await page.get_by_role("link", name="shop").click()
+    await page.get_by_text("This node has no revisions").wait_for()
+    await web.navigate(page, "Learning")
+    await page.get_by_text("Prediction is disabled").wait_for()
+    await web.navigate(page, "Configuration")
+    await page.get_by_role("table", name="settings are set").get_by_text("b.test").first.wait_for()
+    await expect(page.get_by_label("Site", exact=True)).to_have_value("")
+    await web.navigate(page, "Cache")
+    await wait_for_shop(page.get_by_role("table", name="Recent misses"))
+    await page.get_by_role("link", name="Objects").click()
+    await wait_for_shop(page.get_by_role("table", name="3 objects"))
+    await wait_for_shop(page.get_by_role("table", name="Most requested objects"))
+    assert not await web.find_accessibility_violations(page)
+    await page.get_by_role("link", name="Purge").click()
+    await page.get_by_text("ctl purge --host 'b.test' --host 'www.b.test'").wait_for()
+    await page.get_by_text("Everything (all sites)").wait_for()
+
+
+async def explain_live_request(page: Page, node: ServedNode) -> None:
+    await web.navigate(page, "Traffic")
+    await page.get_by_label("Cache status").select_option("HIT")
+    await page.get_by_text("ctl log --site 'shop' --cache-status 'HIT'").wait_for()
+    log = page.get_by_role("table", name="Live requests")
+    async with asyncio.timeout(DEADLINE_S):
+        while await log.get_by_role("link", name="/page").count() < 2 * len(SHOP_HOSTS):
+            for host in (OTHER, *SHOP_HOSTS):  # the page may not be subscribed yet
+                request(node.edge, "GET", "/page", headers={"Host": host})
+            await asyncio.sleep(0.2)
+    await wait_for_shop(log)
+    await log.get_by_role("link", name="www.b.test/page").last.click()
+    await page.get_by_text("The cached response is fresh").wait_for()
+    await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as sent
+
+
+async def purge_after_login(page: Page, node: ServedNode, shop: RecordingOrigin) -> None:
+    await page.get_by_role("link", name="Purge this URL").click()
+    await expect(page.get_by_role("button", name="Dry run")).to_be_disabled()
+    url = page.url
+    await page.goto(web.make_login_link(node))
+    await page.get_by_role("heading", level=1, name="Overview").wait_for()
+    await page.wait_for_url("**/#/")
+    await page.goto(url)
+    await page.get_by_role("button", name="Dry run").click()
+    await page.get_by_role("button", name="Purge 1 object").click()
+    await page.get_by_text(re.compile("applied.*: 1 object")).wait_for()
+    count = shop.request_counts["/page"]
+    request(node.edge, "GET", "/page", headers={"Host": "www.b.test"})
+    assert shop.request_counts["/page"] == count + 1
+
+
+@pytest.mark.needs("chromium")
+async def test_the_selected_site_applies_to_every_page(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as (node, shop):
+        async with web.open_browser() as browser:
+            page = await web.open_page(browser, f"http://{node.admin}/")
+            errors = web.collect_errors(page)
+            await select_shop(page)
+            await check_pages_of_shop(page, shop)
+            await explain_live_request(page, node)
+            await purge_after_login(page, node, shop)
+
+            await web.navigate(page, "Cache")
+            await page.get_by_label("Site", exact=True).select_option(OTHER)
+            await page.get_by_role("link", name=f"{OTHER}/b.test/{TOP_COUNT}").first.wait_for()
+            await page.get_by_label("URL", exact=True).fill("/new")
+            await page.get_by_role("button", name="Explain").click()
+            await page.get_by_text(f"ctl explain 'http://{OTHER}/new'").wait_for()
+            assert not errors
+
+            command = [
+                "ctl",
+                "site",
+                "objects",
+                "--admin",
+                str(node.admin),
+                "--timeout",
+                "60s",
+                "--site",
+            ]
+            assert main([*command, "shop"]) == 0
+            assert main([*command, "b.test"]) != 0  # a host is not a site name
+
+            node.signal(signal.SIGKILL)
+            await page.get_by_text("disconnected").wait_for()
