@@ -8,6 +8,9 @@ Options are declared with `option_declaration.option`: node sections in `schema`
 `[[site]]` tables in `sites`. `value_types` parses single values, `load` merges the sources, and
 `validation` checks combinations. `revision` packages the cluster configuration, and
 `reference_docs` generates the reference page.
+
+`site_dependencies` finds the sites whose files are missing, `site_edits` edits one site's text, and
+`file_import` compares a node's file with the active revision.
 """
 
 from __future__ import annotations
