@@ -15,6 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
+from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import PredictionSettings
 from neuro.features.learning.actions.owner_relay import ITEMS_MAX, PATH, decode_message
 from tests.support.edge import run_edge
@@ -54,9 +55,8 @@ async def test_owner_prefetches_for_the_first_visitor_of_a_peer(origin: Scripted
         await wait_for(lambda: list_prefetched(origin) == [following, script])
         assert (await cluster[2].edge.get(following, AGENT)).body == b"next"
         assert origin.counts == {page: 1, following: 1, script: 1}
-        fetches = [
-            cluster[n].edge.service.prediction._learned.count_demand_fetches() for n in (1, 2)
-        ]
+        engines = [cluster[n].edge.service.engine for n in (1, 2)]
+        fetches = [LearnedValues(engine).count_demand_fetches() for engine in engines]
         assert fetches == [1, 0], "neither a prefetch nor a peer's response refills a budget"
 
 
