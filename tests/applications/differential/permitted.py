@@ -180,6 +180,11 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
     match difference:
         case ("target", _, str(direct), str(proxied)):
             return site.may_reduce(direct, proxied)
+        case ("background request", _, _, "HEAD"):
+            # A request that hides its client has the address of background requests.
+            rules = site.table.get("ttl", ())
+            overrides_private = any("private" in str(rule.get("cache_control")) for rule in rules)
+            return request.method == "HEAD" and overrides_private
         case ("request header", "cookie", str(direct), proxied):
             is_cached = request.is_read and "detail=rule" not in _get_cache_status(exchange)
             return is_cached and site.may_remove_cookies(direct, str(proxied or ""))
