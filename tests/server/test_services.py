@@ -182,7 +182,7 @@ def test_node_runs_without_the_packages_that_are_removed_from_the_assembly(tmp_p
     assembly = package / "server/assembly.py"
     lines = assembly.read_text().splitlines(keepends=True)
     for name, kind in ("advice", "Advice"), ("images", "Image"), ("dns", "Dns"):
-        shutil.rmtree(package / name)
+        shutil.rmtree(package / "features" / name)
         lines = [line for line in lines if f"{kind}Feature" not in line]
     assembly.write_text("".join(lines))
     code = (
