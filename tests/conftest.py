@@ -25,6 +25,7 @@ from tests.support.closable_loop import ClosableLoop
 from tests.support.node_process import NodeProcess
 from tests.support.programs import find_program, is_extended
 from tests.support.steady_loop import SteadyLoop
+from tests.support.virtual_loop import VirtualLoop
 
 settings.load_profile("free" if seeds.IS_FREE else "repeating")
 # The threads of torch spin while they wait for each other, which is very slow on shared cores.
@@ -150,6 +151,8 @@ def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Run edge tests on uvloop, as in production. Its sockets differ from asyncio's."""
+    if item.get_closest_marker("virtual_time"):
+        return {"virtual": VirtualLoop}
     if has_edge(item):
         return {"uvloop": ClosableLoop}
     return {"asyncio": SteadyLoop}
