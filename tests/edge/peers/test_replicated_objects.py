@@ -217,7 +217,8 @@ def test_single_node_brings_its_objects_into_a_cluster(tmp_path: Path) -> None:
         with served(tmp_path / "1", "--id", "1", *args) as alone:
             assert send(alone, "PUT", "early", b"content")[0] == 201
         with run_sharing_cluster(tmp_path, origin, "raft") as cluster:
-            wait_until(lambda: len(list_holders(cluster, "early")) == 2, "a second copy")
+            # A new node that has not yet seen the other one makes a copy too.
+            wait_until(lambda: len(list_holders(cluster, "early")) >= 2, "a second copy")
             assert {send(node, "GET", "early")[2] for node in cluster.nodes.values()} == {
                 b"content"
             }
