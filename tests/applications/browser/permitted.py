@@ -13,6 +13,8 @@ from tests.applications.browser.shop import REUSABLE_PAGE, STRICT_COOKIE, Receiv
 from tests.applications.browser.visitor import Observation
 from tests.applications.browser.visits import Visit
 
+IGNORED_COOKIE = "_ga=1"
+
 
 @dataclass(frozen=True)
 class Difference:
@@ -70,7 +72,18 @@ def _is_repetition(first: Received, repeated: Received, difference: Difference) 
         fetch_site=fetch_sites.get(first.fetch_site or "", first.fetch_site),
         referer=own + first.target if is_own else None,
     )
-    return repeated == first or (first.method == "GET" and repeated == expected)
+    if _is_forwarded(first, repeated):
+        return True
+    return first.method == "GET" and _is_forwarded(expected, repeated)
+
+
+def _is_forwarded(sent: Received, received: Received) -> bool:
+    """Whether the origin got a request unchanged, or a guest's GET without the ignored cookie."""
+    if received == sent:
+        return True
+    is_guest = not any(cookie.startswith(("session=", "cart=")) for cookie in sent.cookies)
+    filtered = sent._replace(cookies=sent.cookies - {IGNORED_COOKIE})
+    return sent.method == "GET" and is_guest and received == filtered
 
 
 def forms_without_a_pass(difference: Difference) -> bool:
@@ -139,6 +152,15 @@ def the_http_cache(difference: Difference) -> bool:
     return difference.member == "headings" and proxied == current
 
 
+def ignored_cookies(difference: Difference) -> bool:
+    direct, proxied = difference.direct.requests, difference.proxied.requests
+    return (
+        difference.member == "requests"
+        and len(direct) == len(proxied)
+        and all(map(_is_forwarded, direct, proxied))
+    )
+
+
 PERMITTED = (
     repeated_navigations,
     forms_without_a_pass,
@@ -148,4 +170,5 @@ PERMITTED = (
     cookies_set_by_scripts,
     the_page_that_installs_a_service_worker,
     the_http_cache,
+    ignored_cookies,
 )

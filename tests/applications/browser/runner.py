@@ -14,7 +14,12 @@ from pathlib import Path
 
 from playwright.async_api import Browser
 
-from tests.applications.browser.permitted import PERMITTED, Difference, repeated_navigations
+from tests.applications.browser.permitted import (
+    PERMITTED,
+    Difference,
+    ignored_cookies,
+    repeated_navigations,
+)
 from tests.applications.browser.proxies import run_proxy
 from tests.applications.browser.shop import PAGES, Shop
 from tests.applications.browser.visitor import Observation, Route, perform
@@ -101,7 +106,7 @@ class Comparison:
         if unlisted:
             step = f"step {len(earlier) + 1}, {visit.steps[len(earlier)]}: {sorted(proxied.events)}"
             self.failures.append("\n  ".join([str(visit), step, *unlisted]))
-        return not unlisted and rules <= {repeated_navigations}
+        return not unlisted and rules <= {repeated_navigations, ignored_cookies}
 
 
 @contextlib.asynccontextmanager
