@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import selectors
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -11,22 +10,12 @@ import msgpack
 import pytest
 
 from neuro.features.learning.checks.coordination import LEASE_S, UNREACHABLE_S, Coordination
+from tests.support.virtual_loop import START_S, VirtualLoop
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable
 
 NODES = (1, 2, 3)
-
-
-class SimulatedTime(selectors.SelectSelector):
-    """A selector that advances its clock instead of waiting."""
-
-    now_s = 0.0
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        assert timeout is not None, "all tasks are blocked"
-        self.now_s += timeout
-        return []
 
 
 class Exchange:
@@ -77,12 +66,11 @@ class SentCheck(NamedTuple):
     notice_count: int
 
 
-class Network(asyncio.SelectorEventLoop):
+class Network(VirtualLoop):
     """Three nodes and their event loop."""
 
     def __init__(self) -> None:
-        self.clock = SimulatedTime()
-        super().__init__(self.clock)
+        super().__init__()
         self.coordinator, self.unreachable = 1, 0
         self.lost_requests = self.lost_response = ""
         self.peers: dict[int, Any] = {node: Peers(self, node) for node in NODES}
@@ -92,19 +80,17 @@ class Network(asyncio.SelectorEventLoop):
             for node, peers in self.peers.items()
         }
 
-    def time(self) -> float:
-        return self.clock.now_s
-
     async def check(self, node: int, duration_s: float = 1, *, pauses: bool = False) -> SentCheck:
         def find_coordinator() -> int | None:
             return None if node == self.coordinator else self.coordinator
 
         async with self.nodes[node].lease("origin", find_coordinator):
-            start_s, notice_count = self.time(), len(self.notices)
+            start_s = self.time() - START_S
+            notice_count = len(self.notices)
             await asyncio.sleep(duration_s)
             if pauses:
                 self.nodes[node].notify("site", "paused", 10)
-            return SentCheck(start_s, self.time(), notice_count)
+            return SentCheck(start_s, self.time() - START_S, notice_count)
 
     def run(self, *checks: Awaitable[SentCheck]) -> list[SentCheck]:
         """Start the checks together, require that none overlap, and return them in order."""
