@@ -14,7 +14,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote, urljoin, urlsplit
 
-from selectolax.lexbor import LexborHTMLParser
+from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from neuro.edge.parsing.references import LINKS_MAX, SUBRESOURCES_MAX, URL_LENGTH_MAX, References
 from neuro.util.key_parts import split_key
@@ -49,18 +49,21 @@ def parse_markup(html: bytes) -> Markup:
     """Parse the start of a page as UTF-8."""
     tree = LexborHTMLParser(html.decode(errors="replace"), scripting=True)
     base = tree.css_first("base[href]")
-    targets = (
-        (each.attrs["href"] or "").partition("#")[0] for each in tree.css("a[href], area[href]")
-    )
+    targets = (_get_href(each).partition("#")[0] for each in tree.css("a[href], area[href]"))
     elements = tree.css('script[src], link[href], img[src]:not([loading="lazy" i])')
     return Markup(
-        (base.attrs["href"] or "") if base else "",
-        list(dict.fromkeys(targets))[: 2 * LINKS_MAX],  # Some lead to other hosts.
-        [
-            (each.tag or "", {name: value or "" for name, value in each.attributes.items()})
-            for each in elements[:ELEMENTS_MAX]
-        ],
+        base=_get_href(base) if base else "",
+        anchors=_take_distinct(targets, 2 * LINKS_MAX),  # Some lead to other hosts.
+        elements=[(each.tag or "", _get_attributes(each)) for each in elements[:ELEMENTS_MAX]],
     )
+
+
+def _get_href(element: LexborNode) -> str:
+    return element.attrs["href"] or ""
+
+
+def _get_attributes(element: LexborNode) -> dict[str, str]:
+    return {name: value or "" for name, value in element.attributes.items()}
 
 
 def find_references(url: str, link_headers: list[str], markup: Markup) -> References:
@@ -107,7 +110,8 @@ def _find_targets(
 ) -> Iterator[tuple[str, str]]:
     """Yield (base URL, unresolved reference) pairs in document order."""
     for value in link_headers:
-        yield from (("", target) for target in _find_links(value, relations))
+        for target in _find_links(value, relations):
+            yield "", target
     for tag, attributes in markup.elements:
         if tag == "link":
             if relations.intersection(attributes.get("rel", "").lower().split()):
@@ -117,12 +121,13 @@ def _find_targets(
 
 
 def _find_links(value: str, relations: frozenset[str]) -> list[str]:
-    return [
-        target
-        for target, parameters in _LINK.findall(value)
-        if (relation := _RELATIONS.search(parameters))
-        and relations.intersection(relation[1].lower().split())
-    ]
+    """Return the targets in a `Link` header that have one of the relations."""
+    targets = []
+    for target, parameters in _LINK.findall(value):
+        relation = _RELATIONS.search(parameters)
+        if relation and relations.intersection(relation[1].lower().split()):
+            targets.append(target)
+    return targets
 
 
 def _resolve(url: str, base: str, target: str) -> str:
@@ -134,7 +139,8 @@ def _resolve(url: str, base: str, target: str) -> str:
         own = urlsplit(url)
         origin = f"{own.scheme}://{own.netloc}"
         path = target.removeprefix(origin)
-        if (not base or path != target) and _PLAIN_PATH.fullmatch(path):
+        is_independent_of_base = not base or target.startswith(origin)
+        if is_independent_of_base and _PLAIN_PATH.fullmatch(path):
             return origin + path
         found = urlsplit(urljoin(urljoin(url, base), target))
     except ValueError:
@@ -142,4 +148,5 @@ def _resolve(url: str, base: str, target: str) -> str:
     if (found.scheme, found.netloc) != (own.scheme, own.netloc):
         return ""
     query = f"?{quote(found.query, safe=_QUERY_SAFE)}" if found.query else ""
-    return f"{origin}{quote(found.path or '/', safe=_PATH_SAFE)}{query}"
+    path = quote(found.path or "/", safe=_PATH_SAFE)
+    return origin + path + query

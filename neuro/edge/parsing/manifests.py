@@ -35,12 +35,18 @@ def read_manifest(url: str, text: bytes) -> list[list[str]]:
     try:
         if text.startswith(b"#EXTM3U"):
             chains = [_read_playlist(url, text.decode("latin-1"))]
+        elif _is_safe_xml(text):
+            chains = list(_read_dash(url, text.decode()))
         else:
-            chains = list(_read_dash(url, text.decode())) if _is_safe_xml(text) else []
+            return []
     except (ValueError, LookupError, ElementTree.ParseError):
         return []
     site = split_key(url).base + "/"
-    return [[one for one in chain if one == url or _may_follow(one, site)] for chain in chains]
+
+    def select_allowed(chain: list[str]) -> list[str]:
+        return [each for each in chain if each == url or _may_follow(each, site)]
+
+    return [select_allowed(chain) for chain in chains]
 
 
 def _is_safe_xml(text: bytes) -> bool:
@@ -61,18 +67,21 @@ def _is_short(url: str) -> bool:
 def _read_playlist(url: str, text: str) -> list[str]:
     if "#EXTINF" not in text:
         return []  # A master playlist, from which the player chooses.
-    # Live playback starts near the end. The last line may be truncated.
-    chain = [url] if "#EXT-X-ENDLIST" in text or "#EXT-X-PLAYLIST-TYPE:VOD" in text else []
-    for line in islice(text.split("\n")[:-1], 4 * SEGMENTS_MAX):
-        begin = _MAP.match(line)
-        target = begin[1] if begin else line.strip()
+    is_on_demand = "#EXT-X-ENDLIST" in text or "#EXT-X-PLAYLIST-TYPE:VOD" in text
+    # Live playback starts near the end, so the first segment does not follow the playlist.
+    chain = [url] if is_on_demand else []
+    complete_lines = text.split("\n")[:-1]  # The last line may be truncated.
+    for line in islice(complete_lines, 4 * SEGMENTS_MAX):
+        initialization = _MAP.match(line)
+        target = initialization[1] if initialization else line.strip()
         if target and not target.startswith("#") and len(chain) < SEGMENTS_MAX:
             chain.append(_join(url, target))
     return chain
 
 
 def _read_dash(url: str, text: str) -> Iterator[list[str]]:
-    root, left = ElementTree.fromstring(text), SEGMENTS_MAX  # noqa: S314 (it declares no entity)
+    root = ElementTree.fromstring(text)  # noqa: S314 (it declares no entity)
+    segments_left = SEGMENTS_MAX
     qualities = (
         (period, group, quality)
         for period in root.iterfind("{*}Period")
@@ -83,37 +92,49 @@ def _read_dash(url: str, text: str) -> Iterator[list[str]]:
         base = url
         for level in (root, period, group, quality):
             base = _join(base, (level.findtext("{*}BaseURL") or "").strip())
-        targets = filter(None, islice(_find_segments(group, quality), left // 2))
-        chain = list(takewhile(_is_short, (_join(base, target) for target in targets)))
-        left -= len(chain)
+        segments = islice(_find_segments(group, quality), segments_left // 2)
+        urls = (_join(base, target) for target in segments if target)
+        chain = list(takewhile(_is_short, urls))
+        segments_left -= len(chain)
         yield chain
 
 
 def _find_segments(group: ElementTree.Element, quality: ElementTree.Element) -> Iterator[str]:
     for each in quality.iterfind("{*}SegmentList/*"):
         yield each.get("sourceURL") or each.get("media") or ""
-    template = next((t for at in (quality, group) for t in at.iterfind("{*}SegmentTemplate")), None)
+    template = quality.find("{*}SegmentTemplate")
+    if template is None:
+        template = group.find("{*}SegmentTemplate")
     if template is None:
         return
     values = {"RepresentationID": quality.get("id", ""), "Bandwidth": quality.get("bandwidth", "")}
 
+    def substitute(identifier: re.Match[str]) -> str:
+        name, width = identifier.groups()
+        return values[name].zfill(int(width or 0))
+
     def fill(pattern: str) -> str:
-        short = pattern[:URL_LENGTH_MAX]
-        return _IDENTIFIER.sub(lambda found: values[found[1]].zfill(int(found[2] or 0)), short)
+        return _IDENTIFIER.sub(substitute, pattern[:URL_LENGTH_MAX])
 
     yield fill(template.get("initialization", ""))
-    for number, time in enumerate(_find_times(template), int(template.get("startNumber", "1"))):
-        values |= {"Number": str(number), "Time": str(time)}
+    first_number = int(template.get("startNumber", "1"))
+    for number, time in enumerate(_find_times(template), first_number):
+        values["Number"] = str(number)
+        values["Time"] = str(time)
         yield fill(template.get("media", ""))
 
 
 def _find_times(template: ElementTree.Element) -> Iterator[int]:
     """Yield each segment's start time. Without a timeline, assume the first segments exist."""
-    time, runs = 0, template.findall("{*}SegmentTimeline/{*}S")
-    yield from () if runs else range(_NUMBERED_FIRST)
+    runs = template.findall("{*}SegmentTimeline/{*}S")
+    if not runs:
+        yield from range(_NUMBERED_FIRST)
+        return
+    time = 0
     for run in runs:
         time = int(run.get("t", time))
-        for _ in range(max(0, int(run.get("r", "0"))) + 1):
+        repeat_count = max(0, int(run.get("r", "0")))
+        for _ in range(1 + repeat_count):
             yield time
             time += int(run.attrib["d"])
 
@@ -121,5 +142,8 @@ def _find_times(template: ElementTree.Element) -> Iterator[int]:
 def _join(base: str, target: str) -> str:
     """Resolve a URL, with a fast path for the plain names that fill most manifests."""
     if target and target[0] not in "/.?" and ":" not in target and "./" not in target:
-        return base.partition("?")[0].rpartition("/")[0] + "/" + target
-    return target if target.startswith(("http://", "https://")) else urljoin(base, target)
+        directory = base.partition("?")[0].rpartition("/")[0]
+        return f"{directory}/{target}"
+    if target.startswith(("http://", "https://")):
+        return target
+    return urljoin(base, target)

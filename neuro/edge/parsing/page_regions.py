@@ -22,7 +22,10 @@ DIFFERENCES_MAX: Final = 64
 NAME_LENGTH_MAX: Final = 100
 _DEPTH_MAX: Final = 64
 _TOKEN: Final = re.compile(
-    rb"(<!--(?:-?>|.*?(?:--!?>|\Z)))|<(/?)([a-zA-Z][\w-]{0,31})[^>]*>?|.[^<]*", re.DOTALL
+    rb"(?P<comment><!--(?:-?>|.*?(?:--!?>|\Z)))"
+    rb"|<(?P<slash>/?)(?P<tag>[a-zA-Z][\w-]{0,31})[^>]*>?"
+    rb"|.[^<]*",  # Text.
+    re.DOTALL,
 )
 # A part with digits is left out, because it is often generated.
 _LABEL: Final = re.compile(rb"""\s(?:name|class|id)=["']?([a-zA-Z_-]{1,40})(?![a-zA-Z0-9])""")
@@ -65,9 +68,48 @@ class _Region(NamedTuple):
     name: bytes
     is_hidden: bool = False
 
-    def enter(self, label: bytes, *, is_hidden: bool = False) -> _Region:
+    def make_child(self, label: bytes, *, is_hidden: bool = False) -> _Region:
         name = (self.name + b"/" + label)[-NAME_LENGTH_MAX:]
         return _Region(crc32(b"/" + label, self.number), name, is_hidden)
+
+
+_Token = tuple[_Region, bytes]
+
+
+class _OpenElements:
+    """The stack of elements that enclose the tokenizer's position."""
+
+    def __init__(self) -> None:
+        self._tags = [b""]
+        self._regions = [_Region(0, b"")]
+
+    @property
+    def region(self) -> _Region:
+        """The region of the innermost element."""
+        return self._regions[-1]
+
+    def open(self, tag: bytes, text: bytes) -> _Region:
+        """Apply a start tag, and return the region of its element."""
+        if tag == self._tags[-1] and tag in _OPTIONAL_END:
+            self._pop()
+        region = _make_element_region(self.region, tag, text)
+        has_content = tag not in _VOID and not text.endswith(b"/>")
+        if has_content and len(self._tags) < _DEPTH_MAX:
+            self._tags.append(tag)
+            self._regions.append(region)
+        return region
+
+    def close(self, tag: bytes) -> None:
+        """Apply an end tag, which also closes the elements inside. A stray one has no effect."""
+        if tag not in self._tags:
+            return
+        while self._tags[-1] != tag:
+            self._pop()
+        self._pop()
+
+    def _pop(self) -> None:
+        self._tags.pop()
+        self._regions.pop()
 
 
 def compare_pages(
@@ -78,92 +120,130 @@ def compare_pages(
     Raises:
         ValueError: A version is invalid or too large, too many regions differ, or some have moved.
     """
-    bodies = (data[:old_bytes], old_coding), (data[old_bytes:], new_coding)
-    pages = [decode_start(body, coding, PAGE_BYTES_MAX + 1) for body, coding in bodies]
-    if not all(0 < len(page) <= PAGE_BYTES_MAX for page in pages):
-        raise ValueError("a page is empty, invalid or too large")
-    if pages[0] == pages[1]:
-        return Comparison([], len(pages[0]))
-    tokens = [*map(_tokenize, pages)]
-    old, new = map(_group, tokens)
+    old_page = _decode_page(data[:old_bytes], old_coding)
+    new_page = _decode_page(data[old_bytes:], new_coding)
+    page_bytes = min(len(old_page), len(new_page))
+    if old_page == new_page:
+        return Comparison([], page_bytes)
+    old_tokens, new_tokens = _tokenize(old_page), _tokenize(new_page)
+    old, new = _group(old_tokens), _group(new_tokens)
     differing = {region for region in {*old, *new} if old[region] != new[region]}
-    old_rest, new_rest = ([token for token in each if token[0] not in differing] for each in tokens)
-    if len(differing) > DIFFERENCES_MAX or old_rest != new_rest:
+    has_moved = _exclude(old_tokens, differing) != _exclude(new_tokens, differing)
+    if len(differing) > DIFFERENCES_MAX or has_moved:
         raise ValueError("the structure has changed")
     differences = [_describe(region, old[region], new[region]) for region in sorted(differing)]
-    return Comparison(differences, min(map(len, pages)))
+    return Comparison(differences, page_bytes)
 
 
-def _tokenize(html: bytes) -> list[tuple[_Region, bytes]]:
-    tokens: list[tuple[_Region, bytes]] = []
-    tags, regions, at = [b""], [_Region(0, b"")], 0
+def _decode_page(body: bytes, coding: bytes | None) -> bytes:
+    page = decode_start(body, coding, PAGE_BYTES_MAX + 1)
+    if not 0 < len(page) <= PAGE_BYTES_MAX:
+        raise ValueError("a page is empty, invalid or too large")
+    return page
+
+
+def _tokenize(html: bytes) -> list[_Token]:
+    """Split a page into its comments, texts and tags, each with its region."""
+    tokens: list[_Token] = []
+    elements = _OpenElements()
+    at = 0
     while match := _TOKEN.match(html, at):
         if len(tokens) >= TOKENS_MAX:
             raise ValueError("a page has too many elements")
-        text, at, region, tag = match[0], match.end(), regions[-1], (match[3] or b"").lower()
-        if match[1]:
-            region = region.enter(b"#comment", is_hidden=True)
+        text = match[0]
+        tag = (match["tag"] or b"").lower()
+        at = match.end()
+        if match["comment"]:
+            tokens.append((elements.region.make_child(b"#comment", is_hidden=True), text))
+        elif text.isspace():
+            tokens.append((elements.region, text))
         elif not tag:
-            region = region if text.isspace() else region.enter(b"#text")
-        elif match[2]:
-            if tag in tags:
-                depth = len(tags) - 1 - tags[::-1].index(tag)
-                del tags[depth:], regions[depth:]
+            tokens.append((elements.region.make_child(b"#text"), text))
+        elif match["slash"]:
+            tokens.append((elements.region, text))
+            elements.close(tag)
         else:
-            if tag == tags[-1] and tag in _OPTIONAL_END:
-                del tags[-1], regions[-1]
-            region = _enter_element(regions[-1], tag, text)
-            if tag not in _VOID and not text.endswith(b"/>") and len(tags) < _DEPTH_MAX:
-                tags.append(tag)
-                regions.append(region)
-            if tag in _RAW_TEXT and (end := _RAW_TEXT[tag].search(html, at)) and end.start() > at:
-                tokens.append((region, text))
-                region, text, at = region.enter(b"#text"), html[at : end.start()], end.start()
-        tokens.append((region, text))
+            region = elements.open(tag, text)
+            tokens.append((region, text))
+            if raw_text := _read_raw_text(html, at, tag):
+                tokens.append((region.make_child(b"#text"), raw_text))
+                at += len(raw_text)
     return tokens
 
 
-def _enter_element(parent: _Region, tag: bytes, text: bytes) -> _Region:
+def _read_raw_text(html: bytes, at: int, tag: bytes) -> bytes:
+    """Return the content that starts at `at` if it is not markup, as in a script."""
+    if tag not in _RAW_TEXT:
+        return b""
+    end = _RAW_TEXT[tag].search(html, at)
+    return html[at : end.start()] if end else b""
+
+
+def _make_element_region(parent: _Region, tag: bytes, text: bytes) -> _Region:
     if tag == b"input" and _HIDDEN.search(text):
         name = _FIELD_NAME.search(text)
-        return parent.enter(b"input[%b]" % (name[1] if name else b""), is_hidden=True)
+        return parent.make_child(b"input[%b]" % (name[1] if name else b""), is_hidden=True)
     # The classes of these two name the page, which would keep pages from sharing regions.
     label = None if tag in (b"html", b"body") else _LABEL.search(text)
-    return parent.enter(tag + b"." + label[1] if label else tag)
+    return parent.make_child(tag + b"." + label[1] if label else tag)
 
 
-def _group(tokens: list[tuple[_Region, bytes]]) -> defaultdict[_Region, list[bytes]]:
+def _group(tokens: list[_Token]) -> defaultdict[_Region, list[bytes]]:
     groups = defaultdict[_Region, list[bytes]](list)
     for region, text in tokens:
         groups[region].append(text)
     return groups
 
 
-def _strip_common_ends(old: bytes, new: bytes) -> tuple[bytes, bytes]:
-    for _ in range(2):
-        length = len(os.path.commonprefix([old, new]))  # noqa: RUF071 (these are not paths)
-        old, new = old[length:][::-1], new[length:][::-1]
-    return old, new
+def _exclude(tokens: list[_Token], regions: set[_Region]) -> list[_Token]:
+    return [(region, text) for region, text in tokens if region not in regions]
 
 
-def _describe(region: _Region, *versions: list[bytes]) -> Difference:
-    old, new = (
-        [text for text in each if not (text.isspace() or text.startswith(b"</"))]
-        for each in versions
-    )
+def _describe(region: _Region, old_texts: list[bytes], new_texts: list[bytes]) -> Difference:
+    old, new = _select_content(old_texts), _select_content(new_texts)
     if len(old) == len(new):
-        pairs = [pair for pair in zip(old, new, strict=True) if pair[0] != pair[1]]
-        # MediaWiki has a request ID in a script that can exceed a tenth of a short page.
-        if _SCRIPT_TEXT.search(region.name):
-            pairs = [_strip_common_ends(*pair) for pair in pairs]
-        sides = [[max(pair, key=len) for pair in pairs]]
+        replaced = _list_replaced(region, old, new)
+        changed_count = len(replaced)
+        size_bytes = sum(map(len, replaced))
     else:
-        sides = [[*(Counter(a) - Counter(b)).elements()] for a, b in ((old, new), (new, old))]
+        removed, added = _subtract(old, new), _subtract(new, old)
+        changed_count = max(len(removed), len(added))
+        size_bytes = max(sum(map(len, removed)), sum(map(len, added)))
     return Difference(
-        region.number,
-        region.name.partition(b"/")[2].decode(),
-        region.is_hidden,
-        max(map(len, sides)),
-        max(len(old), len(new)),
-        max(sum(map(len, side)) for side in sides),
+        region=region.number,
+        name=region.name.partition(b"/")[2].decode(),
+        is_hidden=region.is_hidden,
+        changed_count=changed_count,
+        total_count=max(len(old), len(new)),
+        size_bytes=size_bytes,
     )
+
+
+def _select_content(texts: list[bytes]) -> list[bytes]:
+    """Return the texts that are neither white space nor end tags."""
+    return [text for text in texts if not text.isspace() and not text.startswith(b"</")]
+
+
+def _list_replaced(region: _Region, old: list[bytes], new: list[bytes]) -> list[bytes]:
+    """Compare two lists by position, and return the longer text of each pair that differs."""
+    pairs = [(before, after) for before, after in zip(old, new, strict=True) if before != after]
+    # MediaWiki has a request ID in a script that can exceed a tenth of a short page.
+    if _SCRIPT_TEXT.search(region.name):
+        pairs = [_strip_common_ends(before, after) for before, after in pairs]
+    return [max(pair, key=len) for pair in pairs]
+
+
+def _subtract(texts: list[bytes], others: list[bytes]) -> list[bytes]:
+    remaining = Counter(texts) - Counter(others)
+    return list(remaining.elements())
+
+
+def _strip_common_ends(old: bytes, new: bytes) -> tuple[bytes, bytes]:
+    start = _count_common_prefix(old, new)
+    old, new = old[start:], new[start:]
+    suffix_length = _count_common_prefix(old[::-1], new[::-1])
+    return old[: len(old) - suffix_length], new[: len(new) - suffix_length]
+
+
+def _count_common_prefix(old: bytes, new: bytes) -> int:
+    return len(os.path.commonprefix([old, new]))  # noqa: RUF071 (these are not paths)

@@ -111,7 +111,8 @@ class Parser(Service):
             WorkerUnavailable: The worker cannot start.
             ValueError: The input is invalid, or has ended the worker.
         """
-        header, cpu_s = msgpack.packb({"name": name, "arguments": arguments}), TASK_CPU_S_MAX[name]
+        header = msgpack.packb({"name": name, "arguments": arguments})
+        cpu_s = TASK_CPU_S_MAX[name]  # A task without a result is charged its limit.
         try:
             reply = await self._run_job(header, body)
             used_s, value = msgpack.unpackb(reply, max_array_len=_TASK_ITEMS_MAX, max_map_len=0)
@@ -122,7 +123,8 @@ class Parser(Service):
             value = "parsing exceeded the limit on time or memory"
         self._cpu.charge(cpu_s)
         if isinstance(value, str):
-            raise ValueError("".join(filter(str.isprintable, value[:_REASON_LENGTH_MAX])))
+            reason = "".join(filter(str.isprintable, value[:_REASON_LENGTH_MAX]))
+            raise ValueError(reason)
         return value
 
     async def wait_until_idle(self, timeout_s: float) -> bool:
@@ -146,7 +148,8 @@ class Parser(Service):
         while self._sites:
             site = next(iter(self._sites))
             self._sites.move_to_end(site)
-            job, found = self._take(site, deque.popleft), None
+            job = self._take(site, deque.popleft)
+            found = None
             try:
                 if self._may_parse(job):
                     found = await self._parse(job.document)
@@ -163,7 +166,8 @@ class Parser(Service):
         now_s = monotonic()
         retry_s = max(self._retry_s, self._failed.get(hash(job.document.body), 0))
         is_scarce = self._cpu.get_allowance(is_protected=True).is_scarce
-        return retry_s <= now_s < job.queued_s + QUEUE_TIMEOUT_S and not is_scarce
+        has_timed_out = now_s >= job.queued_s + QUEUE_TIMEOUT_S
+        return now_s >= retry_s and not has_timed_out and not is_scarce
 
     async def _parse(self, document: Document) -> References | None:
         url = document.url.partition("?")[0]
@@ -176,15 +180,18 @@ class Parser(Service):
             return None
         except (OSError, ValueError) as error:
             _log.warning("document not parsed", extra={"reason": str(error) or "timeout"})
-            self._failed[hash(document.body)] = monotonic() + RETRY_S
-            if len(self._failed) > FAILED_MAX:
-                self._failed.popitem(last=False)
+            self._record_failure(document)
             self._cpu.charge(CPU_S_MAX)
             async with self._worker_lock:
                 await self._worker.kill()
             return None
         self._cpu.charge(cpu_s)
         return found
+
+    def _record_failure(self, document: Document) -> None:
+        self._failed[hash(document.body)] = monotonic() + RETRY_S
+        if len(self._failed) > FAILED_MAX:
+            self._failed.popitem(last=False)
 
     async def _run_job(self, header: bytes, body: bytes) -> bytes:
         async with self._worker_lock:
@@ -194,7 +201,8 @@ class Parser(Service):
                 reply = await self._worker.run(header, body, JOB_TIMEOUT_S)
             except WorkerUnavailable as error:
                 _log.warning("parser worker unavailable", extra={"reason": str(error)})
-                self.error, self._retry_s = str(error), monotonic() + RETRY_S
+                self.error = str(error)
+                self._retry_s = monotonic() + RETRY_S
                 raise
             except asyncio.CancelledError:
                 await self._worker.kill()  # The next job would read the reply to this one.
@@ -208,7 +216,8 @@ class Parser(Service):
         job = pop(self._sites[site])
         self._account(site, -_count_bytes(job.document))
         if not self._sites[site]:
-            del self._sites[site], self._site_bytes[site]
+            del self._sites[site]
+            del self._site_bytes[site]
         return job
 
     def _account(self, site: str, size_bytes: int) -> None:
@@ -230,17 +239,22 @@ def decode_result(url: str, data: bytes) -> tuple[float, References]:
         is_local = len(each) <= URL_LENGTH_MAX and each.startswith(origin)
         return is_local and _PATH.fullmatch(each, len(origin)) is not None
 
+    def decode_chain(chain: Any) -> list[str]:
+        # An empty string stands for the document itself.
+        return [each or url for each in chain if each == "" or is_own(each)]
+
     try:
         cpu_s, links, subresources, chains = msgpack.unpackb(
             data, max_array_len=max(LINKS_MAX, SEGMENTS_MAX), max_map_len=0
         )
         if sum(map(len, chains)) > SEGMENTS_MAX:
             raise ValueError("too many segments")
-        return min(CPU_S_MAX, max(0.0, cpu_s)), References(
-            [*filter(is_own, links)],
-            [*filter(is_own, subresources[:SUBRESOURCES_MAX])],
-            [[each or url for each in chain if each == "" or is_own(each)] for chain in chains],
+        references = References(
+            links=[each for each in links if is_own(each)],
+            subresources=[each for each in subresources[:SUBRESOURCES_MAX] if is_own(each)],
+            chains=[decode_chain(chain) for chain in chains],
         )
+        return min(CPU_S_MAX, max(0.0, cpu_s)), references
     except (TypeError, AttributeError) as error:
         raise ValueError("malformed result") from error
 

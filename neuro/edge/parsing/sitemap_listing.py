@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.edge.parsing import robots
 from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.references import URL_LENGTH_MAX
-from neuro.edge.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, parse_sitemap
+from neuro.edge.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, Entry, parse_sitemap
 from neuro.util.url_encoding import encode_url
 
 if TYPE_CHECKING:
@@ -52,9 +52,14 @@ class FileEntries(NamedTuple):
 
 def split_url(url: bytes) -> Url | None:
     """Return the parts of an encoded HTTP URL, or None if it is invalid or too long."""
-    if len(url) > URL_LENGTH_MAX or (match := _URL.fullmatch(url)) is None:
+    if len(url) > URL_LENGTH_MAX:
         return None
-    scheme, host, port = match[1].lower(), match[2].lower(), match[3] or b""
+    match = _URL.fullmatch(url)
+    if match is None:
+        return None
+    scheme = match[1].lower()
+    host = match[2].lower()
+    port = match[3] or b""
     authority = host if port == _DEFAULT_PORTS[scheme] else host + port
     return Url(scheme + b"://" + authority, host, match[4] or b"/")
 
@@ -63,8 +68,10 @@ def list_robots(
     data: bytes, coding: bytes | None, hosts: Iterable[bytes], base: bytes
 ) -> FileEntries:
     """Return the sitemaps that robots.txt names. A relative URL refers to `base`."""
-    urls = _read_robots(data, coding).sitemaps
-    entries = ((base.decode() * url.startswith("/") + url, "", True) for url in urls)
+    entries = []
+    for url in _read_robots(data, coding).sitemaps:
+        absolute = base.decode() + url if url.startswith("/") else url
+        entries.append(Entry(absolute, is_sitemap=True))
     return _select(entries, set(hosts), robots.Robots(b""))
 
 
@@ -92,29 +99,48 @@ def _read_robots(data: bytes, coding: bytes | None) -> robots.Robots:
     return robots.Robots(decode_start(data, coding, robots.BYTES_MAX))
 
 
-def _select(
-    entries: Iterable[tuple[str, str, bool]], hosts: Container[bytes], rules: robots.Robots
-) -> FileEntries:
-    sitemaps, blocks, lines = list[bytes](), list[bytes](), list[bytes]()
-    foreign_base, size_bytes, is_truncated = b"", 0, False
-    for count, (text, lastmod, is_sitemap) in enumerate(entries):
-        if count == ENTRIES_MAX or len(sitemaps) == FILES_MAX or size_bytes > _BLOCKS_BYTES_MAX:
+def _select(entries: Iterable[Entry], hosts: Container[bytes], rules: robots.Robots) -> FileEntries:
+    """Return the entries that are on the site's hosts and may be requested, up to the limits."""
+    sitemaps: list[bytes] = []
+    blocks: list[bytes] = []
+    blocks_bytes = 0
+    lines: list[bytes] = []  # The pages of the next block.
+    foreign_base = b""
+    is_truncated = False
+    for count, entry in enumerate(entries):
+        if count == ENTRIES_MAX or len(sitemaps) == FILES_MAX or blocks_bytes > _BLOCKS_BYTES_MAX:
             is_truncated = True
             break
-        if len(text) > URL_LENGTH_MAX or (url := split_url(encode_url(text).encode())) is None:
+        url = _parse_url(entry.url)
+        if url is None:
             continue
         if url.host not in hosts:
             foreign_base = foreign_base or url.base
-        elif is_sitemap:
+        elif entry.is_sitemap:
             sitemaps.append(url.base + url.target)
-        elif not (b"?" in url.target or _DOT_SEGMENT.search(url.target)) and rules.allows(
-            url.target
-        ):
-            lines.append(b"%d %b%b" % (zlib.crc32(lastmod.encode()), url.base, url.target))
+        elif _may_request(url.target, rules):
+            lastmod_hash = zlib.crc32(entry.lastmod.encode())
+            lines.append(b"%d %b%b" % (lastmod_hash, url.base, url.target))
         if len(lines) == BLOCK_URLS:
-            blocks.append(zlib.compress(b"\n".join(lines), 3))
-            size_bytes += len(blocks[-1])
+            blocks.append(_compress_block(lines))
+            blocks_bytes += len(blocks[-1])
             lines.clear()
     if lines:
-        blocks.append(zlib.compress(b"\n".join(lines), 3))
+        blocks.append(_compress_block(lines))
     return FileEntries(sitemaps, blocks, foreign_base, is_truncated)
+
+
+def _parse_url(text: str) -> Url | None:
+    if len(text) > URL_LENGTH_MAX:
+        return None
+    return split_url(encode_url(text).encode())
+
+
+def _may_request(target: bytes, rules: robots.Robots) -> bool:
+    if b"?" in target or _DOT_SEGMENT.search(target):
+        return False
+    return rules.allows(target)
+
+
+def _compress_block(lines: list[bytes]) -> bytes:
+    return zlib.compress(b"\n".join(lines), level=3)

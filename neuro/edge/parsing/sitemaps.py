@@ -42,8 +42,10 @@ def parse_sitemap(data: bytes) -> Iterator[Entry]:
 
 
 def _parse_xml(data: bytes) -> Iterator[Entry]:
-    found, fields = list[Entry](), dict[str, str]()
-    path, text = list[str](), list[str]()
+    found: list[Entry] = []
+    path: list[str] = []  # The names of the open elements.
+    fields: dict[str, str] = {}  # Those of the current entry.
+    text: list[str] = []  # The pieces of the current element's text.
 
     def reject(*_: object) -> None:
         raise ValueError("not a sitemap: expected <urlset> or <sitemapindex>, without a DOCTYPE")
@@ -60,18 +62,21 @@ def _parse_xml(data: bytes) -> Iterator[Entry]:
                 fields[name] = "".join(text).strip()
             case [root, _]:
                 if "loc" in fields:
-                    found.append(Entry(fields["loc"], fields.get("lastmod", ""), root != "urlset"))
+                    is_sitemap = root != "urlset"
+                    found.append(Entry(fields["loc"], fields.get("lastmod", ""), is_sitemap))
                 fields.clear()
         path.pop()
 
     parser = expat.ParserCreate()
     parser.buffer_text = True
     parser.StartDoctypeDeclHandler = reject  # Its entities could expand without bound.
-    parser.StartElementHandler, parser.EndElementHandler = start, end
+    parser.StartElementHandler = start
+    parser.EndElementHandler = end
     parser.CharacterDataHandler = text.append
     for at in range(0, len(data), _STEP_BYTES):
+        is_last = at + _STEP_BYTES >= len(data)
         try:
-            parser.Parse(data[at : at + _STEP_BYTES], at + _STEP_BYTES >= len(data))
+            parser.Parse(data[at : at + _STEP_BYTES], is_last)
         except (expat.ExpatError, LookupError) as error:  # The latter is an unknown encoding.
             raise ValueError(f"expected an XML sitemap or a list of URLs ({error})") from error
         yield from found

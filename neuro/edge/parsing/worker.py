@@ -65,8 +65,11 @@ def _read_page(url: str, link_headers: tuple[bytes, ...], body: _Body) -> Refere
 
 @lru_cache(RECENT_MAX)
 def _read_manifest(url: str, body: _Body) -> References:
-    chains = [["" if each == url else each for each in c] for c in read_manifest(url, body.text)]
-    return References([], [], chains)
+    def blank_own_url(chain: list[str]) -> list[str]:
+        return ["" if each == url else each for each in chain]
+
+    chains = [blank_own_url(chain) for chain in read_manifest(url, body.text)]
+    return References(links=[], subresources=[], chains=chains)
 
 
 def _run_task(data: bytes, name: str, arguments: Any) -> bytes:
@@ -83,9 +86,14 @@ def _run_task(data: bytes, name: str, arguments: Any) -> bytes:
 
 
 def run_job(header: bytes, data: bytes) -> bytes:
-    """Parse one document. The kernel ends the process if that exceeds `CPU_S_MAX`."""
-    if isinstance(fields := msgpack.unpackb(header, use_list=False), dict):
+    """Parse one document, or run one task. The kernel ends the process at the CPU time limit."""
+    fields = msgpack.unpackb(header, use_list=False)
+    if isinstance(fields, dict):
         return _run_task(data, **fields)
+    return _parse_document(data, fields)
+
+
+def _parse_document(data: bytes, fields: Any) -> bytes:
     started_s = time.process_time()
     signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
     url, is_html, coding, link_headers = fields
