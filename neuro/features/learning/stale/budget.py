@@ -176,13 +176,15 @@ class StalenessState:
         self.learner = learner or Learner(DURATION)
         self.tables = ChangeTables()
         self.histories = RecordTable(_Rate, HISTORIES_MAX)
-        self._latency_s, self._latency_count = 0.0, 0
+        self._latency_s = 0.0
+        self._latency_count = 0
         self.last_tag_purge = (0, 0.0)
         """Its number and time. It may affect any site, so each budget reads it when it is used."""
 
     def record_tag_purge(self, now_s: float) -> None:
         """Record a purge that counts as an edit of every site."""
-        self.last_tag_purge = (self.last_tag_purge[0] + 1, now_s)
+        number, _ = self.last_tag_purge
+        self.last_tag_purge = (number + 1, now_s)
 
     def weigh_latency(self, latency_s: float) -> float:
         """Record an origin latency, and return its ratio to the node's mean, from 1/4 to 4."""
@@ -212,7 +214,9 @@ class StalenessBudget:
         self._suspicions = [_Suspicion() for _ in KINDS]
         self._purges, self._writes = _EditLimit(), _EditLimit()
         self._last_tag_purge = node.last_tag_purge
-        self._level = self._recent_income = self._paid_s = 0.0
+        self._level = 0.0
+        self._recent_income = 0.0
+        self._paid_s = 0.0
         self.one_in = PROJECTED_ONE_IN
         self.is_active = False
         self.tally = Tally()
@@ -223,17 +227,20 @@ class StalenessBudget:
         A new value starts with `CAPACITY_MIN` tokens and resets the counters, but keeps the learned
         change rates.
         """
-        if one_in != self.one_in * self.is_active:
-            self.one_in, self.is_active = one_in or PROJECTED_ONE_IN, one_in > 0
-            self._level = CAPACITY_MIN * self.is_active
-            self._recent_income = self._peer_level = self._peer_income = 0.0
-            self.peer_balances.clear()
-            self.tally = Tally()
+        if one_in == self._limit:
+            return
+        self.is_active = one_in > 0
+        self.one_in = one_in or PROJECTED_ONE_IN
+        self._level = CAPACITY_MIN if self.is_active else 0.0
+        self._recent_income = 0.0
+        self._peer_level = self._peer_income = 0.0
+        self.peer_balances.clear()
+        self.tally = Tally()
 
     @property
     def name(self) -> str:
         """The scope and the limit. Only budgets with the same name may exchange tokens."""
-        return f"{self._scope} 1/{self.one_in * self.is_active}"
+        return f"{self._scope} 1/{self._limit}"
 
     @property
     def can_pay(self) -> bool:
@@ -279,9 +286,8 @@ class StalenessBudget:
     def record_requests(self, count: float, now_s: float) -> None:
         """Refill the budget for `count` client requests."""
         income = count / self.one_in
-        self._recent_income = (
-            self._recent_income * exp(min(0.0, self._paid_s - now_s) / CAPACITY_WINDOW_S) + income
-        )
+        elapsed_s = max(0.0, now_s - self._paid_s)
+        self._recent_income = self._recent_income * exp(-elapsed_s / CAPACITY_WINDOW_S) + income
         self._paid_s = now_s
         self._level = min(self._capacity, self._level)
         self._refill(income)
@@ -336,7 +342,8 @@ class StalenessBudget:
             self.charge(waited)
         # Both policies are scored at the level that they saw, which does not depend on the result.
         # Without a client there was no decision, and the sample only serves for training.
-        level = self._level + self._peer_level + served_stale if served_stale or waited else 0
+        had_client = served_stale or waited
+        level = self._level + self._peer_level + served_stale if had_client else 0
         price = self._price(cached, now_s, level)
         self._settle(served_stale, is_changed=is_changed)
         age_s = now_s - cached.born_s
@@ -381,6 +388,11 @@ class StalenessBudget:
     # ------------------------------------------------------------- helpers
 
     @property
+    def _limit(self) -> int:
+        """The last argument of `set_limit`."""
+        return self.one_in if self.is_active else 0
+
+    @property
     def _capacity(self) -> float:
         return max(CAPACITY_MIN, self._recent_income + self._peer_income)
 
@@ -403,7 +415,8 @@ class StalenessBudget:
     def _observe(
         self, cached: CachedCopy, now_s: float, price: float, latency_s: float, *, is_changed: bool
     ) -> None:
-        learner, (features, prior) = self._node.learner, self._history.describe(cached, now_s)
+        learner = self._node.learner
+        features, prior = self._history.describe(cached, now_s)
         baseline_acts = self._find_risk(cached, now_s) < 1 / price
         choice = learner.decide(features, prior, price, baseline_acts=baseline_acts)
         benefit = self._node.weigh_latency(latency_s)
@@ -412,7 +425,7 @@ class StalenessBudget:
         learner.observe(
             choice._replace(price=1 / self.risk_max),
             0.0 if is_changed else benefit,
-            latency_s * self.is_active,
+            latency_s if self.is_active else 0.0,
         )
         self._history.record(cached, now_s, prior, is_changed=is_changed)
 
@@ -425,7 +438,8 @@ class StalenessBudget:
             return inf
         suspicion = self._suspicions[cached.kind]
         suspected_s = suspicion.since_s if suspicion.weight else suspicion.deployed_s
-        if cached.born_s <= suspected_s if cached.risk is None else cached.risk >= 1:
+        is_suspected = cached.born_s <= suspected_s if cached.risk is None else cached.risk >= 1
+        if is_suspected:
             return inf
         return max(1.0, self._capacity / level) / self.risk_max
 

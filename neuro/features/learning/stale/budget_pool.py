@@ -22,7 +22,7 @@ from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 
     from neuro.edge.peers.service import PeerService
     from neuro.engine.client_exchange import ClientExchange
@@ -49,11 +49,16 @@ def decode_balances(data: bytes) -> dict[str, Balance]:
     """Parse a peer's response. Raises `ValueError` if it is malformed."""
     try:
         balances = {name: Balance(*row) for name, row in msgpack.unpackb(data).items()}
-        if all(isfinite(value) and value >= 0 for each in balances.values() for value in each):
-            return balances
+        is_valid = all(_is_valid(balance) for balance in balances.values())
     except (TypeError, AttributeError) as error:
         raise ValueError("expected a map of balances") from error
-    raise ValueError("a balance is negative or is not a finite number")
+    if not is_valid:
+        raise ValueError("a balance is negative or is not a finite number")
+    return balances
+
+
+def _is_valid(balance: Balance) -> bool:
+    return all(isfinite(value) and value >= 0 for value in balance)
 
 
 class BudgetPool(Service):
@@ -84,7 +89,8 @@ class BudgetPool(Service):
         """Take tokens from peers. Call `on_done` once they arrive, or after `TRANSFER_WAIT_S`."""
         name = budget.name
         if (transfer := self._transfers.get(name)) is None:
-            transfer = self._transfers[name] = self._spawn(self._transfer(budget))
+            transfer = self._spawn(self._transfer(budget))
+            self._transfers[name] = transfer
             transfer.add_done_callback(lambda _: self._transfers.pop(name))
 
         async def wait() -> None:
@@ -94,24 +100,34 @@ class BudgetPool(Service):
         self._spawn(wait())
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        self._tasks.add(task := asyncio.create_task(work))
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     async def _run(self) -> None:
-        had_peers, last_state = False, None
+        """Poll the peers whenever the budgets or the peers have changed, and otherwise rarely."""
+        had_peers = False
+        last_state = None
         while (peers := self._peers) is not None:
             nodes = peers.list_peers() if self.budgets else {}
             self._idle_rounds_left -= 1
             if nodes or had_peers:
-                budgets = self.budgets.values()
-                own = [(b.name, b.tally.requests, b.get_balance().level) for b in budgets]
-                is_changed, last_state = (own, nodes) != last_state, (own, nodes)
-                if is_changed or self._idle_rounds_left < 0:
-                    await self._poll_all(nodes, _CHANGED if is_changed else "")
+                state = (self._summarize_budgets(), nodes)
+                if state != last_state:
+                    await self._poll_all(nodes, _CHANGED)
+                elif self._idle_rounds_left < 0:
+                    await self._poll_all(nodes, "")
+                last_state = state
             had_peers = bool(nodes)
             per_peer_s = max(1 / POLLS_PER_S_MAX, len(self.budgets) / BALANCES_PER_S_MAX)
             await sleep_until_tick(max(POLL_S, len(nodes) * per_peer_s))
+
+    def _summarize_budgets(self) -> list[tuple[str, float, float]]:
+        return [
+            (budget.name, budget.tally.requests, budget.get_balance().level)
+            for budget in self.budgets.values()
+        ]
 
     async def _poll_all(self, nodes: Collection[int], body: str) -> None:
         self._idle_rounds_left = IDLE_ROUNDS_MAX
@@ -122,7 +138,8 @@ class BudgetPool(Service):
         await asyncio.gather(*(self._poll(node, body) for node in nodes))
 
     async def _poll(self, node: int, body: str) -> None:
-        if not (balances := await self._request(node, body)):
+        balances = await self._request(node, body)
+        if not balances:
             self._idle_rounds_left = 0
         with self._cpu:
             for name, budget in self.budgets.items():
@@ -131,11 +148,13 @@ class BudgetPool(Service):
     async def _transfer(self, budget: StalenessBudget) -> None:
         """Take tokens from the peers that have most, until one stale response is covered."""
         self._idle_rounds_left = 0
-        name, known = budget.name, budget.peer_balances
-        for node, last in sorted(known.items(), key=lambda each: -each[1].level):
-            if budget.can_pay or not last.level:
+        name = budget.name
+        by_level = sorted(budget.peer_balances.items(), key=lambda each: -each[1].level)
+        for node, known in by_level:
+            if budget.can_pay or not known.level:
                 return
-            balance = (await self._request(node, name)).get(name)
+            balances = await self._request(node, name)
+            balance = balances.get(name)
             if budget.name != name:  # A reload has changed the limit.
                 return
             budget.set_peer_balance(node, balance)
@@ -145,7 +164,6 @@ class BudgetPool(Service):
         """Take tokens of the named budget, or read all balances. A failure returns none."""
         if (peers := self._peers) is None:
             return {}
-        data = bytearray()
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await peers.request(
@@ -154,9 +172,8 @@ class BudgetPool(Service):
                 if response is None:
                     return {}
                 with response:
-                    while len(data) <= MESSAGE_BYTES_MAX and (chunk := await response.read()):
-                        data += chunk
-            return decode_balances(bytes(data))
+                    data = await _read_limited(response.read)
+            return decode_balances(data)
         except (UpstreamError, TimeoutError, ValueError):
             return {}
 
@@ -165,10 +182,24 @@ class BudgetPool(Service):
         async for chunk in exchange.read_body():
             body = (body + chunk)[:MESSAGE_BYTES_MAX]
         with self._cpu:
-            if (name := body.decode(errors="replace")) == _CHANGED:
+            name = body.decode(errors="replace")
+            if name == _CHANGED:
                 self._idle_rounds_left = 0
             if name in ("", _CHANGED):
-                balances = {name: budget.get_balance() for name, budget in self.budgets.items()}
+                balances = {each: budget.get_balance() for each, budget in self.budgets.items()}
+            elif name in self.budgets:
+                balances = {name: self.budgets[name].withdraw()}
             else:
-                balances = {name: self.budgets[name].withdraw()} if name in self.budgets else {}
+                balances = {}
             exchange.send_bytes(200, Headers(), msgpack.packb(balances), outcome=Outcome.BYPASS)
+
+
+async def _read_limited(read: Callable[[], Awaitable[bytes]]) -> bytes:
+    """Read a body until it ends or exceeds `MESSAGE_BYTES_MAX`."""
+    data = bytearray()
+    while len(data) <= MESSAGE_BYTES_MAX:
+        chunk = await read()
+        if not chunk:
+            break
+        data += chunk
+    return bytes(data)

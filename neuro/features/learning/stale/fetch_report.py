@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from neuro.engine.abi_constants import PackedReader
+
+_STRING_COUNT: Final = 4
+"""The fields of `FetchReport` that are bytes. They follow all of its integers."""
 
 
 class Finding(IntEnum):
@@ -48,5 +51,6 @@ class FetchReport(NamedTuple):
     def from_bytes(cls, data: bytes) -> FetchReport:
         """Decode the payload of the engine's notification."""
         reader = PackedReader(data)
-        numbers = reader.read_integers(len(cls._fields) - 4)
-        return cls._make((*numbers, *(reader.read_bytes() for _ in range(4))))
+        numbers = reader.read_integers(len(cls._fields) - _STRING_COUNT)
+        strings = [reader.read_bytes() for _ in range(_STRING_COUNT)]
+        return cls._make((*numbers, *strings))

@@ -107,7 +107,10 @@ class PageComparer(Service):
     def __init__(
         self, slab: Slab, parser: Parser, cpu: CpuBudget, clock: Clock, data_dir: Path | None
     ) -> None:
-        self._slab, self._parser, self._cpu, self._clock = slab, parser, cpu, clock
+        self._slab = slab
+        self._parser = parser
+        self._cpu = cpu
+        self._clock = clock
         self._file = None if data_dir is None else data_dir / FILE_NAME
         self._sites: dict[int, VolatileRegions] = {}
         self._pages: OrderedDict[int, _LastComparison] = OrderedDict()
@@ -139,11 +142,15 @@ class PageComparer(Service):
 
     def list_ignored(self, key: bytes) -> list[str]:
         """Return the regions that were ignored when the bytes at a primary key last changed."""
-        return [*self._pages.get(hash(key), _LastComparison()).ignored_names]
+        last = self._pages.get(hash(key))
+        return [] if last is None else list(last.ignored_names)
 
     def _make_job(self, fetch: Fetch) -> _Job | None:
+        """Copy both versions for the worker, or return None if they cannot be compared now."""
         report = fetch.report
-        if self._queued_bytes > QUEUE_BYTES_MAX or not (pinned := self._slab.pin(report.handle)):
+        if self._queued_bytes > QUEUE_BYTES_MAX:
+            return None
+        if not (pinned := self._slab.pin(report.handle)):
             return None
         try:
             size_bytes = pinned.body_length or 0
@@ -151,14 +158,15 @@ class PageComparer(Service):
                 return None
             if not is_resident(pinned, 0, size_bytes):
                 return None
-            bodies, heads = report.body + pinned.read(), (report.header_lines, pinned.headers)
+            bodies = report.body + pinned.read()
+            new_header_lines = pinned.headers
         finally:
             pinned.release()
-        old, new = (Headers.from_bytes(each).combined(b"content-encoding") for each in heads)
-        if not (old or new or b"<" in bodies):  # Plain text has no regions.
+        old_coding, new_coding = _read_coding(report.header_lines), _read_coding(new_header_lines)
+        if not (old_coding or new_coding or b"<" in bodies):  # Plain text has no regions.
             return None
         fetch = fetch._replace(report=report._replace(header_lines=b"", body=b""))
-        return _Job(fetch, bodies, (len(report.body), old, new), monotonic())
+        return _Job(fetch, bodies, (len(report.body), old_coding, new_coding), monotonic())
 
     async def _run(self) -> None:
         while True:
@@ -181,17 +189,21 @@ class PageComparer(Service):
             return None
 
     def _conclude(self, fetch: Fetch, comparison: Comparison | None) -> None:
-        report, now_s = fetch.report, self._clock.wall_s()
+        """Learn from a comparison, if there is one, and pass on the fetch's final finding."""
+        report = fetch.report
+        now_s = self._clock.wall_s()
         first = self._first_renderings.pop(report.previous_handle, None)
         last = self._pages.get(hash(fetch.key))
         if last is not None and report.finding != Finding.UNKNOWN:
-            self._pages[hash(fetch.key)] = _LastComparison(
-                (), last.ignored_names * bool(comparison)
-            )
-        if not report.is_check and not (comparison and comparison.page_bytes):
+            names = () if comparison is None else last.ignored_names
+            self._pages[hash(fetch.key)] = _LastComparison(hidden_regions=(), ignored_names=names)
+        has_result = comparison is not None and comparison.page_bytes != 0
+        if not report.is_check and not has_result:
             fetch.on_compared(report, False)
             return
-        site, visible = self._open_site(zlib.crc32(fetch.site_title.encode())), list[int]()
+
+        site = self._open_site(zlib.crc32(fetch.site_title.encode()))
+        ignored: list[Difference] = []
         if comparison is not None:
             was_wrong = False
             if first is not None and self._is_pair(first.report, report):
@@ -199,21 +211,19 @@ class PageComparer(Service):
             elif last is not None:
                 site.learn_repeated(comparison, last.hidden_regions, now_s)
             ignored = site.list_ignored(comparison, now_s, includes_visible=fetch.has_checks)
-            visible = [each.region for each in ignored if not each.is_hidden]
             self._remember(fetch.key, comparison, ignored)
             is_changed = was_wrong or len(ignored) < len(comparison.differences)
             report = report._replace(finding=Finding.CHANGED if is_changed else Finding.UNCHANGED)
-        needs_second = False
-        is_second = first is not None and _find_gap_s(first.report, report) <= PAIR_GAP_S_MAX
-        if fetch.has_checks and _is_rendering(report) and report.handle and not is_second:
-            if comparison is not None:
-                needs_second = site.admit_test(comparison, now_s)
-            elif not report.previous_handle:
-                needs_second = site.admit_sample(fetch.key)
+
+        needs_second = _admit_second_rendering(site, fetch, comparison, first, now_s)
         if needs_second:
-            first = _FirstRendering(report, visible)
-            put_newest(self._first_renderings, report.handle, first, SITES_MAX)
+            self._record_first_rendering(report, ignored)
         fetch.on_compared(report, needs_second)
+
+    def _record_first_rendering(self, report: FetchReport, ignored: list[Difference]) -> None:
+        visible_regions = [each.region for each in ignored if not each.is_hidden]
+        first = _FirstRendering(report, visible_regions)
+        put_newest(self._first_renderings, report.handle, first, SITES_MAX)
 
     def _is_pair(self, first: FetchReport, second: FetchReport) -> bool:
         is_purged = second.is_purged or self._purged_s >= _find_start_s(first)
@@ -242,8 +252,9 @@ class PageComparer(Service):
                 if file.read(len(FORMAT)) != FORMAT:
                     return
                 data = file.read(SITES_MAX * REGIONS_MAX * _RECORD.size)
-            for site, region, *rest in _RECORD.iter_unpack(data):
-                put_newest(self._open_site(site).regions, region, Volatility(*rest), REGIONS_MAX)
+            for site_number, region, *volatility in _RECORD.iter_unpack(data):
+                site = self._open_site(site_number)
+                put_newest(site.regions, region, Volatility(*volatility), REGIONS_MAX)
         except (OSError, struct.error):
             return
         self._saved = FORMAT + data
@@ -273,17 +284,41 @@ def decode_comparison(value: Any) -> Comparison:
     """Validate the worker's result. Raises ValueError."""
     match value:
         case [list(rows), int(page_bytes)] if len(rows) <= DIFFERENCES_MAX:
-            return Comparison([*map(_decode_difference, rows)], page_bytes)
+            return Comparison([_decode_difference(row) for row in rows], page_bytes)
     raise ValueError("malformed result")
 
 
 def _decode_difference(row: Any) -> Difference:
     match row:
-        case [int(region), str(name), bool(), int(count), int(), int()] if (
-            region >> 32 == 0 and 0 <= count <= TOKENS_MAX and _NAME.fullmatch(name)
-        ):
-            return Difference(*row)
+        case [int(region), str(name), bool(), int(changed_count), int(), int()]:
+            is_in_range = 0 <= region < 1 << 32 and 0 <= changed_count <= TOKENS_MAX
+            if is_in_range and _NAME.fullmatch(name):
+                return Difference(*row)
     raise ValueError("malformed result")
+
+
+def _admit_second_rendering(
+    site: VolatileRegions,
+    fetch: Fetch,
+    comparison: Comparison | None,
+    first: _FirstRendering | None,
+    now_s: float,
+) -> bool:
+    """Decide whether a page is requested again at once, and charge the site's limits if so."""
+    report = fetch.report
+    if not (fetch.has_checks and _is_rendering(report) and report.handle):
+        return False
+    if first is not None and _find_gap_s(first.report, report) <= PAIR_GAP_S_MAX:
+        return False  # This is the second rendering.
+    if comparison is not None:
+        return site.admit_test(comparison, now_s)
+    if report.previous_handle:
+        return False
+    return site.admit_sample(fetch.key)
+
+
+def _read_coding(header_lines: bytes) -> bytes | None:
+    return Headers.from_bytes(header_lines).combined(b"content-encoding")
 
 
 def _is_rendering(report: FetchReport) -> bool:

@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.queries import Queries, Query
     from neuro.features.learning.ppo.agent import OnlineAgent
-    from neuro.features.learning.status.policy import Stale
+    from neuro.features.learning.status.policy import Stale, StaleBudget
     from neuro.native import Object, Slab
     from neuro.util.clock import Clock
 
@@ -128,6 +128,13 @@ class _PendingStale:
     """Whether clients must wait until a revalidation confirms the object."""
 
 
+class Coverage(NamedTuple):
+    """The budget that would pay for serving an object stale, and the object's birth time."""
+
+    budget: StalenessBudget
+    born_s: int
+
+
 class StaleRegistry:
     """Registry of a node's staleness budgets, which keeps them across configuration reloads."""
 
@@ -181,15 +188,16 @@ class StaleRegistry:
             rules: Pairs of path patterns and N, where 1 in N responses for those paths may be
                 outdated.
         """
-        known, budgets = self._budgets.get(title, {}), []
-        kept = self._budgets[title] = {}
+        known = self._budgets.get(title, {})
+        by_paths: dict[tuple[str, ...], StalenessBudget] = {}
+        self._budgets[title] = by_paths
+        budgets = []
         for paths, one_in in rules:
-            if paths not in kept:
-                kept[paths] = known.get(paths) or StalenessBudget(
-                    self.staleness, f"{title} {paths}"
-                )
-                kept[paths].set_limit(one_in)
-            budgets.append(kept[paths])
+            if paths not in by_paths:  # Of two rules with the same paths, the first sets the limit.
+                budget = known.get(paths) or StalenessBudget(self.staleness, f"{title} {paths}")
+                budget.set_limit(one_in)
+                by_paths[paths] = budget
+            budgets.append(by_paths[paths])
         if self._subscription is None:
             self._subscription = self._feed.subscribe(pick=self._count)
         return budgets
@@ -198,7 +206,8 @@ class StaleRegistry:
         """Drop the budgets of all sites except those with these titles."""
         self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
         budgets = (each for site in self._budgets.values() for each in site.values())
-        active = self.pool.budgets = {each.name: each for each in budgets if each.is_active}
+        active = {each.name: each for each in budgets if each.is_active}
+        self.pool.budgets = active
         self.staleness.learner.unused_reason = "" if active else "no site has a staleness budget"
 
     def find_site(self, key: bytes) -> SiteStaleness | None:
@@ -232,54 +241,62 @@ class StaleRegistry:
             self._comparer.record_purge()
         if purge.actor == EDIT_ACTOR:
             return  # It has marked every document that the edit may have changed.
-        is_anywhere = False
+        is_invalidation = purge.actor == INVALIDATION_ACTOR
         for selector in purge.selectors:
-            is_anywhere |= selector.kind is SelectorKind.TAG
             site = self.find_site(selector.text)
-            if site and not (site.has_checks and purge.actor == INVALIDATION_ACTOR):
+            if site and not (site.has_checks and is_invalidation):
                 site.record_edit(selector.urls(), is_purge=True)
-        if is_anywhere:
+        if any(selector.kind is SelectorKind.TAG for selector in purge.selectors):
             self.staleness.record_tag_purge(self.now_s)
 
     def describe(self) -> Stale:
         """Return the results of active budgets and the projections of inactive ones, as JSON."""
-        totals, rows = {True: Tally(), False: Tally()}, []
+        active, projected = Tally(), Tally()
+        rows: list[StaleBudget] = []
         for title, budgets in self._budgets.items():
             for number, (paths, budget) in enumerate(budgets.items(), 1):
-                if budget.is_active or not paths:
-                    totals[budget.is_active].add(budget.tally)
-                    rows.append((title, number if paths else 0, budget))
-        rows.sort(key=lambda row: (not row[2].is_active, -row[2].tally.served_stale))
+                if budget.is_active:
+                    active.add(budget.tally)
+                elif not paths:
+                    projected.add(budget.tally)
+                else:
+                    continue
+                rows.append(
+                    {
+                        "site": title,
+                        "rule": number if paths else 0,
+                        "is_active": budget.is_active,
+                        "one_in": budget.one_in,
+                        **budget.tally.describe(),
+                    }
+                )
+        rows.sort(key=lambda row: (not row["is_active"], -row["served_stale"]))
         return {
-            "active": totals[True].describe(),
-            "projected": totals[False].describe(),
+            "active": active.describe(),
+            "projected": projected.describe(),
             "projected_one_in": PROJECTED_ONE_IN,
-            "budgets": [
-                {
-                    "site": title,
-                    "rule": number,
-                    "is_active": budget.is_active,
-                    "one_in": budget.one_in,
-                    **budget.tally.describe(),
-                }
-                for title, number, budget in rows[:SHOWN_MAX]
-            ],
+            "budgets": rows[:SHOWN_MAX],
         }
 
     def _decide(self, query: Query, *, may_wait: bool = True) -> None:
+        """Reply whether an expired object may be served. An empty reply means that it may not."""
         with self._feed.cpu:
-            key, now_s = query.payload[1:], self.now_s
             is_bot = query.payload.startswith(b"1")
+            key = query.payload[1:]
+            now_s = self.now_s
             site = self.find_site(query.request.key) if self._is_sampled(key) else None
-            if site is None or (covered := site.find_coverage(key, now_s, is_bot=is_bot)) is None:
+            coverage = site.find_coverage(key, now_s, is_bot=is_bot) if site else None
+            if site is None or coverage is None:
                 query.reply()
-            elif covered[0].can_pay:
-                site.charge(key, *covered, is_for_peer=query.request.is_from_node)
+                return
+            budget, born_s = coverage
+            if budget.can_pay:
+                site.charge(key, budget, born_s, is_for_peer=query.request.is_from_node)
                 # A late refund could miss a response that has expired again by then.
-                may_batch = covered[0].has_spare_tokens and now_s - covered[1] > _SHORT_TTL_S
+                may_batch = budget.has_spare_tokens and now_s - born_s > _SHORT_TTL_S
                 query.reply(b"spare" if may_batch else b"scarce")
             elif may_wait:
-                self.pool.request_tokens(covered[0], partial(self._decide, query, may_wait=False))
+                self.pool.request_tokens(budget, partial(self._decide, query, may_wait=False))
             else:
                 query.reply()
 
@@ -293,7 +310,8 @@ class StaleRegistry:
             )
             if is_optional and not self._is_sampled(report.key):
                 return
-            if (site := self.find_site(key := query.request.key)) is not None:
+            key = query.request.key
+            if (site := self.find_site(key)) is not None:
                 apply = partial(self._apply_fetch, site, key)
                 self._comparer.submit(Fetch(site.title, site.has_checks, key, report, apply))
 
@@ -302,33 +320,41 @@ class StaleRegistry:
     ) -> None:
         was_served_stale = hash(report.key) in self.pending_stale and not report.is_check
         site.record_fetch(key, report)
-        is_first = not (report.key or report.is_check)
+        is_first = not report.key and not report.is_check  # No previous response was cached.
         if is_first and self._feed.cpu.get_allowance().is_scarce:
             return
         if not (site.is_active or site.has_checks):
             return
-        handle, is_changed = report.handle, report.finding == Finding.CHANGED
-        if handle and is_changed and site.has_checks and (pinned := self.slab.pin(handle)):
-            remove_other_variants(self.slab, pinned.key)
-            pinned.release()
-        if not handle and (pinned := self.slab.acquire(report.key, touch=False)):
-            handle = pinned.handle
-            pinned.release()
+        if site.has_checks and report.finding == Finding.CHANGED:
+            self._remove_other_variants(report.handle)
         fetched = FetchedObject(
-            key,
-            handle,
-            Finding(report.finding),
-            report.born_s,
-            self.to_unix_s(report.ended_us),
-            report.first_byte_us / _US_PER_S,
-            bool(report.is_from_peer),
-            bool(report.is_background),
-            needs_second_rendering,
+            key=key,
+            handle=report.handle or self._find_handle(report.key),
+            finding=Finding(report.finding),
+            previous_born_s=report.born_s,
+            ended_s=self.to_unix_s(report.ended_us),
+            latency_s=report.first_byte_us / _US_PER_S,
+            is_from_peer=bool(report.is_from_peer),
+            is_background=bool(report.is_background),
+            needs_second_rendering=needs_second_rendering,
             was_purged=bool(report.is_purged),
             was_served_stale=was_served_stale,
         )
         for listener in self.fetch_listeners:
             listener(fetched)
+
+    def _remove_other_variants(self, handle: int) -> None:
+        if handle and (pinned := self.slab.pin(handle)):
+            remove_other_variants(self.slab, pinned.key)
+            pinned.release()
+
+    def _find_handle(self, key: bytes) -> int:
+        """Return the handle of the object with this key, or 0."""
+        if not (pinned := self.slab.acquire(key, touch=False)):
+            return 0
+        handle = pinned.handle
+        pinned.release()
+        return handle
 
     def _is_sampled(self, key: bytes) -> bool:
         """Whether the CPU budget allows work on an object."""
@@ -336,7 +362,8 @@ class StaleRegistry:
         return hash(key) % _HASH_RANGE < share * _HASH_RANGE
 
     def _record_edit(self, query: Query) -> None:
-        if (site := self.find_site(query.request.key)) is not None and not site.has_checks:
+        site = self.find_site(query.request.key)
+        if site is not None and not site.has_checks:
             site.record_edit(query.payload.splitlines(), is_purge=False)
 
     def _count(self, block: bytes) -> bytes:
@@ -345,12 +372,14 @@ class StaleRegistry:
         Uncached and evicted objects are skipped. Stale objects are soon replaced, so
         `SiteStaleness.charge` counts those requests itself.
         """
-        count, now_s = len(block) // RECORD_BYTES, self.now_s
+        count = len(block) // RECORD_BYTES
+        now_s = self.now_s
         sample = self._work.sample(count, SAMPLED_MAX)
         for index in sample:
             *_, handle, _, _, outcome, _, _ = RECORD.unpack_from(block, index * RECORD_BYTES)
-            pinned = self.slab.pin(handle) if handle and outcome != Outcome.STALE else None
-            if pinned is not None:
+            if not handle or outcome == Outcome.STALE:
+                continue
+            if (pinned := self.slab.pin(handle)) is not None:
                 key = pinned.key
                 pinned.release()
                 with isolate_failure:
@@ -358,8 +387,9 @@ class StaleRegistry:
         return b""
 
     def _refill(self, key: bytes, request_count: float, now_s: float) -> None:
-        site_staleness = self.find_site(key)
-        if site_staleness is not None and (budget := site_staleness.find_budget(key)) is not None:
+        site = self.find_site(key)
+        budget = site.find_budget(key) if site else None
+        if budget is not None:
             budget.record_requests(request_count, now_s)
 
 
@@ -383,24 +413,22 @@ class SiteStaleness:
                 true if the node predicts, which checks also require.
         """
         self._registry = registry
-        self._title = config.title
         self._policy = policy
         self.title = config.title
         self.has_checks = should_project and config.has_checks
         """If so, only editors' requests count as edits, and not every unsafe request."""
         self._rules = ConditionList(config.stale, PathMode.BROAD)
-        rules = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
+        rules = [(rule.path, rule.outdated_max) for rule in config.stale]
+        rules.append(((), one_in))  # The site's default.
         # The recipes have such a rule, and matching it would double the cost of a decision.
-        self._is_unconditional = not config.stale or config.stale[0] == StaleRule(
-            outdated_max=config.stale[0].outdated_max
-        )
-        self.is_active = any(allowed for _, allowed in rules)
+        self._is_unconditional = not config.stale or _has_no_conditions(config.stale[0])
+        self.is_active = any(limit for _, limit in rules)
         self._budgets: list[StalenessBudget | None] = [None] * len(rules)
         if self.is_active or should_project:
-            pairs = zip(rules, registry.open(config.title, rules), strict=True)
-            self._budgets = [
-                each if limit_rule[1] or not limit_rule[0] else None for limit_rule, each in pairs
-            ]
+            budgets = registry.open(config.title, rules)
+            for index, (paths, limit) in enumerate(rules):
+                if limit or not paths:  # Without a limit, only the whole site is projected.
+                    self._budgets[index] = budgets[index]
 
     def find_budget(self, key: bytes) -> StalenessBudget | None:
         """Return the staleness budget of the first path rule that matches a key, or the site's
@@ -411,15 +439,17 @@ class SiteStaleness:
         if self._is_unconditional:
             return self._budgets[0]
         found = self._rules.find(make_anonymous_request(primary_of(key)))
-        if found is not None:
-            return self._budgets[found[0]] if found[1] else None
-        return self._budgets[-1]
+        if found is None:
+            return self._budgets[-1]
+        index, is_certain = found
+        return self._budgets[index] if is_certain else None
 
     def charge(
         self, key: bytes, budget: StalenessBudget, born_s: int, *, is_for_peer: bool
     ) -> None:
         """Charge for one stale response. `budget` and `born_s` are from `find_coverage`."""
-        self._track(key, born_s, budget).count += 1
+        pending = self._track(key, born_s, budget)
+        pending.count += 1
         if not is_for_peer:  # The peer counts the request for its own budget.
             budget.record_requests(1, self._registry.now_s)
         budget.charge()
@@ -430,10 +460,10 @@ class SiteStaleness:
         Args:
             keys: The affected cache keys. Empty if they are not known, as for a purge by tag.
         """
-        names: list[int | None] = [hash(key) for key in keys]
-        for name in names or [None]:
+        url_hashes: list[int | None] = [hash(key) for key in keys]
+        for url_hash in url_hashes or [None]:
             for budget in filter(None, self._budgets):
-                budget.record_edit(name, self._registry.now_s, is_purge=is_purge)
+                budget.record_edit(url_hash, self._registry.now_s, is_purge=is_purge)
 
     def record_fetch(self, primary_key: bytes, report: FetchReport) -> None:
         """Learn from a fetch whether the content had changed, and retain the response."""
@@ -443,22 +473,21 @@ class SiteStaleness:
             self._learn(budget, report)
         elif (pending := self._find_pending(report.key, report.born_s)) is not None:
             pending.is_withheld = True
-        if not report.handle or (pinned := self._registry.slab.pin(report.handle)) is None:
+        pinned = self._registry.slab.pin(report.handle) if report.handle else None
+        if pinned is None:
             return
         try:
             # A peer's stale response may have been soft-purged, which its copy does not show.
             if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
-                self._track(pinned.key, pinned.born, budget).is_withheld = True
+                self._withhold(pinned.key, pinned.born, budget)
             # The budget can serve an expired object only if the slab does not evict it first.
             if pinned.state == "live":
                 pinned.set_retained(budget.is_active and self._is_eligible(pinned))
         finally:
             pinned.release()
 
-    def find_coverage(
-        self, key: bytes, at_s: float, *, is_bot: bool = False
-    ) -> tuple[StalenessBudget, int] | None:
-        """Return the budget that would pay for serving an object stale, and its birth time."""
+    def find_coverage(self, key: bytes, at_s: float, *, is_bot: bool = False) -> Coverage | None:
+        """Return how an expired object could be served stale at `at_s`, or None if it cannot."""
         budget = self.find_budget(key) if self.is_active else None
         if budget is None or not budget.is_active:
             return None
@@ -467,16 +496,18 @@ class SiteStaleness:
         try:
             if at_s < pinned.expires or pinned.needs_revalidation or not self._is_eligible(pinned):
                 return None
-            born_s, cached = pinned.born, _read_cached_copy(pinned)
+            born_s = pinned.born
+            cached = _read_cached_copy(pinned)
             is_purged = bool(pinned.flags & SOFT_PURGED)
         finally:
             pinned.release()
         if is_bot and self.has_checks and cached.kind == PAGE:
             return None  # The budget is kept for people.
         cached = self._add_risk(key, cached, at_s, is_purged=is_purged)
-        if (pending := self._find_pending(key, born_s)) is not None and pending.is_withheld:
+        pending = self._find_pending(key, born_s)
+        if pending is not None and pending.is_withheld:
             return None
-        return (budget, born_s) if budget.may_serve_stale(cached, at_s) else None
+        return Coverage(budget, born_s) if budget.may_serve_stale(cached, at_s) else None
 
     def applies_to(self, pinned: Object) -> bool:
         """Whether an active budget could serve an object once it has expired."""
@@ -487,14 +518,21 @@ class SiteStaleness:
         self, key: bytes, cached: CachedCopy, at_s: float, *, is_purged: bool
     ) -> CachedCopy:
         """Add the estimate of the site's checks. Only they can clear a soft-purged page."""
-        if (plan := self._registry.plans.get(self._title)) is None:
+        if (plan := self._registry.plans.get(self.title)) is None:
             return cached._replace(risk=1.0) if is_purged else cached
         risk = plan.estimate_risk(primary_of(key), cached.born_s, at_s, is_invalidated=is_purged)
         return cached._replace(risk=risk)
 
     def _is_eligible(self, pinned: Object) -> bool:
-        times, digest = (pinned.born, pinned.expires), self._policy.rules_digest
-        stored = (pinned.status, pinned.flags, *times, pinned.headers, pinned.meta)
+        stored = (
+            pinned.status,
+            pinned.flags,
+            pinned.born,
+            pinned.expires,
+            pinned.headers,
+            pinned.meta,
+        )
+        digest = self._policy.rules_digest
         return bool(native.call_caching_rule("is_eligible_for_staleness_budget", stored, digest))
 
     def _find_pending(self, key: bytes, born_s: int) -> _PendingStale | None:
@@ -510,14 +548,22 @@ class SiteStaleness:
             table.popitem(last=False)
         return pending
 
+    def _withhold(self, key: bytes, born_s: int, budget: StalenessBudget) -> None:
+        """Let clients wait for an object until a revalidation confirms it."""
+        pending = self._track(key, born_s, budget)
+        pending.is_withheld = True
+
     def _learn(self, budget: StalenessBudget, report: FetchReport) -> None:
-        key, born_s, is_changed = report.key, report.born_s, report.finding == Finding.CHANGED
+        """Settle the stale responses of the previous copy, now that the fetch has a finding."""
+        key, born_s = report.key, report.born_s
+        is_changed = report.finding == Finding.CHANGED
         served_stale = 0
         if (pending := self._find_pending(key, born_s)) is not None:
-            served_stale = pending.count * (pending.tally is budget.tally)
             del self._registry.pending_stale[hash(key)]
+            if pending.tally is budget.tally:  # A new limit resets the tally.
+                served_stale = pending.count
         if is_changed and budget.is_active and (pending is not None or not report.handle):
-            self._track(key, born_s, budget).is_withheld = True
+            self._withhold(key, born_s, budget)
         cached = _make_cached_copy(
             key, report.content_type, born_s, report.expires_s, report.size_bytes
         )
@@ -527,10 +573,14 @@ class SiteStaleness:
             self._registry.clock.wall_s(),
             is_changed=is_changed,
             served_stale=served_stale,
-            waited=report.weight * report.has_waited,
+            waited=report.weight if report.has_waited else 0,
             latency_s=report.first_byte_us / _US_PER_S,
             checked_s=self._registry.to_unix_s(report.ended_us),
         )
+
+
+def _has_no_conditions(rule: StaleRule) -> bool:
+    return rule == StaleRule(outdated_max=rule.outdated_max)
 
 
 def _read_content_type(pinned: Object) -> bytes:
@@ -544,13 +594,14 @@ def _classify(content_type: bytes) -> int:
 
 
 def _read_cached_copy(pinned: Object) -> CachedCopy:
-    content_type, size_bytes = _read_content_type(pinned), pinned.body_length or 0
+    content_type = _read_content_type(pinned)
+    size_bytes = pinned.body_length or 0
     return _make_cached_copy(pinned.key, content_type, pinned.born, pinned.expires, size_bytes)
 
 
 def _make_cached_copy(
     key: bytes, content_type: bytes, born_s: int, expires_s: int, size_bytes: int
 ) -> CachedCopy:
-    key, kind = primary_of(key), _classify(content_type)
+    key = primary_of(key)
     pattern = url_pattern(target_of(key))
-    return CachedCopy(hash(key), kind, born_s, expires_s, pattern, size_bytes)
+    return CachedCopy(hash(key), _classify(content_type), born_s, expires_s, pattern, size_bytes)

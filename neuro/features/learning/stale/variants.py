@@ -16,8 +16,10 @@ def remove_other_variants(slab: Slab, key: bytes) -> None:
     primary = primary_of(key)
     others = [with_implicit_vary(primary), *_list_variants(slab, primary)]
     for other in others:
+        if other == key:
+            continue
         # Deleting an absent key would still write to the journal.
-        if other != key and (pinned := slab.acquire(other, touch=False)) is not None:
+        if (pinned := slab.acquire(other, touch=False)) is not None:
             pinned.release()
             slab.delete(other)
 
@@ -31,4 +33,5 @@ def _list_variants(slab: Slab, primary: bytes) -> list[bytes]:
         return []
     finally:
         pinned.release()
-    return [*filter(None, (variant_key(primary, meta.nonce, each) for each in meta.variants))]
+    keys = [variant_key(primary, meta.nonce, each) for each in meta.variants]
+    return [key for key in keys if key]

@@ -47,12 +47,22 @@ class Volatility(NamedTuple):
     is_confirmed: bool
 
 
+class _Tests(NamedTuple):
+    """The second renderings for a region that is not known to be volatile."""
+
+    done_count: int
+    next_s: float
+
+
+_NO_TESTS: Final = _Tests(done_count=0, next_s=0.0)
+
+
 class VolatileRegions:
     """The volatile regions of one site. Times are in Unix seconds."""
 
     def __init__(self) -> None:
         self.regions: dict[int, Volatility] = {}
-        self._tested: dict[int, tuple[int, float]] = {}  # The number of tests, and the next time.
+        self._tested: dict[int, _Tests] = {}
         self._samples = Counter[int]()
         self._tests_repaid_s = 0.0
 
@@ -79,19 +89,22 @@ class VolatileRegions:
         Args:
             tested: The regions that were ignored in the first rendering.
         """
-        is_small, was_wrong = _is_small(comparison.differences, comparison), False
+        is_small = _is_small(comparison.differences, comparison)
         for each in comparison.differences:
             if is_small or each.is_hidden:
                 self._add(each, now_s, may_widen=True)
-        for region in set(tested).difference(each.region for each in comparison.differences):
+        differing = {each.region for each in comparison.differences}
+        was_wrong = False
+        for region in set(tested) - differing:
             if self._is_due(region, now_s):
-                was_wrong |= not self.regions.pop(region).is_confirmed
+                forgotten = self.regions.pop(region)
+                if not forgotten.is_confirmed:
+                    was_wrong = True
         return was_wrong
 
     def admit_sample(self, key: bytes) -> bool:
         """Decide whether a page gets a second rendering as one of the first of its section."""
-        segments = split_key(key).target.rstrip(b"/").split(b"/")[1:]
-        section = hash((len(segments), _DIGITS.sub(b"0", b"".join(segments[:-1][:1]))))
+        section = _hash_section(key)
         if self._samples[section] >= SAMPLES_PER_SECTION or self._samples.total() >= SAMPLES_MAX:
             return False
         self._samples[section] += 1
@@ -102,22 +115,33 @@ class VolatileRegions:
         repaid_s = max(self._tests_repaid_s, now_s) + TEST_INTERVAL_S
         if repaid_s > now_s + TESTS_BURST * TEST_INTERVAL_S:
             return False
-        unknown = [each for each in comparison.differences if not self._covers(each, now_s)]
-        untested = [
-            each.region
-            for each in (unknown if _is_small(unknown, comparison) else ())
-            if self._tested.get(each.region, (0, 0.0))[1] <= now_s
-        ]
-        visible = (each for each in comparison.differences if not each.is_hidden)
-        if not untested and not any(
-            self._covers(each, now_s) and self._is_due(each.region, now_s) for each in visible
-        ):
+        untested = self._list_untested(comparison, now_s)
+        if not untested and not self._needs_retest(comparison, now_s):
             return False
         for region in untested:
-            count = min(self._tested.get(region, (0,))[0], len(_BACKOFF_S) - 1)
-            put_newest(self._tested, region, (count + 1, now_s + _BACKOFF_S[count]), _TESTED_MAX)
+            self._record_test(region, now_s)
         self._tests_repaid_s = repaid_s
         return True
+
+    def _list_untested(self, comparison: Comparison, now_s: float) -> list[int]:
+        """Return the differing regions that may be volatile, and whose tests are not paused."""
+        unknown = [each for each in comparison.differences if not self._covers(each, now_s)]
+        if not _is_small(unknown, comparison):
+            return []
+        regions = [each.region for each in unknown]
+        return [each for each in regions if self._tested.get(each, _NO_TESTS).next_s <= now_s]
+
+    def _needs_retest(self, comparison: Comparison, now_s: float) -> bool:
+        """Whether a visible difference is in a volatile region whose next test is due."""
+        return any(
+            not each.is_hidden and self._covers(each, now_s) and self._is_due(each.region, now_s)
+            for each in comparison.differences
+        )
+
+    def _record_test(self, region: int, now_s: float) -> None:
+        count = min(self._tested.get(region, _NO_TESTS).done_count, len(_BACKOFF_S) - 1)
+        tests = _Tests(done_count=count + 1, next_s=now_s + _BACKOFF_S[count])
+        put_newest(self._tested, region, tests, _TESTED_MAX)
 
     def _find(self, region: int, now_s: float) -> Volatility | None:
         known = self.regions.get(region)
@@ -134,11 +158,14 @@ class VolatileRegions:
     def _add(self, difference: Difference, now_s: float, *, may_widen: bool) -> None:
         count = difference.changed_count
         if 2 * count > difference.total_count:
-            count = TOKENS_MAX
+            count = TOKENS_MAX  # Most of the region differs, so all of it may.
         if (known := self._find(difference.region, now_s)) is not None:
-            if not may_widen and not self._covers(difference, now_s):
+            if may_widen:
+                count = max(count, known.changed_count_max)
+            elif self._covers(difference, now_s):
+                count = known.changed_count_max
+            else:
                 return
-            count = max(count * may_widen, known.changed_count_max)
         volatility = Volatility(count, now_s, is_confirmed=known is not None)
         put_newest(self.regions, difference.region, volatility, REGIONS_MAX)
         self._tested.pop(difference.region, None)
@@ -150,6 +177,13 @@ def put_newest(table: dict[_Key, _Value], key: _Key, value: _Value, count_max: i
     table[key] = value
     if len(table) > count_max:
         del table[next(iter(table))]
+
+
+def _hash_section(key: bytes) -> int:
+    """Identify a page's section by its depth and its top directory, whatever their numbers."""
+    segments = split_key(key).target.rstrip(b"/").split(b"/")[1:]
+    top_directory = segments[0] if len(segments) > 1 else b""
+    return hash((len(segments), _DIGITS.sub(b"0", top_directory)))
 
 
 def _is_small(differences: list[Difference], comparison: Comparison) -> bool:
