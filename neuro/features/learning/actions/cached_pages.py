@@ -61,7 +61,9 @@ class CachedPages:
         self._results: OrderedDict[tuple[bytes, int], CachedPage] = OrderedDict()
         self._headers: Headers | None = None
         self._variant = 0
-        self._now_s = self._reused_after_s = self._purged_s = 0.0
+        self._now_s = 0.0
+        self._reused_after_s = 0.0
+        self._purged_s = 0.0
 
     def begin_batch(self, now_s: float, *, is_busy: bool) -> None:
         """Set the Unix time of the next lookups, and whether they may reuse recent ones."""
@@ -85,16 +87,27 @@ class CachedPages:
             may_be_stale: Whether to return an expired page too.
         """
         if headers is not self._headers:
-            self._headers, self._variant = headers, hash(headers)
+            self._headers = headers
+            self._variant = hash(headers)
         page = self._results.get((key, self._variant))
-        if page is None or not self._reused_after_s < page.checked_s <= self._now_s:
-            if (primary := self._slab.acquire(key, touch=False)) is None:
-                return None
-            primary.release()
-            if page is None or page.primary_handle != primary.handle or not self._update(page):
-                page = self._run_dry(key, headers, primary.handle)
-        is_usable = page and page.reference and (page.is_hit or (may_be_stale and page.is_expired))
+        is_recent = page is not None and self._reused_after_s < page.checked_s <= self._now_s
+        if not is_recent:
+            page = self._check(key, headers, page)
+        if page is None or not page.reference:
+            return None
+        is_usable = page.is_hit or (may_be_stale and page.is_expired)
         return page if is_usable else None
+
+    def _check(self, key: bytes, headers: Headers, known: CachedPage | None) -> CachedPage | None:
+        """Update the known result for a key if its response is still cached, or make a new one."""
+        if (primary := self._slab.acquire(key, touch=False)) is None:
+            return None
+        primary.release()
+        if known is not None and known.primary_handle == primary.handle:
+            is_updated = self._update(known)
+            if is_updated:
+                return known
+        return self._run_dry(key, headers, primary.handle)
 
     def _update(self, page: CachedPage) -> bool:
         """Update a result from the slab, or return False if that takes a dry run."""
@@ -104,24 +117,30 @@ class CachedPages:
             if stored.handle != page.handle or stored.needs_revalidation:
                 return False
             stale_s = self._now_s - stored.expires
-            page.is_hit, page.checked_s = stale_s < 0, self._now_s
-            page.is_expired = stale_s >= 0 and _had_ttl(stored)
-            return page.is_confirmed if stale_s < 0 else stale_s >= stored.stale_while_revalidate_s
+            is_fresh = stale_s < 0
+            page.is_hit = is_fresh
+            page.is_expired = not is_fresh and _had_ttl(stored)
+            page.checked_s = self._now_s
+            if is_fresh:
+                return page.is_confirmed
+            # Within stale-while-revalidate, only a dry run shows whether it is a hit.
+            return stale_s >= stored.stale_while_revalidate_s
         finally:
             stored.release()
 
     def _run_dry(self, key: bytes, headers: Headers, primary_handle: int) -> CachedPage | None:
         self._results.pop((key, self._variant), None)
         found = self._fetcher.peek_public(key, headers)
-        if found is None or not found.handle or (stored := self._slab.pin(found.handle)) is None:
+        if found is None or not found.handle:
+            return None
+        if (stored := self._slab.pin(found.handle)) is None:
             return None
         is_page = stored.status == HTTPStatus.OK and is_html(stored.headers)
-        reference = encode_basestring_ascii(to_reference(key.decode("latin-1"))) * is_page
         page = CachedPage(
-            primary_handle,
-            stored.key,
-            found.handle,
-            reference,
+            primary_handle=primary_handle,
+            stored_key=stored.key,
+            handle=found.handle,
+            reference=_encode_reference(key) if is_page else "",
             is_cached_by_browsers=bool(_BROWSER_TTL.search(b"\n" + stored.headers.lower())),
             is_confirmed=found.serves,
             is_hit=found.serves,
@@ -133,6 +152,10 @@ class CachedPages:
         if len(self._results) > RESULTS_MAX:
             self._results.popitem(last=False)
         return page
+
+
+def _encode_reference(key: bytes) -> str:
+    return encode_basestring_ascii(to_reference(key.decode("latin-1")))
 
 
 def _had_ttl(stored: Object) -> bool:

@@ -47,6 +47,8 @@ UNFETCHABLE_S: Final = 10.0
 """Time for which a URL that must not be prefetched is assumed to stay so."""
 STALE_HIT_S: Final = 1.0
 """Time for which an object that may be served stale is assumed to stay so."""
+_SKIPPED_TAGS: Final = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+"""The kinds of site rules that do not apply to background requests."""
 _SHARED_OFFERS: Final = (b"gzip", b"gzip, br", b"gzip, br, zstd")
 """Values of Accept-Encoding for the variants that browsers share, the most widely usable first."""
 
@@ -78,7 +80,7 @@ class PrefetchFetcher:
     def find_origin(self, key: bytes) -> str | None:
         """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
         request = make_anonymous_request(primary_of(key))
-        site = self._find_site(request)
+        site = self._prepare_request(request)
         return None if site is None else site.origins.choose(request).url
 
     def make_key(self, query: ExplainQuery) -> bytes:
@@ -108,13 +110,15 @@ class PrefetchFetcher:
 
     def find_covered_s(self, key: bytes, headers: Headers) -> float:
         """Return the Unix time until which a prefetch would avoid no wait, or 0 if it would now."""
-        request, now_s = make_anonymous_request(key), self._clock.wall_ms() / 1_000
-        site = self._find_site(request)
+        request = make_anonymous_request(key)
+        now_s = self._clock.wall_ms() / 1_000
+        site = self._prepare_request(request)
         if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
             return now_s + UNFETCHABLE_S
         if (found := peek(self._engine, request, headers)) is None:
             return now_s + STALE_HIT_S
-        if not (found.serves and found.handle) or (pinned := self._slab.pin(found.handle)) is None:
+        pinned = self._slab.pin(found.handle) if found.serves and found.handle else None
+        if pinned is None:
             return 0 if found.may_collapse else now_s + STALE_HIT_S
         expires_s = pinned.expires
         pinned.release()
@@ -122,9 +126,10 @@ class PrefetchFetcher:
 
     def find_public_site(self, key: bytes) -> Site | None:
         """Return a key's site if its rules allow prediction, and let any client use the cache."""
-        if self.get_sites() is self._sites and (site := self._public.get(key)) is not None:
+        site = self._public.get(key) if self.get_sites() is self._sites else None
+        if site is not None:
             return site if site.rules.config.prediction else None
-        return self._find_site(make_anonymous_request(key))
+        return self._prepare_request(make_anonymous_request(key))
 
     def peek_public(self, key: bytes, headers: Headers) -> Peek | None:
         """Return the cache's state for an anonymous request, or None if the URL is not public.
@@ -132,7 +137,9 @@ class PrefetchFetcher:
         The staleness budget does not apply to such a request.
         """
         request = make_anonymous_request(key)
-        return None if self._find_site(request) is None else peek(self._engine, request, headers)
+        if self._prepare_request(request) is None:
+            return None
+        return peek(self._engine, request, headers)
 
     def can_serve_stale_after_expiry(self, key: bytes) -> bool:
         """Whether an object could be served stale for one more TTL after it expires.
@@ -142,7 +149,8 @@ class PrefetchFetcher:
         """
         if (pinned := self._slab.acquire(key, touch=False)) is None:
             return False
-        at_s = 2 * pinned.expires - pinned.born
+        ttl_s = pinned.expires - pinned.born
+        at_s = pinned.expires + ttl_s
         pinned.release()
         return self.may_serve_stale(key, at_s)
 
@@ -153,7 +161,9 @@ class PrefetchFetcher:
     def revalidate(self, key: bytes) -> Future[FetchResult] | None:
         """Start revalidating a cached object. Returns None if that is not allowed."""
         headers = self._find_selecting_headers(key)
-        if headers is None or (pinned := self._slab.acquire(key, touch=False)) is None:
+        if headers is None:
+            return None
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
             return None
         is_fresh = self._clock.wall_s() < pinned.expires
         pinned.release()
@@ -170,7 +180,7 @@ class PrefetchFetcher:
         widely usable one that is stored, or else gzip.
         """
         request = make_anonymous_request(key)
-        if self._find_site(request) is None:
+        if self._prepare_request(request) is None:
             return None
         if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
             headers = self._keep_one_coding(request, headers)
@@ -181,8 +191,9 @@ class PrefetchFetcher:
         request = make_anonymous_request(url)
         if self._evaluate(request, needs_cache=False) is None:
             return None
-        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
-        return self._fetches.start("download", request, headers, key=url, skipped_tags=skipped)
+        return self._fetches.start(
+            "download", request, headers, key=url, skipped_tags=_SKIPPED_TAGS
+        )
 
     def copy_from_peer(self, key: bytes) -> Future[FetchResult] | None:
         """Like `fetch`, but never from the origin, and also if the site has prediction disabled."""
@@ -199,24 +210,24 @@ class PrefetchFetcher:
         site = self.get_sites().find(request.authority)
         if site is None or _is_image(site, request):
             return None
-        if site.rules.is_https_shared:
-            request.scheme = b"https"
-        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        _set_scheme(request, site)
         kind: Kind = "fill" if is_stale else "prefetch"
-        return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
 
     # ------------------------------------------------------------- helpers
 
     def _keep_one_coding(self, request: RequestInfo, headers: Headers) -> Headers:
         """Return the headers for a check, and remove the codings that browsers would prefer."""
         offers = [headers.replace(ENCODING, each) for each in _SHARED_OFFERS]
-        chosen, kept = offers[0], 0
+        chosen = offers[0]
+        kept_handle = 0
         for offer in offers:
             found = peek(self._engine, request, offer)
-            if found is None or found.handle in (0, kept):
+            if found is None or found.handle in (0, kept_handle):
                 continue
-            if not kept:
-                chosen, kept = offer, found.handle
+            if not kept_handle:
+                chosen = offer
+                kept_handle = found.handle
             elif (pinned := self._slab.pin(found.handle)) is not None:
                 self._slab.delete(pinned.key)
                 pinned.release()
@@ -224,28 +235,36 @@ class PrefetchFetcher:
 
     def _start(self, kind: Kind, key: bytes, headers: Headers) -> Future[FetchResult] | None:
         request = make_anonymous_request(primary_of(key))
-        site = self._find_site(request, needs_prediction=kind != "peer_copy")
+        site = self._prepare_request(request, needs_prediction=kind != "peer_copy")
         if site is None or (kind != "refresh_ahead" and _is_image(site, request)):
             return None
-        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
         headers = add_user_agent(headers)
-        return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
 
-    def _find_site(self, request: RequestInfo, *, needs_prediction: bool = True) -> Site | None:
-        """Return the site if anonymous clients may use its cache, and set the request's scheme."""
-        if (sites := self.get_sites()) is not self._sites or len(self._public) >= PUBLIC_KEYS_MAX:
-            self._sites, self._public = sites, {}
-        if (site := self._public.get(request.key)) is None:
-            if (site := self._evaluate(request)) is None:
+    def _prepare_request(
+        self, request: RequestInfo, *, needs_prediction: bool = True
+    ) -> Site | None:
+        """Set a request's scheme, and return its site if anonymous clients may use its cache."""
+        sites = self.get_sites()
+        if sites is not self._sites or len(self._public) >= PUBLIC_KEYS_MAX:
+            self._sites = sites
+            self._public = {}
+        site = self._public.get(request.key)
+        if site is None:
+            site = self._evaluate(request)
+            if site is None:
                 return None
             if len(request.key) <= PUBLIC_KEY_BYTES_MAX:
                 self._public[request.key] = site
-        if site.rules.is_https_shared:
-            request.scheme = b"https"
-        return site if site.rules.config.prediction or not needs_prediction else None
+        _set_scheme(request, site)
+        if needs_prediction and not site.rules.config.prediction:
+            return None
+        return site
 
     def _evaluate(self, request: RequestInfo, *, needs_cache: bool = True) -> Site | None:
-        sites, target = self.get_sites(), request.target
+        """Set a request's scheme, and return its site if the site's rules make the URL public."""
+        sites = self.get_sites()
+        target = request.target
         site = sites.find(request.authority)
         if site is None:
             return None
@@ -254,11 +273,13 @@ class PrefetchFetcher:
             return None
         if target.startswith(_NODE_PATH_PREFIX) or find_secret(url_of(request.key), self._excluded):
             return None
-        if site.rules.is_https_shared:
-            request.scheme = b"https"
+        _set_scheme(request, site)
         decision = site.rules.table.evaluate(request, (), now_s=self._clock.wall_s())
-        is_public = decision.response is None and not decision.needs_authorization
-        return site if is_public and not (needs_cache and decision.bypasses_cache) else None
+        if decision.response is not None or decision.needs_authorization:
+            return None
+        if needs_cache and decision.bypasses_cache:
+            return None
+        return site
 
     def _find_selecting_headers(self, key: bytes) -> Headers | None:
         """Return the headers that select a cached variant, or None if it cannot be refreshed."""
@@ -277,6 +298,12 @@ class PrefetchFetcher:
 def name_of(site: Site) -> str:
     """Return a site's first host, or "" for the default site."""
     return site.rules.config.hosts[0] if site.rules.config.hosts else ""
+
+
+def _set_scheme(request: RequestInfo, site: Site) -> None:
+    """Use HTTPS if both schemes share a cache key."""
+    if site.rules.is_https_shared:
+        request.scheme = b"https"
 
 
 def _is_image(site: Site, request: RequestInfo) -> bool:

@@ -94,10 +94,15 @@ class Message(NamedTuple):
 
 
 _Item = TypeVar("_Item", Offer, Hits, RemoteRequest)
+# The types of each item's fields in a message.
+_OFFER_TYPES: Final = (bytes, float, int, int, str, bytes)
+_HITS_TYPES: Final = (bytes, int, int)
+_REQUEST_TYPES: Final = (bytes, int, int, int, bool, bool)
 
 
 def encode_message(message: Message) -> bytes:
     """Serialize a message for a peer."""
+    # The headers are the last field of an offer.
     offers = [(*each[:-1], each.headers.to_bytes()) for each in message.offers]
     packed: bytes = msgpack.packb((offers, message.hits, message.requests))
     return packed
@@ -108,12 +113,9 @@ def decode_message(data: bytes) -> Message:
     try:
         offers, hits, requests = msgpack.unpackb(data, max_array_len=ITEMS_MAX)
         message = Message(
-            [*map(_decode_offer, offers)],
-            [_decode_item(Hits, row, (bytes, int, int)) for row in hits],
-            [
-                _decode_item(RemoteRequest, row, (bytes, int, int, int, bool, bool))
-                for row in requests
-            ],
+            offers=[_decode_offer(row) for row in offers],
+            hits=[_decode_item(Hits, row, _HITS_TYPES) for row in hits],
+            requests=[_decode_item(RemoteRequest, row, _REQUEST_TYPES) for row in requests],
         )
     except TypeError as error:
         raise ValueError("expected three arrays of rows") from error
@@ -125,7 +127,7 @@ def decode_message(data: bytes) -> Message:
 
 
 def _decode_offer(row: Any) -> Offer:
-    offer = _decode_item(Offer, row, (bytes, float, int, int, str, bytes))
+    offer = _decode_item(Offer, row, _OFFER_TYPES)
     return offer._replace(headers=_decode_headers(row[-1]))
 
 
@@ -190,23 +192,28 @@ class OwnerRelay(Service):
     def pass_offer(self, owner: int, offer: Offer) -> None:
         """Add a candidate to the next message to its owner."""
         if len(offer.key) <= URL_BYTES_MAX:
-            client = offer.client and int.from_bytes(self._pseudonyms.make(offer.client))
+            client = self._make_pseudonym(offer.client) if offer.client else 0
             _add_offer(self._outgoing[owner].offers, offer._replace(client=client))
 
     def pop_offers(self) -> list[Offer]:
         """Return and clear the candidates that peers have sent, likeliest first."""
-        received, self._received = self._received, []
+        received = self._received
+        self._received = []
         return received
 
     def pass_request(self, url: Url, client: int) -> None:
         """Add a request to the next messages to the nearest peers, unless they are full."""
-        if len(self._requests) < ITEMS_MAX and len(url.key) <= URL_BYTES_MAX:
-            pseudonym, ttl_s = int.from_bytes(self._pseudonyms.make(client)), max(0, int(url.ttl_s))
-            self._requests.append(
-                RemoteRequest(
-                    url.key, pseudonym, url.size_bytes, ttl_s, url.is_document, url.is_shared
-                )
-            )
+        if len(self._requests) >= ITEMS_MAX or len(url.key) > URL_BYTES_MAX:
+            return
+        request = RemoteRequest(
+            key=url.key,
+            client=self._make_pseudonym(client),
+            size_bytes=url.size_bytes,
+            ttl_s=max(0, int(url.ttl_s)),
+            is_document=url.is_document,
+            is_shared=url.is_shared,
+        )
+        self._requests.append(request)
 
     def record_accesses(self, block: bytes) -> None:
         """Select the objects whose hits the next `flush` sends. Others keep theirs until later."""
@@ -226,22 +233,20 @@ class OwnerRelay(Service):
         self._balance_bytes += size_bytes
         if self._balance <= 0:
             return 0, 0
-        result = self._balance, max(0, self._balance_bytes)
+        due = (self._balance, max(0, self._balance_bytes))
         self._balance = self._balance_bytes = 0
-        return result
+        return due
 
     def flush(self) -> Iterator[None]:
         """Build the pending messages in steps, and send them. One for a slow peer waits."""
         for _ in range(len(self._requested)):
-            self._pass_hits(*self._requested.popitem())
+            handle, size_bytes = self._requested.popitem()
+            self._pass_hits(handle, size_bytes)
             yield
-        if self._requests and (peers := self._peers) is not None:
-            for node in peers.rank(self._seed, peers.list_peers())[:LEARNING_PEERS_MAX]:
-                requests = self._outgoing[node].requests
-                requests += self._requests[: ITEMS_MAX - len(requests)]
-            self._requests.clear()
+        self._pass_requests()
         for node in self._outgoing.keys() - self._sending.keys():
-            self._sending[node] = asyncio.create_task(self._send(node, self._outgoing.pop(node)))
+            message = self._outgoing.pop(node)
+            self._sending[node] = asyncio.create_task(self._send(node, message))
 
     async def _lifespan(self) -> AsyncIterator[None]:
         yield
@@ -257,19 +262,34 @@ class OwnerRelay(Service):
         """Whether anything is waiting for `flush` or `pop_offers`."""
         return bool(self._requested or self._requests or self._outgoing or self._received)
 
+    def _make_pseudonym(self, client: int) -> int:
+        return int.from_bytes(self._pseudonyms.make(client))
+
+    def _pass_requests(self) -> None:
+        """Move the learned requests to the messages for the nearest peers, as far as they fit."""
+        if not self._requests or self._peers is None:
+            return
+        ranked = self._peers.rank(self._seed, self._peers.list_peers())
+        for node in ranked[:LEARNING_PEERS_MAX]:
+            requests = self._outgoing[node].requests
+            free_count = ITEMS_MAX - len(requests)
+            requests.extend(self._requests[:free_count])
+        self._requests.clear()
+
     def _pass_hits(self, handle: int, size_bytes: int) -> None:
         if not handle or (pinned := self._slab.pin(handle)) is None:
             return
         key = pinned.key
         pinned.release()
-        if not primary_of(key).startswith(SITE_PREFIXES) or (owner := self.find_owner(key)) is None:
+        if not primary_of(key).startswith(SITE_PREFIXES):
+            return
+        if (owner := self.find_owner(key)) is None:
             return
         hits = self._outgoing[owner].hits
-        if (
-            len(hits) < ITEMS_MAX
-            and len(key) <= URL_BYTES_MAX
-            and (requests := self._hit_counters.take(handle))
-        ):
+        if len(hits) >= ITEMS_MAX or len(key) > URL_BYTES_MAX:
+            return
+        requests = self._hit_counters.take(handle)
+        if requests:
             hits.append(Hits(key, requests, size_bytes))
             self._balance -= requests
             self._balance_bytes -= requests * size_bytes
@@ -278,7 +298,8 @@ class OwnerRelay(Service):
         assert self._peers is not None
         try:
             body = encode_message(message)
-            if response := await self._peers.request(node, "control", PATH, (), b"POST", body=body):
+            response = await self._peers.request(node, "control", PATH, (), b"POST", body=body)
+            if response:
                 response.close()
         finally:
             del self._sending[node]
@@ -314,7 +335,8 @@ class OwnerRelay(Service):
 
     def _find_original(self, key: bytes) -> int:
         """Return the handle of this node's object for the key of a peer's copy, or 0."""
-        pinned = self._slab.acquire(primary := primary_of(key), touch=False)
+        primary = primary_of(key)
+        pinned = self._slab.acquire(primary, touch=False)
         if pinned is not None and key != primary:
             try:  # Each node's Vary marker has its own nonce.
                 key = with_nonce(key, EntryMeta.from_bytes(pinned.meta).nonce)

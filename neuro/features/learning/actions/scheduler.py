@@ -88,7 +88,7 @@ class PrefetchScheduler(Service):
                 must settle the job's record.
             on_remote_request: Receives each request that a peer has learned from.
         """
-        self.objects_max = objects_max = settings.table_bytes // TRACKED_OBJECT_BYTES
+        self.objects_max = settings.table_bytes // TRACKED_OBJECT_BYTES
         self.changed_share = _CHANGED_START
         """Moving average of the fraction of revalidations that transferred the body again."""
         self.outcomes = {source: Outcomes() for source in SOURCES}
@@ -98,7 +98,7 @@ class PrefetchScheduler(Service):
         self._fetcher = fetcher
         self._cpu = cpu
         self._clock = clock
-        self.hit_counters = native.RequestCountTable(_COUNTERS_PER_OBJECT * objects_max)
+        self.hit_counters = native.RequestCountTable(_COUNTERS_PER_OBJECT * self.objects_max)
         self._demand_fetches = 0
         self.relay = OwnerRelay(store.slab, self.hit_counters, cpu, peers, on_remote_request)
         self.budget = PrefetchBudget()
@@ -154,15 +154,16 @@ class PrefetchScheduler(Service):
 
     def record_revalidation(self, *, is_changed: bool) -> None:
         """Update the estimate of how often a revalidation finds that the object has changed."""
-        self.changed_share += (is_changed - self.changed_share) * _CHANGED_WEIGHT
+        sample = 1.0 if is_changed else 0.0
+        self.changed_share += (sample - self.changed_share) * _CHANGED_WEIGHT
 
     def record_accesses(self, block: bytes) -> None:
         """Count the requests in a block of access records, for refresh-ahead and the budgets."""
-        has_spare, _, share = self._cpu.get_allowance()
+        allowance = self._cpu.get_allowance()
         # In overload, only the most requested objects are tracked.
-        requests_min = max(round(1 / share), 1 + self._cpu.is_reduced)
+        requests_min = max(round(1 / allowance.share), 2 if self._cpu.is_reduced else 1)
         self.hit_counters.requests_min = min(requests_min, 1 << 16)
-        objects_max = CLIENT_OBJECTS_MAX if has_spare else SCARCE_CLIENT_OBJECTS_MAX
+        objects_max = CLIENT_OBJECTS_MAX if allowance.has_spare else SCARCE_CLIENT_OBJECTS_MAX
         self.hit_counters.count(block, native.ClientQuota(objects_max))
         self.relay.record_accesses(block)
 
@@ -190,25 +191,27 @@ class PrefetchScheduler(Service):
             return 0
         if (owner := self.relay.find_owner(offer.key)) is None:
             return self._consider_own(offer)
-        if until_s := self._inspect(offer)[0]:
+        until_s, _ = self._inspect(offer)
+        if until_s:
             return until_s
         self.relay.pass_offer(owner, offer)
         return 0
 
     def consider_subresource(self, key: bytes, headers: Headers) -> None:
         """Consider a URL that a page loads. Its probability is the usage rate observed so far."""
-        used, wasted = self.outcomes["subresources"].used, self.outcomes["subresources"].wasted
-        p = (used + SUBRESOURCE_PRIOR * SUBRESOURCE_PRIOR_WEIGHT) / (
-            used + wasted + SUBRESOURCE_PRIOR_WEIGHT
-        )
+        outcomes = self.outcomes["subresources"]
+        used = outcomes.used + SUBRESOURCE_PRIOR * SUBRESOURCE_PRIOR_WEIGHT
+        observed = outcomes.used + outcomes.wasted + SUBRESOURCE_PRIOR_WEIGHT
+        p = used / observed
         self.consider(Offer(key, p, round(self.budget.mean_bytes), 0, "subresources", headers))
 
     def _consider_own(self, offer: Offer) -> float:
         """Queue a prefetch of one of this node's keys if it meets the threshold."""
-        outcomes, is_page = self.outcomes.get(offer.source), object_reader.is_page(offer.key)
-        if not outcomes or not self.budget.meets_threshold(
-            offer.p, offer.size_bytes, "prefetch", is_page=is_page
-        ):
+        outcomes = self.outcomes.get(offer.source)
+        if not outcomes:  # A peer has named an unknown source.
+            return 0
+        is_page = object_reader.is_page(offer.key)
+        if not self.budget.meets_threshold(offer.p, offer.size_bytes, "prefetch", is_page=is_page):
             return 0
         until_s, transfer_bytes = self._inspect(offer)
         if until_s:
@@ -216,14 +219,15 @@ class PrefetchScheduler(Service):
         record = self.budget.try_charge(offer.p, transfer_bytes, 0, "prefetch", is_page=is_page)
         if record is None:
             return 0
-        job, now_s = PrefetchJob(offer, record, self.budget, outcomes), self._now_s()
+        job = PrefetchJob(offer, record, self.budget, outcomes)
         wait_s = PURGED_DEADLINE_S if offer.source == "purged" else NEXT_DEADLINE_S
-        self.enqueue(job, offer.key, offer.p, now_s + wait_s, offer.client)
+        self.enqueue(job, offer.key, offer.p, self._now_s() + wait_s, offer.client)
         return 0
 
     def _inspect(self, offer: Offer) -> tuple[float, int]:
         """Return until when a prefetch would avoid no wait or else 0, and its transfer size."""
-        size_bytes, now_s = offer.size_bytes, self._now_s()
+        size_bytes = offer.size_bytes
+        now_s = self._now_s()
         if offer.key in self._jobs:
             return now_s + RECONSIDER_S, size_bytes
         if (stored := self._slab.acquire(offer.key, touch=False)) is not None:
@@ -238,9 +242,11 @@ class PrefetchScheduler(Service):
     # ------------------------------------------------------------- requests
 
     def _refill_budget(self) -> None:
-        requests, size_bytes = self.relay.balance(*self.hit_counters.take_totals())
-        before, self._demand_fetches = self._demand_fetches, self._learned.count_demand_fetches()
-        misses = self._demand_fetches - before
+        served_requests, served_bytes = self.hit_counters.take_totals()
+        requests, size_bytes = self.relay.balance(served_requests, served_bytes)
+        demand_fetches = self._learned.count_demand_fetches()
+        misses = demand_fetches - self._demand_fetches
+        self._demand_fetches = demand_fetches
         self.queue.record_client_requests(requests, self._now_s())
         self.budget.record_requests(requests, size_bytes, misses, self._now_s())
 
@@ -254,9 +260,8 @@ class PrefetchScheduler(Service):
             job.cancel()
             return
         self._jobs[key] = job
-        rejected = self.queue.offer(
-            PrefetchRequest(key, origin, p, deadline_s, client), self._now_s()
-        )
+        request = PrefetchRequest(key, origin, p, deadline_s, client)
+        rejected = self.queue.offer(request, self._now_s())
         if rejected is not None:
             self._jobs.pop(rejected.key).cancel()
 
@@ -266,31 +271,33 @@ class PrefetchScheduler(Service):
         for request in dropped:
             self._jobs.pop(request.key).cancel()
         for request in begun:
-            if (result := self._jobs[request.key].begin(self._fetcher)) is None:
+            result = self._jobs[request.key].begin(self._fetcher)
+            if result is None:
                 self._end(request, FetchResult())
             else:
                 result.add_done_callback(partial(self._on_done, request))
 
     def _on_done(self, request: PrefetchRequest, done: asyncio.Future[FetchResult]) -> None:
         with self._cpu:
-            self._end(request, result := done.result())
+            result = done.result()
+            self._end(request, result)
             # Requests start in groups, because each group costs a pass over the queue.
             was_sent = result.outcome != FetchOutcome.SKIPPED
             if was_sent and not self._is_stopped and self.queue.has_room(request.origin):
                 self.start_ready()
 
     def _end(self, request: PrefetchRequest, result: FetchResult) -> None:
-        job, now_s = self._jobs.pop(request.key), self._now_s()
+        job = self._jobs.pop(request.key)
+        now_s = self._now_s()
         if result.outcome == FetchOutcome.SKIPPED:
             self.queue.cancel(request)
             job.cancel()
             return
         has_failed = result.outcome == FetchOutcome.FAILED
         if has_failed:
-            reason = f"unusable response with status {result.status}"
-            _log.info(
-                "prefetch failed", extra={"reason": reason if result.status else "no response"}
-            )
+            status = result.status
+            reason = f"unusable response with status {status}" if status else "no response"
+            _log.info("prefetch failed", extra={"reason": reason})
         self.queue.end(
             request,
             now_s,

@@ -32,7 +32,7 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from neuro import native
@@ -111,7 +111,11 @@ _FLAGS_OFFSET: Final = 55
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _QUERY: Final = struct.Struct("=QQ")
 """The hash of the client address, and the visitor's ID. Their upper 32 bits are the same."""
+_ADDRESS_SHIFT: Final = 32
+"""Reduces either of those to the part that identifies the address."""
 _NO_RULES: Final = b'{"prefetch":[]}'
+_Key = TypeVar("_Key")
+_Item = TypeVar("_Item")
 
 
 @dataclass(slots=True)
@@ -121,6 +125,14 @@ class _Visitor:
     viewed_us: int = 0
     history: list[int] = field(default_factory=list)
     """Key hashes of the viewed pages, oldest first."""
+
+    def add_page(self, key_hash: int, *, is_shared: bool) -> None:
+        """Extend the history. `is_shared` is whether several people may use the connection."""
+        if is_shared:
+            self.history = [key_hash]
+        elif not self.history or self.history[-1] != key_hash:
+            self.history.append(key_hash)
+            del self.history[:-HISTORY_MAX]
 
 
 @dataclass(slots=True)
@@ -152,9 +164,9 @@ class _View:
     left_bytes: float
     is_scarce: bool
     rules: _PageRules | None
+    links: Links | None
+    """The page's links when the query arrived, if they were known."""
     next_pages: NextPages | None = None
-    links: Links | None = None
-    other_links: list[Links] | None = None
 
 
 class SpeculationRules(Service):
@@ -211,8 +223,10 @@ class SpeculationRules(Service):
 
     def record_prefetches(self, block: bytes) -> None:
         """Charge the speculative requests in a block of access records to their visitors."""
-        for match in _SPECULATIVE.finditer(block[_FLAGS_OFFSET::RECORD_BYTES]):
-            record = block[match.start() * RECORD_BYTES : match.end() * RECORD_BYTES]
+        flags = block[_FLAGS_OFFSET::RECORD_BYTES]  # One byte per record.
+        for match in _SPECULATIVE.finditer(flags):
+            start = match.start() * RECORD_BYTES
+            record = block[start : start + RECORD_BYTES]
             _, url_hash, visitor_id, size_bytes, _, _, status, *_ = RECORD.unpack(record)
             if status not in _SERVED:
                 self.counts["declined"] += 1
@@ -221,7 +235,7 @@ class SpeculationRules(Service):
             self.counts["prefetched_bytes"] += size_bytes
             if (visitor := self._visitors.get(visitor_id)) is not None:
                 visitor.spent_bytes += size_bytes
-            if (records := self._prefetches.get(visitor_id >> 32)) is not None:
+            if (records := self._prefetches.get(visitor_id >> _ADDRESS_SHIFT)) is not None:
                 _pop_record(records, url_hash)
                 records += record
                 del records[: -PREFETCHES_MAX * RECORD_BYTES]
@@ -236,8 +250,10 @@ class SpeculationRules(Service):
 
     def forget_client(self, client: int) -> None:
         """Erase the visitors at an address."""
-        self._prefetches.pop(client >> 32, None)
-        for visitor_id in [each for each in self._visitors if each >> 32 == client >> 32]:
+        address = client >> _ADDRESS_SHIFT
+        self._prefetches.pop(address, None)
+        visitor_ids = [each for each in self._visitors if each >> _ADDRESS_SHIFT == address]
+        for visitor_id in visitor_ids:
             del self._visitors[visitor_id]
 
     def record_purge(self) -> None:
@@ -255,7 +271,8 @@ class SpeculationRules(Service):
         yield
         self._is_stopped = True
         await cancel_tasks(self._task)
-        for query in (*self._queries, *self._waiting, *(each.query for each in self._parsed)):
+        parsed_queries = [view.query for view in self._parsed]
+        for query in (*self._queries, *self._waiting, *parsed_queries):
             query.reply(_NO_RULES)
 
     def _wake(self) -> None:
@@ -266,9 +283,8 @@ class SpeculationRules(Service):
         self._waiting.remove(view.query)
         self._parsed.append(view)
         # A run of the model costs as much as 20 views in it, so a busy node awaits its next batch.
-        asyncio.get_running_loop().call_later(
-            BATCH_WAIT_S * self._is_busy, self._wake_if_parsed, view
-        )
+        delay_s = BATCH_WAIT_S if self._is_busy else 0.0
+        asyncio.get_running_loop().call_later(delay_s, self._wake_if_parsed, view)
 
     def _wake_if_parsed(self, view: _View) -> None:
         if self._parsed and self._parsed[0] is view:
@@ -276,47 +292,56 @@ class SpeculationRules(Service):
 
     async def _run(self) -> None:
         while True:
-            queries = [self._queries.popleft() for _ in range(min(BATCH_MAX, len(self._queries)))]
-            views = [self._parsed.popleft() for _ in range(min(BATCH_MAX, len(self._parsed)))]
+            queries = _pop_batch(self._queries)
+            views = _pop_batch(self._parsed)
             try:
                 await run_in_slices(self._prepare(queries, views), self._cpu)
                 predictions = [each.next_pages for each in views if each.next_pages is not None]
                 await self._wait_for_model(predictions)
                 await run_in_slices(self._complete(views, predictions), self._cpu)
             finally:
-                pending = self._waiting.union(each.query for each in self._parsed)
-                for query in {*queries, *(each.query for each in views)} - pending:
-                    query.reply(_NO_RULES)  # This has no effect after another reply.
+                self._reply_to_rest(queries, views)
             if not (self._queries or self._parsed):
                 return
             await asyncio.sleep(0)
 
+    def _reply_to_rest(self, queries: list[Query], views: list[_View]) -> None:
+        """Send empty rules for the queries of a batch, except those that a later one will serve."""
+        batch = {*queries, *(view.query for view in views)}
+        postponed = self._waiting.union(view.query for view in self._parsed)
+        for query in batch - postponed:
+            query.reply(_NO_RULES)  # This has no effect after another reply.
+
     def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
         """Add the views of the queries to `views`, and find the candidates of all, in steps."""
         now_ms = self._clock.wall_ms()
-        if (
-            len(queries) >= BUSY_BATCH
-            or self._cpu.is_reduced
-            or self._cpu.get_allowance().is_scarce
-        ):
-            self._busy_ms = now_ms
-        self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
+        self._update_busy(len(queries), now_ms)
         if queries and not self._is_busy:
             yield from self._catch_up()
         self._begin_lookups()
         for query in queries:
-            if (view := self._admit(query, now_ms)) and not self._wait_for_links(view):
-                views.append(view)
+            view = self._admit(query, now_ms)
+            if view is not None:
+                is_waiting = self._wait_for_links(view)
+                if not is_waiting:
+                    views.append(view)
             yield
         self._report_used_prefetches()
         for view in views:
-            self._find_links(view, now_ms / 1_000)
+            if view.rules is None:
+                self._set_page_rules(view, now_ms / 1_000)
             yield
-        for view in views if self._predictor.is_enabled else ():
-            view.next_pages = self._predictor.navigation.predict_pages(
-                view.history, not view.is_scarce
-            )
+        if not self._predictor.is_enabled:
+            return
+        navigation = self._predictor.navigation
+        for view in views:
+            view.next_pages = navigation.predict_pages(view.history, not view.is_scarce)
             yield
+
+    def _update_busy(self, query_count: int, now_ms: int) -> None:
+        if query_count >= BUSY_BATCH or self._cpu.is_reduced or self._cpu.get_allowance().is_scarce:
+            self._busy_ms = now_ms
+        self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
 
     def _begin_lookups(self) -> None:
         if (sites := self._fetcher.get_sites()) is not self._sites:
@@ -325,15 +350,19 @@ class SpeculationRules(Service):
         self._cached.begin_batch(self._clock.wall_ms() / 1_000, is_busy=self._is_busy)
 
     def _report_used_prefetches(self) -> None:
-        block, self._viewed_records = b"".join(self._viewed_records), []
-        self._predictor.read_records(block, is_busy=self._is_busy)
-        block, self._used_records = b"".join(self._used_records), []
-        for listener in self.view_listeners if block else ():
-            listener(block)
+        viewed = b"".join(self._viewed_records)
+        self._viewed_records.clear()
+        self._predictor.read_records(viewed, is_busy=self._is_busy)
+        used = b"".join(self._used_records)
+        self._used_records.clear()
+        if used:
+            for listener in self.view_listeners:
+                listener(used)
 
     async def _wait_for_model(self, predictions: list[NextPages]) -> None:
         while self._predictor.model.is_pending(predictions):
-            self._waits_until_s = self._waits_until_s or time.monotonic() + MODEL_WAIT_S
+            if not self._waits_until_s:
+                self._waits_until_s = time.monotonic() + MODEL_WAIT_S
             if time.monotonic() >= self._waits_until_s:
                 return
             await asyncio.sleep(MODEL_POLL_S)
@@ -351,47 +380,66 @@ class SpeculationRules(Service):
 
         Returns None if the query gets empty rules, or has been served with reused ones.
         """
-        predictor, request, now_s = self._predictor, query.request, now_ms / 1_000
-        host, _, target = request.key.partition(RULES_PATH)
-        key, (client, visitor_id) = host + _unquote(target), _QUERY.unpack(query.payload)
+        predictor = self._predictor
+        host, _, target = query.request.key.partition(RULES_PATH)
+        if not target.startswith(b"%2F"):
+            return None
+        key = host + _unquote(target)
+        client, visitor_id = _QUERY.unpack(query.payload)
         page = predictor.objects.find(key)
         allowance = self._cpu.get_allowance(is_protected=bool(page and page.site.is_protected))
         link_count = None if page is None or page.needs_parsing else page.link_count
-        if not target.startswith(b"%2F") or not predictor.navigation.admit_query(
-            client, page, link_count, allowance, time.time()
-        ):
+        if not predictor.navigation.admit_query(client, page, link_count, allowance, time.time()):
             return None
+
         visitor = self._record_view(client, visitor_id, key, now_ms * 1_000)
         if not link_count and predictor.is_skipped(key):
             return None
-        site, left_bytes = self._fetcher.find_public_site(key), BUDGET_BYTES - visitor.spent_bytes
+        site = self._fetcher.find_public_site(key)
+        left_bytes = BUDGET_BYTES - visitor.spent_bytes
         if site is None or left_bytes <= 0:
             return None
-        variants, variant = predictor.objects.variants, page.variant if page else 0
-        headers = variants.predict_navigation(name_of(site), variant, request.headers)
+        headers = self._predict_headers(site, page, query)
         if headers is None:
             return None
-        links = self._get_links(cached := self._cached.find(key, headers))
+
+        cached = self._cached.find(key, headers)
+        links = self._get_links(cached)
         if cached and (page is None or links is None):
             page = self._read_page(page, cached.handle, is_scarce=allowance.is_scarce)
         if page is None:
             return None
-        if visitor_id == client:
-            visitor.history = [page.key_hash]
-        elif page.key_hash not in visitor.history[-1:]:
-            visitor.history = [*visitor.history[1 - HISTORY_MAX :], page.key_hash]
-        rules = self._find_reusable(key, headers, now_s) if cached else None
+        visitor.add_page(page.key_hash, is_shared=visitor_id == client)
+
+        rules = self._find_reusable(key, headers, now_ms / 1_000) if cached else None
         is_first = len(visitor.history) == 1
         if rules and is_first and rules.first_body and rules.first_bytes <= left_bytes:
-            self.counts["rules"] += rules.first_bytes > 0
-            query.reply(rules.first_body)
+            self._send_reused(query, rules)
             return None
-        history, is_scarce = visitor.history.copy(), allowance.is_scarce
-        view = _View(
-            query, page, cached, history, host, headers, site, left_bytes, is_scarce, rules
+        return _View(
+            query=query,
+            page=page,
+            cached=cached,
+            history=visitor.history.copy(),
+            host=host,
+            headers=headers,
+            site=site,
+            left_bytes=left_bytes,
+            is_scarce=allowance.is_scarce,
+            rules=rules,
+            links=links,
         )
-        view.links = links
-        return view
+
+    def _predict_headers(self, site: Site, page: Url | None, query: Query) -> Headers | None:
+        """Return the headers that will select the variants of the visitor's next pages."""
+        variants = self._predictor.objects.variants
+        variant = page.variant if page else 0
+        return variants.predict_navigation(name_of(site), variant, query.request.headers)
+
+    def _send_reused(self, query: Query, rules: _PageRules) -> None:
+        if rules.first_bytes > 0:  # They name a predicted page.
+            self.counts["rules"] += 1
+        query.reply(rules.first_body)
 
     def _get_links(self, page: CachedPage | None) -> Links | None:
         return self._predictor.documents.get_links(page.handle, page.stored_key) if page else None
@@ -404,11 +452,9 @@ class SpeculationRules(Service):
         """Return the links of an expired page, if the staleness budget would serve it to anyone."""
         page = self._cached.find(view.page.key, view.headers, may_be_stale=True)
         links = self._get_links(page)
-        return (
-            links
-            if page and links and self._fetcher.may_serve_stale(page.stored_key, now_s)
-            else None
-        )
+        if page and links and self._fetcher.may_serve_stale(page.stored_key, now_s):
+            return links
+        return None
 
     def _read_page(self, page: Url | None, handle: int, *, is_scarce: bool) -> Url | None:
         """Return the page of a cached object, and start to read its links."""
@@ -425,18 +471,19 @@ class SpeculationRules(Service):
         if view.links or not view.cached or len(self._waiting) >= WAITING_MAX:
             return False
         resume = partial(self._resume, view)
-        if self._predictor.documents.call_when_parsed(view.cached.handle, resume):
+        is_parsing = self._predictor.documents.call_when_parsed(view.cached.handle, resume)
+        if is_parsing:
             self._waiting.add(view.query)
         return view.query in self._waiting
 
-    def _find_links(self, view: _View, now_s: float) -> None:
-        if view.rules is None:
-            links = self._find_current_links(view) or self._find_stale_links(view, now_s)
-            references = self._find_hover_links(links, view) if links else []
-            hover_rule = _encode_rule(references, "moderate")
-            view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
-            if self._is_busy and links and view.cached:
-                self._remember(view.page.key, view.rules, now_s)
+    def _set_page_rules(self, view: _View, now_s: float) -> None:
+        """Build the part of a view's rules that does not depend on its visitor."""
+        links = self._find_current_links(view) or self._find_stale_links(view, now_s)
+        references = self._collect_hover_links(links, view) if links else []
+        hover_rule = _encode_rule(references, "moderate")
+        view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
+        if self._is_busy and links and view.cached:
+            self._remember(view.page.key, view.rules, now_s)
 
     def _find_reusable(self, key: bytes, headers: Headers, now_s: float) -> _PageRules | None:
         rules = self._reused.get((key, id(headers))) if self._is_busy else None
@@ -444,25 +491,27 @@ class SpeculationRules(Service):
 
     def _remember(self, key: bytes, rules: _PageRules, now_s: float) -> None:
         reused = self._reused
-        reused.pop((key, id(rules.headers)), None)
-        reused[key, id(rules.headers)] = rules
-        while len(reused) > REUSED_MAX or next(iter(reused.values())).until_s < now_s:
+        reused_key = (key, id(rules.headers))
+        reused[reused_key] = rules
+        reused.move_to_end(reused_key)
+        while len(reused) > REUSED_MAX or _get_oldest(reused).until_s < now_s:
             reused.popitem(last=False)
 
     def _record_view(self, client: int, visitor_id: int, key: bytes, now_us: int) -> _Visitor:
         """Update a visitor's budget, and learn the view of a page that was prefetched."""
         if (visitor := self._visitors.get(visitor_id)) is None:
             visitor = self._visitors[visitor_id] = _Visitor()
-        records = self._prefetches.setdefault(client >> 32, bytearray())
-        for table, newest in ((self._visitors, visitor_id), (self._prefetches, client >> 32)):
-            table.move_to_end(newest)
-            if len(table) > self._predictor.navigation.urls.bytes_max // VISITOR_BYTES:
-                table.popitem(last=False)
+        address = client >> _ADDRESS_SHIFT
+        records = self._prefetches.setdefault(address, bytearray())
+        visitors_max = self._predictor.navigation.urls.bytes_max // VISITOR_BYTES
+        _mark_newest(self._visitors, visitor_id, visitors_max)
+        _mark_newest(self._prefetches, address, visitors_max)
         if records:
             self._use_prefetch(records, client, visitor_id, key, now_us)
-        refill_bytes = BUDGET_BYTES * abs(now_us - visitor.viewed_us) / BUDGET_REFILL_US
+        idle_us = abs(now_us - visitor.viewed_us)
+        refill_bytes = BUDGET_BYTES * idle_us / BUDGET_REFILL_US
         visitor.spent_bytes = max(0.0, visitor.spent_bytes - refill_bytes)
-        if abs(now_us - visitor.viewed_us) > self._session_gap_us:
+        if idle_us > self._session_gap_us:
             visitor.history.clear()
         visitor.viewed_us = now_us
         self._drop_idle_visitors(now_us)
@@ -471,7 +520,8 @@ class SpeculationRules(Service):
     def _drop_idle_visitors(self, now_us: int) -> None:
         """Forget a few visitors whose session has ended, and whose budget is full again."""
         for _ in range(2):
-            if abs(now_us - next(iter(self._visitors.values())).viewed_us) <= self._session_gap_us:
+            idle_us = abs(now_us - _get_oldest(self._visitors).viewed_us)
+            if idle_us <= self._session_gap_us:
                 return
             self._visitors.popitem(last=False)
             if len(self._prefetches) > len(self._visitors):
@@ -480,27 +530,40 @@ class SpeculationRules(Service):
     def _use_prefetch(
         self, records: bytearray, client: int, visitor_id: int, key: bytes, now_us: int
     ) -> None:
+        """If a viewed page was prefetched, learn the view and refund the prefetch."""
+        page_hash = self._hash_key(key)
         # Unless a prefetch was a fresh hit, its record has the separate key of prefetches.
         # That key ends in "#"; see zig/src/rules/implicit_vary.zig.
-        hashes = [struct.pack("=QQ", *self._slab.hash(each)) for each in (key, key + b"#")]
-        if not (
-            found := [RECORD.unpack(old) for each in hashes if (old := _pop_record(records, each))]
-        ):
+        prefetches = []
+        for url_hash in (page_hash, self._hash_key(key + b"#")):
+            record = _pop_record(records, url_hash)
+            if record is not None:
+                prefetches.append(RECORD.unpack(record))
+        if not prefetches:
             return
-        at_us, _, prefetcher_id, size_bytes, *response, _, serial = max(found)
+        latest = max(prefetches)  # A record starts with its time.
+        at_us, _, prefetcher_id, size_bytes, *response, _, serial = latest
         if now_us - at_us > PREFETCH_TTL_US:
             return
-        view = RECORD.pack(now_us, hashes[0], client, size_bytes, *response, OPEN_FLAG, serial)
+        view = RECORD.pack(now_us, page_hash, client, size_bytes, *response, OPEN_FLAG, serial)
         self._viewed_records.append(view)
+        visitor = self._visitors[visitor_id]
         # Leaving a page discards its prefetches. An older one was at best used in another tab.
-        if at_us >= (visitor := self._visitors[visitor_id]).viewed_us:
-            # A refund to a shared budget would let others test which pages were prefetched.
-            visitor.spent_bytes -= size_bytes * (prefetcher_id == visitor_id != client)
-            self.counts["used"] += 1
-            self.counts["used_bytes"] += size_bytes
-            self._used_records.append(view)
+        if at_us < visitor.viewed_us:
+            return
+        # A refund to a shared budget would let others test which pages were prefetched.
+        is_shared = visitor_id == client
+        if prefetcher_id == visitor_id and not is_shared:
+            visitor.spent_bytes -= size_bytes
+        self.counts["used"] += 1
+        self.counts["used_bytes"] += size_bytes
+        self._used_records.append(view)
 
-    def _find_hover_links(self, links: Links, view: _View) -> list[str]:
+    def _hash_key(self, key: bytes) -> bytes:
+        """Return the hash of a cache key as it appears in access records."""
+        return struct.pack("=QQ", *self._slab.hash(key))
+
+    def _collect_hover_links(self, links: Links, view: _View) -> list[str]:
         """Return the references of the links to cached pages, in document order.
 
         The table of counts gets to know these pages, even if only bots have requested them. With a
@@ -508,71 +571,112 @@ class SpeculationRules(Service):
         not cover.
         """
         may_be_stale = view.site.has_staleness_budget
-        objects, references, size_bytes = self._predictor.objects, [], 0
+        objects = self._predictor.objects
+        references = []
+        size_bytes = 0
         for link in links.list_first(HOVER_LINKS_MAX):
-            if page := self._cached.find(link, view.headers, may_be_stale=may_be_stale):
-                if (size_bytes := size_bytes + len(page.reference) - len('""')) > LINK_BYTES_MAX:
-                    break
-                references.append(page.reference)
-                if objects.find(link) is None:
-                    objects.read(page.handle)
+            page = self._cached.find(link, view.headers, may_be_stale=may_be_stale)
+            if page is None:
+                continue
+            size_bytes += len(page.reference) - len('""')
+            if size_bytes > LINK_BYTES_MAX:
+                break
+            references.append(page.reference)
+            if objects.find(link) is None:
+                objects.read(page.handle)
         return references
 
-    def _is_linked(self, view: _View, key: bytes) -> bool:
-        """Whether a visitor would now get a link to a key in its last pages or the home page."""
-        if view.links and key in view.links:
-            return True
-        if view.other_links is None:
-            visited = map(self._predictor.navigation.urls.find, view.history[-LINKING_PAGES_MAX:-1])
-            keys = [page.key for page in visited if page is not None] + [view.host + b"/"]
-            found = [self._get_links(self._cached.find(each, view.headers)) for each in keys]
-            view.other_links = [links for links in found if links]
-        return any(key in links for links in view.other_links)
+    def _find_other_links(self, view: _View) -> list[Links]:
+        """Return the current links of a visitor's earlier pages and of the home page."""
+        urls = self._predictor.navigation.urls
+        visited = [urls.find(key_hash) for key_hash in view.history[-LINKING_PAGES_MAX:-1]]
+        keys = [page.key for page in visited if page is not None]
+        keys.append(view.host + b"/")
+        found = [self._get_links(self._cached.find(key, view.headers)) for key in keys]
+        return [links for links in found if links]
 
     def _send(self, view: _View) -> None:
-        """Reply with the likely next pages that are linked, cached and together within the budget.
+        """Reply with the predicted pages and the hover rule."""
+        assert view.rules is not None
+        predicted, size_bytes = self._select_predicted(view)
+        if predicted:
+            self.counts["rules"] += 1
+        rules = (_encode_rule(predicted, "immediate"), view.rules.hover_rule)
+        body = b'{"prefetch":[%b]}' % ",".join(filter(None, rules)).encode("ascii")
+        if len(view.history) == 1 and view.left_bytes == BUDGET_BYTES:
+            view.rules.first_body = body
+            view.rules.first_bytes = size_bytes
+        view.query.reply(body)
+
+    def _select_predicted(self, view: _View) -> tuple[list[str], int]:
+        """Return the likely next pages that are linked, cached and together within the budget.
 
         They count with their full size, because the browser may not accept a delta. A page that the
         visitor has viewed and that its browser caches needs no prefetch.
+
+        Returns:
+            The references of the pages, and their total size in bytes.
         """
-        assert view.rules is not None
         is_cheap = view.site.rules.config.predictive_delivery and not self._cpu.is_reduced
         minimums = DELTA_PROBABILITIES_MIN if is_cheap else PROBABILITIES_MIN
-        predicted, size_bytes = list[str](), 0
-        view.links = self._find_current_links(view)
+        own_links = self._find_current_links(view)
+        other_links: list[Links] | None = None  # These are looked up only if a page needs them.
+        references: list[str] = []
+        size_bytes = 0
         ranked = view.next_pages.rank(minimums[0]) if view.next_pages else []
         for url, p in ranked:
-            if len(predicted) == len(minimums) or p < minimums[len(predicted)]:
+            place = len(references)
+            if place == len(minimums) or p < minimums[place]:
                 break
-            if (
-                size_bytes + url.size_bytes <= view.left_bytes
-                and url.key.startswith(view.host + b"/")
-                and self._is_linked(view, url.key)
-                and (page := self._cached.find(url.key, view.headers))
-                and not (page.is_cached_by_browsers and url.key_hash in view.history)
-            ):
-                predicted.append(page.reference)
-                size_bytes += max(1, url.size_bytes)
-        self.counts["rules"] += bool(predicted)
-        lists = filter(None, (_encode_rule(predicted, "immediate"), view.rules.hover_rule))
-        body = b'{"prefetch":[%b]}' % ",".join(lists).encode("ascii")
-        if len(view.history) == 1 and view.left_bytes == BUDGET_BYTES:
-            view.rules.first_body, view.rules.first_bytes = body, size_bytes
-        view.query.reply(body)
+            if size_bytes + url.size_bytes > view.left_bytes:
+                continue
+            if not url.key.startswith(view.host + b"/"):
+                continue
+            if own_links is None or url.key not in own_links:
+                if other_links is None:
+                    other_links = self._find_other_links(view)
+                if not any(url.key in links for links in other_links):
+                    continue
+            page = self._cached.find(url.key, view.headers)
+            if page is None or (page.is_cached_by_browsers and url.key_hash in view.history):
+                continue
+            references.append(page.reference)
+            size_bytes += max(1, url.size_bytes)
+        return references, size_bytes
+
+
+def _pop_batch(queue: deque[_Item]) -> list[_Item]:
+    count = min(BATCH_MAX, len(queue))
+    return [queue.popleft() for _ in range(count)]
+
+
+def _get_oldest(table: OrderedDict[_Key, _Item]) -> _Item:
+    return next(iter(table.values()))
+
+
+def _mark_newest(table: OrderedDict[_Key, _Item], key: _Key, count_max: int) -> None:
+    """Move an entry to the end, and drop the oldest one if the table is too large."""
+    table.move_to_end(key)
+    if len(table) > count_max:
+        table.popitem(last=False)
 
 
 def _pop_record(records: bytearray, url_hash: bytes) -> bytearray | None:
     """Remove and return the access record of a URL."""
-    if (start := records.find(url_hash) - _HASH_OFFSET) % RECORD_BYTES:
+    start = records.find(url_hash) - _HASH_OFFSET
+    if start < 0 or start % RECORD_BYTES != 0:
         return None
-    record, records[start : start + RECORD_BYTES] = records[start : start + RECORD_BYTES], b""
+    record = records[start : start + RECORD_BYTES]
+    del records[start : start + RECORD_BYTES]
     return record
 
 
 def _encode_rule(references: list[str], eagerness: str) -> str:
     """Return a rule as JSON, or "" if it has no URLs."""
-    texts = ",".join(references)
-    return texts and f'{{"tag":"{TAG}","urls":[{texts}],"eagerness":"{eagerness}"}}'
+    if not references:
+        return ""
+    urls = ",".join(references)
+    return f'{{"tag":"{TAG}","urls":[{urls}],"eagerness":"{eagerness}"}}'
 
 
 def _unquote(target: bytes) -> bytes:

@@ -49,7 +49,9 @@ async def warm_url(
             for encodings in _ENCODINGS[query.scheme]:
                 headers = add_user_agent(NAVIGATION_HEADERS.append(ENCODING, encodings))
                 variant = replace(query, headers=headers)
-                result = await _warm_variant(variant, explainer, fetcher) or result
+                variant_result = await _warm_variant(variant, explainer, fetcher)
+                if variant_result is not None:
+                    result = variant_result
                 if result["reason"]:
                     break
     except TimeoutError:
@@ -77,10 +79,12 @@ async def _warm_variant(
             return {"result": "fetched", "reason": ""} if was_sent else None
         if was_sent:
             return _describe_status(fetched.status)
-        key, is_stale = report["key"]["primary"], decision["cache_status"] == "STALE"
-        if (fetch := fetcher.warm(key.encode("latin-1"), query.headers, is_stale=is_stale)) is None:
+        key = report["key"]["primary"].encode("latin-1")
+        fetch = fetcher.warm(key, query.headers, is_stale=decision["cache_status"] == "STALE")
+        if fetch is None:
             return {"result": "uncacheable", "reason": "optimized images are not warmed"}
-        if (fetched := await fetch).outcome == FetchOutcome.SKIPPED:
+        fetched = await fetch
+        if fetched.outcome == FetchOutcome.SKIPPED:
             # Another request is fetching the URL, or the site has too many background requests.
             await asyncio.sleep(_RETRY_S)
 
@@ -91,7 +95,8 @@ def _describe_status(status: int) -> WarmResult:
         return {"result": "uncacheable", "reason": "the response was not stored, or has no TTL"}
     if not status:
         return {"result": "failed", "reason": "the origin is unreachable or overloaded"}
-    is_error = status >= HTTPStatus.BAD_REQUEST
-    if status >= HTTPStatus.MULTIPLE_CHOICES and not is_error:
+    if status >= HTTPStatus.BAD_REQUEST:
+        return {"result": "failed", "reason": f"status {status}"}
+    if status >= HTTPStatus.MULTIPLE_CHOICES:
         return {"result": "uncacheable", "reason": f"status {status}; list the redirect's target"}
-    return {"result": "failed" if is_error else "uncacheable", "reason": f"status {status}"}
+    return {"result": "uncacheable", "reason": f"status {status}"}
