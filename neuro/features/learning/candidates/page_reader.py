@@ -57,6 +57,12 @@ class _Version:
     handle: int
     was_served: bool
 
+    def confirm(self, handle: int, *, was_served: bool) -> None:
+        """Record that a cached object has the same content."""
+        self.handle = handle
+        if was_served:
+            self.was_served = True
+
 
 @dataclass(slots=True)
 class _Job:
@@ -79,7 +85,8 @@ class Links:
         self.others = others
         """The page's subresources and chains in MessagePack, so that it is not parsed again."""
         self._origin = split_key(page_key).base
-        self._targets = b" %b " % b" ".join(key.removeprefix(self._origin) for key in keys)
+        targets = (key.removeprefix(self._origin) for key in keys)
+        self._targets = b" %b " % b" ".join(targets)  # Each one has a space on both sides.
 
     def __contains__(self, key: bytes) -> bool:
         target = key.removeprefix(self._origin)
@@ -117,7 +124,8 @@ class PageReader:
         self._jobs: dict[bytes, _Job] = {}  # The newest one, by the cache key of its variant.
         self._links: OrderedDict[bytes, Links] = OrderedDict()
         """By the cache key of the variant, least recently used first."""
-        self._link_bytes, self._link_bytes_max = 0, LINK_MEMORY_SHARE * self._urls.bytes_max
+        self._link_bytes = 0
+        self._link_bytes_max = LINK_MEMORY_SHARE * self._urls.bytes_max
         self._packer = msgpack.Packer(buf_size=URL_LENGTH_MAX)
 
     def classify(self, url: Url, header_lines: bytes) -> None:
@@ -125,7 +133,8 @@ class PageReader:
         url.needs_parsing = is_html(header_lines) or is_manifest(url.key, header_lines)
         if not url.born_s:
             url.is_numbered = is_numbered(url.key.decode("latin-1"))
-            url.has_successor |= is_segment(url.key)
+            if is_segment(url.key):
+                url.has_successor = True
 
     def parse(self, url: Url, handle: int, *, was_served: bool, may_queue: bool = True) -> None:
         """Start parsing a cached page or manifest, unless it would have to be read from disk.
@@ -136,34 +145,29 @@ class PageReader:
             may_queue: If false, the known links are only confirmed if the page is unchanged.
         """
         key = self._find_key(handle)
-        links, previous = self._links.get(key), self._jobs.get(key)
-        if not (may_queue or links or previous):
+        links = self._links.get(key)
+        pending = self._jobs.get(key)
+        known = pending or links
+        if not may_queue and known is None:
             return
-        document, known = None, previous or links
-        if known and known.version.handle == handle:
+        document = None
+        if known is not None and known.version.handle == handle:
             digest = known.version.digest
-        elif document := self._read(url, handle):
-            digest = hash(document)
         else:
-            return
-        url.needs_parsing &= not was_served
-        version = _Version(digest, handle, was_served)
-        if links and links.version.digest == version.digest:
-            links.version.handle = handle
-            if not url.link_count:  # The table of counts may have evicted the URL in between.
-                self._count_links(url, links)
-            # The counts know the subresources of a popular page that has not changed.
-            if not (links.version.was_served and url.visits >= KNOWN_VISITS):
-                links.version.was_served |= was_served
-                self._use_references(url, *msgpack.unpackb(links.others), was_served=was_served)
-            return
-        if previous is not None and previous.version.digest == version.digest:
-            previous.version.handle = handle
-            previous.version.was_served |= was_served
-        elif may_queue and document:
-            job = self._jobs[key] = _Job(key, version, previous.callbacks if previous else [])
-            finish = partial(self._finish, url, job, is_html=document.is_html)
-            self._parser.submit(self._objects.name_site(url.key), document, finish)
+            document = self._read(url, handle)
+            if document is None:
+                return
+            digest = hash(document)
+        if was_served:
+            url.needs_parsing = False
+
+        if links is not None and links.version.digest == digest:
+            self._confirm_links(url, links, handle, was_served=was_served)
+        elif pending is not None and pending.version.digest == digest:
+            pending.version.confirm(handle, was_served=was_served)
+        elif may_queue and document is not None:
+            callbacks = pending.callbacks if pending else []
+            self._submit(url, document, _Job(key, _Version(digest, handle, was_served), callbacks))
 
     def call_when_parsed(self, handle: int, callback: Callable[[], None]) -> bool:
         """Call a function when parsing ends or fails. Returns False if it is not in progress."""
@@ -174,12 +178,14 @@ class PageReader:
     def get_links(self, handle: int, stored_key: bytes = b"") -> Links | None:
         """Return the links of exactly this cached object, or None if they are not known.
 
-        Those of another variant or of an earlier version could name an unlisted page.
+        Those of another variant or of an earlier version could name an unlisted page. The lookup
+        counts as a use of the links, so they are evicted later.
 
         Args:
             stored_key: The object's key in the slab, if the caller knows it.
         """
-        links = self._links.get(key := stored_key or self._find_key(handle))
+        key = stored_key or self._find_key(handle)
+        links = self._links.get(key)
         if links is None or links.version.handle != handle:
             return None
         self._links.move_to_end(key)
@@ -187,13 +193,15 @@ class PageReader:
 
     def pop_new_subresources(self) -> list[str]:
         """Return and clear the subresource URLs discovered since the last call."""
-        found, self._new_subresources = self._new_subresources, []
-        return list(dict.fromkeys(found))
+        distinct = list(dict.fromkeys(self._new_subresources))
+        self._new_subresources.clear()
+        return distinct
 
     def forget(self, prefixes: tuple[bytes, ...]) -> None:
         """Remove what is remembered about the URLs with these prefixes."""
         self.sequences.forget(tuple(prefix.decode("latin-1") for prefix in prefixes))
-        for key in [key for key in self._links if primary_of(key).startswith(prefixes)]:
+        keys = [key for key in self._links if primary_of(key).startswith(prefixes)]
+        for key in keys:
             self._drop_links(key)
 
     def _find_key(self, handle: int) -> bytes:
@@ -204,6 +212,7 @@ class PageReader:
         return key
 
     def _read(self, url: Url, handle: int) -> Document | None:
+        """Copy a cached document for the parser. A personal variant ends the URL's need for it."""
         if (pinned := self._slab.pin(handle)) is None:
             return None
         try:
@@ -226,6 +235,22 @@ class PageReader:
         finally:
             pinned.release()
 
+    def _confirm_links(self, page: Url, links: Links, handle: int, *, was_served: bool) -> None:
+        """Use the known links and references for a cached object with the same content."""
+        # The counts know the subresources of a popular page that has not changed.
+        is_known = links.version.was_served and page.visits >= KNOWN_VISITS
+        links.version.confirm(handle, was_served=was_served)
+        if not page.link_count:  # The table of counts may have evicted the URL in between.
+            self._count_links(page, links)
+        if not is_known:
+            subresources, chains = msgpack.unpackb(links.others)
+            self._use_references(page, subresources, chains, was_served=was_served)
+
+    def _submit(self, url: Url, document: Document, job: _Job) -> None:
+        self._jobs[job.key] = job
+        finish = partial(self._finish, url, job, is_html=document.is_html)
+        self._parser.submit(self._objects.name_site(url.key), document, finish)
+
     def _finish(self, url: Url, job: _Job, found: References | None, *, is_html: bool) -> None:
         if self._jobs.get(job.key) is not job:
             return  # A newer version has taken over the callbacks.
@@ -243,12 +268,16 @@ class PageReader:
     def _use_references(
         self, page: Url, subresources: list[str], chains: list[list[str]], *, was_served: bool
     ) -> None:
-        for chain in chains if was_served else ():
-            self.sequences.add_chain(chain)
-            page.has_successor = True
-        for subresource in subresources[: NEW_SUBRESOURCES_MAX - len(self._new_subresources)]:
+        """Record the sequences that a document names, and queue its uncached subresources."""
+        if was_served:
+            for chain in chains:
+                self.sequences.add_chain(chain)
+                page.has_successor = True
+        free_count = NEW_SUBRESOURCES_MAX - len(self._new_subresources)
+        for subresource in subresources[:free_count]:
             key = subresource.encode("latin-1")
-            if (known := self._objects.find(key)) is not None and self._is_cached(known):
+            known = self._objects.find(key)
+            if known is not None and self._is_cached(known):
                 continue
             is_known = known is not None and known.is_shared
             is_allowed = is_known or (was_served and not find_secret(key, self._excluded))
@@ -257,10 +286,12 @@ class PageReader:
 
     def _set_links(self, page: Url, found: References, job: _Job) -> None:
         # A link is used as it is written. An ignored parameter might make it an action.
-        keys = [key for url in found.links if (key := url.encode("latin-1")) != page.key]
+        keys = [url.encode("latin-1") for url in found.links]
+        other_keys = [key for key in keys if key != page.key]
         self._drop_links(job.key)
         others = self._packer.pack((found.subresources, found.chains))
-        self._links[job.key] = links = Links(page.key, keys, job.version, others)
+        links = Links(page.key, other_keys, job.version, others)
+        self._links[job.key] = links
         self._count_links(page, links)
         self._link_bytes += len(job.key) + links.size_bytes
         while self._link_bytes > self._link_bytes_max:
@@ -271,7 +302,8 @@ class PageReader:
         self._urls.set_links(page, hashes)
 
     def _drop_links(self, key: bytes) -> None:
-        if (links := self._links.pop(key, None)) is not None:
+        links = self._links.pop(key, None)
+        if links is not None:
             self._link_bytes -= len(key) + links.size_bytes
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections import OrderedDict
 from itertools import pairwise
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from neuro.edge.parsing.references import MEDIA_URL
 from neuro.util.key_parts import split_key
@@ -35,13 +35,22 @@ KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 
 
+class _Prediction(NamedTuple):
+    """A predicted URL that has not been requested yet."""
+
+    deadline_s: float
+    group: int
+    """A hash of the host and the kind of URL, which share one probability."""
+
+
 class SequencePredictor:
     """Predictor of the next URL in a playlist or numbered series. Not thread-safe."""
 
     def __init__(self) -> None:
         self._named: OrderedDict[str, str] = OrderedDict()
-        self._expected: OrderedDict[int, tuple[float, int]] = OrderedDict()
+        self._expected: OrderedDict[int, _Prediction] = OrderedDict()  # By the hash of the URL.
         self._counts: OrderedDict[int, tuple[float, float]] = OrderedDict()
+        """The numbers of correct predictions and of all predictions, by group."""
 
     def add_chain(self, chain: list[str]) -> None:
         """Record that each URL in `chain` is followed by the next one."""
@@ -51,10 +60,10 @@ class SequencePredictor:
 
     def record_request(self, url: bytes, now_s: float) -> None:
         """Record that a client has requested a URL, which may have been predicted."""
-        while self._expected and next(iter(self._expected.values()))[0] < now_s:
-            self._count(self._expected.popitem(last=False)[1][1], was_requested=False)
-        if (expected := self._expected.pop(hash(url), None)) is not None:
-            self._count(expected[1], was_requested=True)
+        self._expire_predictions(now_s)
+        prediction = self._expected.pop(hash(url), None)
+        if prediction is not None:
+            self._count(prediction.group, was_requested=True)
 
     def predict_next(self, url: str, previous: str = "") -> str:
         """Return the next URL in a sequence, or "" if there is none.
@@ -73,10 +82,8 @@ class SequencePredictor:
         """
         if hash(url) in self._expected:
             return 0.0
-        _, _, host, target = split_key(url)
-        name = target.partition(b"?")[0].rpartition(b"/")[2]
-        group = hash((host, name.rpartition(b".")[2] if b"." in name else b"", is_document))
-        _put_lru(self._expected, hash(url), (now_s + HORIZON_S, group))
+        group = _hash_group(url, is_document=is_document)
+        _put_lru(self._expected, hash(url), _Prediction(now_s + HORIZON_S, group))
         requested, seen = self._counts.get(group, (0.0, 0.0))
         return (requested + _PRIORS[is_document] * _PRIOR_WEIGHT) / (seen + _PRIOR_WEIGHT)
 
@@ -86,10 +93,22 @@ class SequencePredictor:
             if url.startswith(prefixes) or successor.startswith(prefixes):
                 del self._named[url]
 
+    def _expire_predictions(self, now_s: float) -> None:
+        while self._expected:
+            oldest = next(iter(self._expected.values()))
+            if oldest.deadline_s >= now_s:
+                return
+            self._expected.popitem(last=False)
+            self._count(oldest.group, was_requested=False)
+
     def _count(self, group: int, *, was_requested: bool) -> None:
         requested, seen = self._counts.get(group, (0.0, 0.0))
-        kept = 1 - (seen >= _SEEN_MAX) / 2
-        _put_lru(self._counts, group, (requested * kept + was_requested, seen * kept + 1))
+        if seen >= _SEEN_MAX:
+            requested /= 2
+            seen /= 2
+        if was_requested:
+            requested += 1
+        _put_lru(self._counts, group, (requested, seen + 1))
 
 
 def is_numbered(url: str) -> bool:
@@ -108,6 +127,13 @@ def is_manifest(url: bytes, header_lines: bytes) -> bool:
     return is_named or _MANIFEST_TYPE.search(b"\n" + header_lines.lower()) is not None
 
 
+def _hash_group(url: bytes, *, is_document: bool) -> int:
+    _, _, host, target = split_key(url)
+    name = target.partition(b"?")[0].rpartition(b"/")[2]
+    extension = name.rpartition(b".")[2] if b"." in name else b""
+    return hash((host, extension, is_document))
+
+
 def _find_numbers(url: str) -> list[re.Match[str]]:
     return list(_NUMBER.finditer(url, len(split_key(url).base)))
 
@@ -115,12 +141,14 @@ def _find_numbers(url: str) -> list[re.Match[str]]:
 def _count_up(url: str, previous: str) -> str:
     """Return the URL with the next number if exactly one has advanced by 1, or ""."""
     pairs = zip(_find_numbers(url), _find_numbers(previous), strict=False)
-    moved = [(number, before) for number, before in pairs if number[0] != before[0]]
-    if len(moved) != 1 or int(moved[0][0][0]) != int(moved[0][1][0]) + 1:
+    changed = [(number, before) for number, before in pairs if number.group() != before.group()]
+    if len(changed) != 1:
         return ""
-    if not _may_count(url, number := moved[0][0]):
+    number, before = changed[0]
+    digits = number.group()
+    if int(digits) != int(before.group()) + 1 or not _may_count(url, number):
         return ""
-    following = str(int(number[0]) + 1).zfill(len(number[0]))
+    following = str(int(digits) + 1).zfill(len(digits))
     return url[: number.start()] + following + url[number.end() :]
 
 

@@ -100,23 +100,35 @@ class ErasureSync(Service):
 
     async def _run(self) -> None:
         await self._table.wait_current()
-        try:
-            saved = set((await asyncio.to_thread(self._file.read_text, "latin-1")).split())
-        except OSError:
-            saved = set()  # Applying a request twice is harmless.
-        self._done |= saved
+        saved = await self._load()
+        self._done.update(saved)
         while True:
             self._has_changed.clear()
             requests = read_erasures(self._table)
-            for request_id, prefix, _ in requests:
-                # The result is None until the predictor has started.
-                while request_id not in self._done and await self._forget(prefix) is None:
-                    await asyncio.sleep(RETRY_S)
-            if (applied := {each.request_id for each in requests}) != saved:
-                self._done = self._done - saved | applied
+            for request in requests:
+                await self._apply(request)
+            applied = {each.request_id for each in requests}
+            if applied != saved:
+                self._done.difference_update(saved)  # Some may have left the table.
+                self._done.update(applied)
                 await asyncio.to_thread(self._save, applied)
                 saved = applied
             await self._has_changed.wait()
+
+    async def _apply(self, request: Erasure) -> None:
+        while request.request_id not in self._done:
+            result = await self._forget(request.prefix)
+            if result is not None:
+                return
+            await asyncio.sleep(RETRY_S)  # The predictor has not started yet.
+
+    async def _load(self) -> set[str]:
+        """Return the IDs of the requests that this node has applied."""
+        try:
+            text = await asyncio.to_thread(self._file.read_text, "latin-1")
+        except OSError:
+            return set()  # Applying a request twice is harmless.
+        return set(text.split())
 
     def _save(self, applied: set[str]) -> None:
         try:
@@ -132,10 +144,12 @@ def _decode(value: bytes) -> list[Erasure]:
 
 def _encode(requests: list[Erasure]) -> bytes:
     """Serialize the requests, merging the oldest until they are within the limits."""
-    while len(requests) > 1 and (
-        len(requests) > REMEMBERED_MAX or len(json.dumps(requests)) > REMEMBERED_BYTES_MAX
-    ):
+    while len(requests) > 1 and _exceeds_limits(requests):
         first, second, *rest = requests
         prefix = commonprefix([first.prefix, second.prefix])  # noqa: RUF071 (not paths)
         requests = [second._replace(prefix=prefix), *rest]
     return json.dumps(requests).encode()
+
+
+def _exceeds_limits(requests: list[Erasure]) -> bool:
+    return len(requests) > REMEMBERED_MAX or len(json.dumps(requests)) > REMEMBERED_BYTES_MAX

@@ -66,7 +66,8 @@ class TableFile(Service):
             if self._file is None or self.is_loaded:
                 return
             try:
-                await self._restore(await asyncio.to_thread(_read_body, self._file))
+                body = await asyncio.to_thread(_read_body, self._file)
+                await self._restore(body)
             except FileNotFoundError:
                 pass
             except (OSError, ValueError) as error:
@@ -79,16 +80,19 @@ class TableFile(Service):
         async with self._lock:
             if self._file is None or not self.is_loaded or not self.is_unsaved:
                 return True
-            self.is_unsaved, is_saved, pause_s = False, False, SAVE_S_MAX
+            self.is_unsaved = False  # A change during the write sets it again.
+            size_bytes = None
             try:
                 size_bytes = await self._write(self._file)
-                is_saved, pause_s = True, max(SAVE_S_MIN, size_bytes / SAVED_BYTES_PER_S)
             except OSError as error:
                 _log.warning("counts not saved", extra={"reason": str(error)})
             finally:
-                self.is_unsaved |= not is_saved
-                self.wait_s = min(SAVE_S_MAX, pause_s)
-            return is_saved
+                if size_bytes is None:  # The write has failed or was canceled.
+                    self.is_unsaved = True
+                    self.wait_s = SAVE_S_MAX
+                else:
+                    self.wait_s = min(SAVE_S_MAX, max(SAVE_S_MIN, size_bytes / SAVED_BYTES_PER_S))
+            return size_bytes is not None
 
     async def _lifespan(self) -> AsyncIterator[None]:
         yield
@@ -104,33 +108,41 @@ class TableFile(Service):
         found = [url for url in self._urls.list_urls() if url.key and url.key.startswith(prefixes)]
         for url in found:
             self._urls.remove(url)
-        self.is_unsaved |= bool(found)
-        if not await self.save() and self._file is not None:
+        if found:
+            self.is_unsaved = True
+        is_saved = await self.save()
+        if not is_saved and self._file is not None:
             for file in self._file.parent.glob(FILE_NAME + "*"):  # Including a partial one.
                 file.unlink()
         return len(found)
 
     async def _write(self, file: Path) -> int:
         """Write in a thread, which has the event loop encode each step. Return the size."""
-        loop, urls = asyncio.get_running_loop(), self._urls.list_shared()
+        urls = self._urls.list_shared()
         if len(urls) > URLS_MAX:
             urls = await _select_most_visited(urls)
         if not urls and not await asyncio.to_thread(file.exists):
             return 0
-        steps = (
-            self._encode(urls[i : i + URLS_AT_ONCE]) for i in range(0, len(urls), URLS_AT_ONCE)
-        )
-        parts = (asyncio.run_coroutine_threadsafe(step, loop).result() for step in steps)
-        return await finish_in_thread(partial(_write_body, file, parts))
+        loop = asyncio.get_running_loop()
+
+        def encode_parts() -> Iterator[bytes]:
+            for start in range(0, len(urls), URLS_AT_ONCE):
+                step = self._encode(urls[start : start + URLS_AT_ONCE])
+                yield asyncio.run_coroutine_threadsafe(step, loop).result()
+
+        return await finish_in_thread(partial(_write_body, file, encode_parts()))
 
     async def _encode(self, urls: list[Url]) -> bytes:
-        rows, packer = [], msgpack.Packer()
-        for url in urls:
-            url_id, (visits, requested_s, *numbers), relations = self._urls.export_url(url)
-            numbers = [visits, requested_s // _TIME_STEP_S * _TIME_STEP_S, *numbers]
-            head = url.key, url.is_document, url.size_bytes, max(0.0, url.ttl_s)
-            rows.append(packer.pack((*head, url_id, numbers, relations)))
-        return b"".join(rows)
+        packer = msgpack.Packer()
+        return b"".join(packer.pack(self._make_row(url)) for url in urls)
+
+    def _make_row(self, url: Url) -> tuple[object, ...]:
+        url_id, exact_numbers, relations = self._urls.export_url(url)
+        visits, requested_s, *other_numbers = exact_numbers
+        rounded_s = requested_s // _TIME_STEP_S * _TIME_STEP_S
+        numbers = [visits, rounded_s, *other_numbers]
+        ttl_s = max(0.0, url.ttl_s)
+        return url.key, url.is_document, url.size_bytes, ttl_s, url_id, numbers, relations
 
     async def _restore(self, body: bytes) -> None:
         """Read the rows twice, because counts refer to URLs in later rows."""
@@ -152,7 +164,8 @@ class TableFile(Service):
         if not url.key:
             self.is_unsaved = True  # `patterns.exclude` has changed.
         elif not url.is_shared:
-            url.size_bytes, url.ttl_s = size_bytes, ttl_s
+            url.size_bytes = size_bytes
+            url.ttl_s = ttl_s
             self._urls.restore_url(url, numbers)
             by_saved_id[url_id] = url
 
@@ -182,7 +195,8 @@ def _make_header(checksum: int) -> bytes:
 
 def _read_body(file: Path) -> bytes:
     with file.open("rb") as stream:
-        header, body = stream.read(len(_make_header(0))), stream.read(BYTES_MAX)
+        header = stream.read(len(_make_header(0)))
+        body = stream.read(BYTES_MAX)
     if header != _make_header(zlib.crc32(body)):
         raise ValueError("wrong format tag or checksum")
     return body
@@ -190,7 +204,8 @@ def _read_body(file: Path) -> bytes:
 
 def _write_body(file: Path, parts: Iterable[bytes]) -> int:
     file.parent.mkdir(exist_ok=True)
-    checksum = size_bytes = 0
+    checksum = 0
+    size_bytes = 0
     with replacing_file(file) as stream:
         stream.write(_make_header(checksum))
         for part in parts:

@@ -13,7 +13,7 @@ import gzip
 import json
 import re
 import zlib
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, cast
 
 if TYPE_CHECKING:
@@ -95,7 +95,8 @@ class AccessLogReader:
 
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
-        self._last_time = ("", 0.0)
+        self._last_time_text = ""
+        self._last_time_s = 0.0
         self.lines = 0
         self.bad_lines = 0
         self.damage = ""
@@ -129,16 +130,18 @@ class AccessLogReader:
             yield rest
 
     def _read_chunks(self) -> Iterator[bytes]:
-        start = self._stream.read(_CHUNK_BYTES)
-        if not start.startswith(_GZIP_MAGIC):
-            while start:
-                yield start
-                start = self._stream.read(_CHUNK_BYTES)
+        chunk = self._stream.read(_CHUNK_BYTES)
+        if chunk.startswith(_GZIP_MAGIC):
+            yield from self._decompress_chunks(chunk)
             return
+        while chunk:
+            yield chunk
+            chunk = self._stream.read(_CHUNK_BYTES)
+
+    def _decompress_chunks(self, start: bytes) -> Iterator[bytes]:
+        stream = cast("BinaryIO", _PrefixedStream(start, self._stream))
         try:
-            with gzip.GzipFile(
-                fileobj=cast("BinaryIO", _PrefixedStream(start, self._stream))
-            ) as unpacked:
+            with gzip.GzipFile(fileobj=stream) as unpacked:
                 while chunk := unpacked.read(_CHUNK_BYTES):
                     yield chunk
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
@@ -174,10 +177,7 @@ class AccessLogReader:
         request = fields.get("request")
         if isinstance(request, dict):  # Caddy
             fields = {**fields, **request, **_read_headers(request.get("headers"))}
-        found = {
-            name: next((fields[key] for key in keys if _is_plain(fields.get(key))), "")
-            for name, keys in _JSON_NAMES.items()
-        }
+        found = {name: _find_value(fields, keys) for name, keys in _JSON_NAMES.items()}
         method, url = str(found["method"]), str(found["url"])
         if isinstance(request, str):  # The complete request line (nginx's $request).
             method, url = _split_request(request)
@@ -197,26 +197,11 @@ class AccessLogReader:
         )
 
     def _read_time(self, text: str) -> float:
-        """Parse `10/Oct/2000:13:55:36 -0700`, RFC 3339 or Unix time, caching the last value."""
-        if text == self._last_time[0]:
-            return self._last_time[1]
-        if text[2:3] == "/":
-            sign = -1 if text[21:22] == "-" else 1
-            offset = timedelta(hours=int(text[22:24] or 0), minutes=int(text[24:26] or 0))
-            day, month, year = int(text[:2]), _MONTHS.get(text[3:6], 0), int(text[7:11])
-            hour, minute, second = int(text[12:14]), int(text[15:17]), int(text[18:20])
-            zone = timezone(sign * offset)
-            second = min(second, 59)  # Clamp a leap second.
-            timestamp_s = datetime(year, month, day, hour, minute, second, tzinfo=zone).timestamp()
-        elif text[4:5] == "-":
-            parsed = datetime.fromisoformat(text)
-            if parsed.tzinfo is None:
-                parsed = parsed.replace(tzinfo=timezone.utc)  # noqa: UP017  (beside timezone(...))
-            timestamp_s = parsed.timestamp()
-        else:
-            timestamp_s = float(text)
-        self._last_time = (text, timestamp_s)
-        return timestamp_s
+        """Parse a time. Consecutive lines often have the same one, so the last result is kept."""
+        if text != self._last_time_text:
+            self._last_time_s = _parse_time(text)
+            self._last_time_text = text
+        return self._last_time_s
 
 
 class _PrefixedStream:
@@ -230,8 +215,37 @@ class _PrefixedStream:
         if not self._start:
             return self._stream.read(size)
         size = len(self._start) if size < 0 else size
-        taken, self._start = self._start[:size], self._start[size:]
+        taken = self._start[:size]
+        self._start = self._start[size:]
         return taken
+
+
+def _parse_time(text: str) -> float:
+    """Parse `10/Oct/2000:13:55:36 -0700`, RFC 3339 or Unix time."""
+    if text[2:3] == "/":
+        return _parse_common_log_time(text)
+    if text[4:5] == "-":
+        parsed = datetime.fromisoformat(text)
+        if parsed.tzinfo is None:
+            parsed = parsed.replace(tzinfo=UTC)
+        return parsed.timestamp()
+    return float(text)
+
+
+def _parse_common_log_time(text: str) -> float:
+    """Parse `10/Oct/2000:13:55:36 -0700`. Without the offset, the time is in UTC."""
+    sign = -1 if text[21:22] == "-" else 1
+    offset = timedelta(hours=int(text[22:24] or 0), minutes=int(text[24:26] or 0))
+    parsed = datetime(
+        day=int(text[:2]),
+        month=_MONTHS.get(text[3:6], 0),
+        year=int(text[7:11]),
+        hour=int(text[12:14]),
+        minute=int(text[15:17]),
+        second=min(int(text[18:20]), 59),  # Clamp a leap second.
+        tzinfo=timezone(sign * offset),
+    )
+    return parsed.timestamp()
 
 
 def _normalize(record: AccessRecord) -> AccessRecord:
@@ -271,8 +285,13 @@ def _undash(text: str) -> str:
     return "" if text == "-" else text
 
 
-def _is_plain(value: object) -> bool:
-    return isinstance(value, str | int | float)
+def _find_value(fields: dict[str, Any], keys: tuple[str, ...]) -> Any:
+    """Return the first string or number that one of the keys has, or ""."""
+    for key in keys:
+        value = fields.get(key)
+        if isinstance(value, str | int | float):
+            return value
+    return ""
 
 
 def _read_headers(headers: object) -> dict[str, Any]:

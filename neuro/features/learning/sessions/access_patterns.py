@@ -60,8 +60,10 @@ class Pseudonyms:
 
     def make(self, client: int) -> bytes:
         """Return today's ID for the engine's hash of a client address."""
-        if (now_s := monotonic()) >= self._day_ends_s:
-            self._secret, self._day_ends_s = secrets.token_bytes(32), now_s + _DAY_S
+        now_s = monotonic()
+        if now_s >= self._day_ends_s:
+            self._secret = secrets.token_bytes(32)
+            self._day_ends_s = now_s + _DAY_S
         return blake2b(client.to_bytes(8), key=self._secret, digest_size=CLIENT_ID_BYTES).digest()
 
 
@@ -109,27 +111,39 @@ class PatternPublisher(Service):
     def _collect_in_steps(self, now_s: float, patterns: list[AccessPattern]) -> Iterator[None]:
         while self._navigation.end_sessions(now_s):
             yield
-        due = list(filter(_count_waiting, self._navigation.pop_ended_sessions()))
-        due_views, begun_s = sum(map(_count_waiting, due)), to_traffic_s(now_s) - EARLY_AGE_S
-        waiting, waiting_views = [], 0
+        ended = self._navigation.pop_ended_sessions()
+        due = [session for session in ended if _count_waiting(session)]
+        due_views = sum(map(_count_waiting, due))
+
+        early_before_s = to_traffic_s(now_s) - EARLY_AGE_S
+        early = []
+        early_views = 0
         for session in self._navigation.list_sessions():
-            if session.first_s <= begun_s and (count := _count_waiting(session)):
-                waiting.append(session)
-                waiting_views += count
+            count = _count_waiting(session) if session.first_s <= early_before_s else 0
+            if count:
+                early.append(session)
+                early_views += count
             yield
-        if waiting_views >= EARLY_VIEWS_MIN:
-            due, due_views = due + waiting, due_views + waiting_views
+        if early_views >= EARLY_VIEWS_MIN:
+            due += early
+            due_views += early_views
+
         self._share = min(1.0, VIEWS_MAX / max(1, due_views * self._kept_share))
+        yield from self._sample_in_steps(due, patterns)
+
+    def _sample_in_steps(
+        self, sessions: list[native.Session], patterns: list[AccessPattern]
+    ) -> Iterator[None]:
+        """Add the patterns of a sample of the sessions, and mark all of them as published."""
         sampled_views = kept_views = 0
-        for session in due:
+        for session in sessions:
+            is_sampled = session.client % _SAMPLE_STEPS < self._share * _SAMPLE_STEPS
             if not session.is_human:
                 self._excluded["bot"] += 1
-            elif (
-                kept_views < VIEWS_MAX
-                and session.client % _SAMPLE_STEPS < self._share * _SAMPLE_STEPS
-            ):
+            elif is_sampled and kept_views < VIEWS_MAX:
                 sampled_views += _count_waiting(session)
-                if (pattern := self._describe(session)) is not None:
+                pattern = self._filter_session(session)
+                if pattern is not None:
                     patterns.append(pattern)
                     kept_views += len(pattern.urls)
             session.published_count = session.view_count
@@ -140,19 +154,24 @@ class PatternPublisher(Service):
     async def _run(self) -> None:
         while True:
             await sleep_until_tick(max(1.0, to_real_s(PUBLISH_INTERVAL_S)))
-            self._patterns.share(await self.collect(self._clock.wall_ms() / 1_000))
+            patterns = await self.collect(self._clock.wall_ms() / 1_000)
+            self._patterns.share(patterns)
 
-    def _describe(self, session: native.Session) -> AccessPattern | None:
-        """Convert a session's new views to a pattern, or None if too few may be published."""
+    def _filter_session(self, session: native.Session) -> AccessPattern | None:
+        """Convert a session's new views to a pattern, and count what is excluded.
+
+        Returns None if too few views may be published.
+        """
         urls: list[bytes] = []
         times_s: list[float] = []
         for url, at_s in self._navigation.list_views(session, session.published_count):
             if url is None or url.daily_clients < CLIENTS_MIN:
                 self._excluded["rare"] += 1
-            elif url.key not in urls[-1:]:
+            elif not urls or url.key != urls[-1]:
                 urls.append(url.key)
-                times_s.append(max([at_s, *times_s[-1:]]))
-        if len(urls) < (1 if session.published_count else 2):  # A part continues an earlier one.
+                times_s.append(max(at_s, times_s[-1]) if times_s else at_s)
+        views_min = 1 if session.published_count else 2  # A part continues an earlier one.
+        if len(urls) < views_min:
             self._excluded["short"] += 1
             return None
         started_s = int(times_s[0])
@@ -161,7 +180,9 @@ class PatternPublisher(Service):
 
 
 def _count_waiting(session: native.Session) -> int:
+    """Return the number of a session's page views that have yet to be published."""
     if session.view_count <= 1 or session.is_remote or session.published_count >= SESSION_VIEWS_MAX:
         return 0
-    waiting = min(SESSION_VIEWS_MAX, session.view_count - session.published_count)
-    return waiting if session.is_human else not session.published_count
+    if not session.is_human:  # A bot is due only once, to be counted as excluded.
+        return 0 if session.published_count else 1
+    return min(SESSION_VIEWS_MAX, session.view_count - session.published_count)

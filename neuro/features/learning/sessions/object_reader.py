@@ -73,9 +73,11 @@ class ObjectReader:
         """Return the URL with this primary cache key. Its `key` is empty if it is private."""
         key_hash = self._slab.hash(key)[0]
         if (url := self._urls.find(key_hash)) is not None:
-            # A variant of another type must not cost a page its counts.
-            if url.is_page or not (url.key and is_document):
-                url.is_document |= url.is_page and is_document
+            has_become_document = url.key and is_document and not url.is_page
+            if not has_become_document:
+                # A variant of another type must not cost a page its counts.
+                if url.is_page and is_document:
+                    url.is_document = True
                 return url
             self._urls.remove(url)
         if find_secret(key, self._excluded):
@@ -97,8 +99,11 @@ class ObjectReader:
         if (pinned := self._slab.pin(handle)) is None:
             return None
         try:
-            key, headers, expires_s = primary_of(pinned.key), pinned.headers, pinned.expires
-            size_bytes, born_s, is_document = pinned.body_length or 0, pinned.born, is_html(headers)
+            key = primary_of(pinned.key)
+            headers = pinned.headers
+            size_bytes = pinned.body_length or 0
+            born_s, expires_s = pinned.born, pinned.expires
+            is_document = is_html(headers)
             needs_meta = is_document or key != pinned.key
             meta = EntryMeta.from_bytes(pinned.meta) if needs_meta else None
         except EntryMalformed:
@@ -114,7 +119,9 @@ class ObjectReader:
         if born_s < url.born_s:  # An older variant.
             return url
         self._on_read(url, headers)
-        url.size_bytes, url.ttl_s, url.born_s = size_bytes, expires_s - born_s, born_s
+        url.size_bytes = size_bytes
+        url.ttl_s = expires_s - born_s
+        url.born_s = born_s
         if is_document and meta:
             url.tags = array("I", map(crc32, meta.tags[:TAGS_MAX])) if meta.tags else None
         return url

@@ -97,24 +97,33 @@ class Variants:
 
     def add(self, site_name: str, meta: EntryMeta) -> int:
         """Return the number of a cached response's variant."""
-        if not meta.vary_names or (headers := find_selecting_headers(meta)) is None:
+        headers = find_selecting_headers(meta) if meta.vary_names else None
+        if headers is None:
             return 0
-        if len(names := self._names.get(site_name, _ALWAYS_VARIED)) < NAMES_MAX:
-            own = filter(None, map(_find_visitor_header, meta.vary_names))
-            self._names[site_name] = names.union(own)
+        self._record_names(site_name, meta.vary_names)
         if (number := self._numbers.get(headers)) is not None:
             self._headers.move_to_end(number)
             return number
         if len(headers.to_bytes()) > HEADER_BYTES_MAX:
             return 0
-        self._last_number = number = self._last_number % 2**31 + 1
-        self._numbers[headers], self._headers[number] = number, headers
+        number = self._last_number % 2**31 + 1
+        self._last_number = number
+        self._numbers[headers] = number
+        self._headers[number] = headers
         if len(self._headers) > VARIANTS_MAX:
-            del self._numbers[self._headers.popitem(last=False)[1]]
+            _, oldest = self._headers.popitem(last=False)
+            del self._numbers[oldest]
         return number
 
+    def _record_names(self, site_name: str, vary_names: tuple[bytes, ...]) -> None:
+        """Remember which of a browser's headers select the variants of a site."""
+        known = self._names.get(site_name, _ALWAYS_VARIED)
+        if len(known) < NAMES_MAX:
+            names = [_find_visitor_header(name) for name in vary_names]
+            self._names[site_name] = known.union(name for name in names if name)
+
     def get_headers(self, number: int) -> Headers:
-        """Return the request headers that select a variant."""
+        """Return the request headers that select a variant, which counts as a use of it."""
         if number not in self._headers:
             return BROWSER_HEADERS
         self._headers.move_to_end(number)
