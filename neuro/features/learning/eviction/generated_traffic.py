@@ -44,7 +44,8 @@ def draw_scenario(random: Generator, *, may_change: bool = False) -> Scenario:
     Args:
         may_change: Whether the trace may have releases and bursts.
     """
-    count, shares = _draw_log_uniform(random, 8e3, 6e4), random.dirichlet((0.5, 0.6, 0.08, 0.15))
+    count = _draw_log_uniform(random, 8e3, 6e4)
+    shares = random.dirichlet((0.5, 0.6, 0.08, 0.15))  # Of each kind of object.
     duration_s = count / _draw_log_uniform(random, 0.03, 30)
     requests = np.concatenate(
         [
@@ -59,6 +60,21 @@ def draw_scenario(random: Generator, *, may_change: bool = False) -> Scenario:
 
 
 def _draw_kind(random: Generator, kind: int, count: int, *, may_change: bool) -> Trace:
+    """Return about `count` requests for one kind of object, in no particular order."""
+    objects, times = _draw_accesses(random, count, may_change=may_change)
+    requests = _draw_properties(random, kind, objects)
+    requests["wall_s"] = times * _TIME_STEPS
+    if may_change and random.random() < _RELEASE_SHARE:
+        is_new = times > random.uniform(0.2, 0.8)
+        requests["hash"][is_new] += 1
+        requests["bytes"][is_new] = requests["bytes"][is_new] * _draw_log_uniform(random, 0.1, 10)
+    return requests
+
+
+def _draw_accesses(
+    random: Generator, count: int, *, may_change: bool
+) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
+    """Return the objects of about `count` requests, and their times from 0 to 1."""
     repeat_probability = random.uniform(0, 0.7) ** 2
     draw = _draw_polls if random.random() < _POLLING_SHARE else _draw_visits
     objects, times = draw(random, int(count * (1 - repeat_probability)) + 1)
@@ -67,7 +83,12 @@ def _draw_kind(random: Generator, kind: int, count: int, *, may_change: bool) ->
     if may_change and random.random() < _BURST_SHARE:
         objects, times = _add_burst(random, objects, times)
     is_inside = (times >= 0) & (times < 1)
-    _, objects, counts = np.unique(objects[is_inside], return_inverse=True, return_counts=True)
+    return objects[is_inside], times[is_inside]
+
+
+def _draw_properties(random: Generator, kind: int, objects: NDArray[np.int64]) -> Trace:
+    """Return a request for each of the objects, with a hash, size, TTL and fetch time."""
+    _, objects, counts = np.unique(objects, return_inverse=True, return_counts=True)
 
     # Popular objects tend to be smaller on some sites, and larger on others.
     median_bytes = _draw_log_uniform(random, 3e3, 4e4 if kind & IS_PAGE else 2e5)
@@ -79,15 +100,10 @@ def _draw_kind(random: Generator, kind: int, count: int, *, may_change: bool) ->
     requests: Trace = np.zeros(len(objects), REQUEST)
     requests["hash"] = random.integers(1, 1 << 63, len(counts))[objects]
     requests["bytes"] = sizes[objects]
-    requests["wall_s"] = times[is_inside] * _TIME_STEPS
     requests["lifetime_s"] = _draw_log_uniform(random, 60 if kind & IS_PAGE else 3e3, 3e6)
     noise = random.lognormal(0, random.uniform(0.1, 0.5), len(objects))
     requests["fetch_time_us"] = np.minimum(fetch_us[objects] * noise, 6e7)
     requests["kind"] = kind
-    if may_change and random.random() < _RELEASE_SHARE:
-        is_new = times[is_inside] > random.uniform(0.2, 0.8)
-        requests["hash"][is_new] += 1
-        requests["bytes"][is_new] = requests["bytes"][is_new] * _draw_log_uniform(random, 0.1, 10)
     return requests
 
 
@@ -95,20 +111,23 @@ def _draw_visits(random: Generator, count: int) -> tuple[NDArray[np.int64], NDAr
     """Return the objects and times of independent visits. The trace spans the times from 0 to 1."""
     object_count = int(count * _draw_log_uniform(random, 0.03, 3)) + 1
     ranks = np.arange(object_count) + _draw_log_uniform(random, 1, 30)
-    weights = ranks ** -(random.uniform(0.6, 1.5) if random.random() < 0.9 else 0.2)
-    weights = weights / weights.sum() + max(0, random.uniform(-0.5, 0.7)) / object_count
+    zipf_exponent = random.uniform(0.6, 1.5) if random.random() < 0.9 else 0.2
+    weights = ranks**-zipf_exponent
+    uniform_weight = max(0, random.uniform(-0.5, 0.7))
+    weights = weights / weights.sum() + uniform_weight / object_count
     objects: NDArray[np.int64] = np.repeat(
         np.arange(object_count), random.multinomial(count, weights / weights.sum())
     )
     times = random.random(count)
 
+    # Some objects are popular only for a while after they appear.
     is_transient = random.random(object_count) < random.uniform(-0.4, 1)
     lifespans = _draw_log_uniform(random, 0.005, 0.5) * random.lognormal(0, 1.2, object_count)
     ages = lifespans[objects] * random.pareto(2, count)
-    times = np.where(
-        is_transient[objects], (random.random(object_count)[objects] + ages) % 1, times
-    )
+    appearances = random.random(object_count)
+    times = np.where(is_transient[objects], (appearances[objects] + ages) % 1, times)
 
+    # Some requests are for objects that are requested only once.
     is_single = random.random(count) < random.uniform(0, 0.7) ** 2
     if random.random() < _SCAN_SHARE:
         length = random.uniform(0.05, 0.5)
@@ -134,7 +153,8 @@ def _add_repeats(
     median_delay: float,
 ) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
     """Follow each request by another one for the same object with the given probability."""
-    all_objects, all_times, spread = [objects], [times], random.uniform(1, 2.5)
+    spread = random.uniform(1, 2.5)
+    all_objects, all_times = [objects], [times]
     while len(objects):
         is_repeated = random.random(len(objects)) < probability
         objects = objects[is_repeated]
@@ -149,7 +169,8 @@ def _add_burst(
 ) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
     """Add new objects, each of which gets up to 32 requests in a row and none afterward."""
     count = int(len(objects) * random.uniform(0.1, 0.5))
-    added = -1 - np.arange(count) // random.integers(2, 33)
+    requests_per_object = random.integers(2, 33)
+    added = -1 - np.arange(count) // requests_per_object  # Existing objects are not negative.
     added_times = random.random() + np.linspace(0, _draw_log_uniform(random, 1e-3, 0.1), count)
     return np.concatenate([objects, added]), np.concatenate([times, added_times])
 

@@ -66,7 +66,8 @@ class _Comparison:
         self._actor_cost = kept * self._actor_cost + actor_cost
         self._formula_cost = kept * self._formula_cost + formula_cost
         self._request_count += count
-        return ((formula_us - actor_us) << self.shift) / _US_PER_S
+        key_ratio = 1 << self.shift  # Of all keys to the sampled ones.
+        return (formula_us - actor_us) * key_ratio / _US_PER_S
 
 
 def _replay(
@@ -77,11 +78,14 @@ def _replay(
     simulator.set_policy(goal, weights)
     simulator.run(requests)
     after = simulator.totals()
-    misses, waited_us = after["misses"] - before["misses"], after["waited_us"] - before["waited_us"]
+    misses = after["misses"] - before["misses"]
+    waited_us = after["waited_us"] - before["waited_us"]
     if goal == "bytes":
         return after["missed_bytes"] - before["missed_bytes"], waited_us
-    mean_us = max(1, after["fetch_time_us"]) / after["requests"]
-    return misses if goal == "hits" else (misses + waited_us / mean_us) / 2, waited_us
+    if goal == "hits":
+        return misses, waited_us
+    mean_fetch_us = max(1, after["fetch_time_us"]) / after["requests"]
+    return (misses + waited_us / mean_fetch_us) / 2, waited_us
 
 
 class EvictionService:
@@ -122,23 +126,24 @@ class EvictionService:
 
     async def compare(self) -> None:
         """Start the sample if the cache is full, replay its new requests, and choose the policy."""
-        if self._slab.closed or not (state := self._slab.eviction())["has_been_full"]:
+        if self._slab.closed:
             return
-        shift = (max(0, state["object_count"] - 1) // SAMPLED_OBJECTS).bit_length()
+        state = self._slab.eviction()
+        if not state["has_been_full"]:
+            return
+        shift = _choose_shift(state["object_count"])
+        if self._comparison is None or abs(shift - self._comparison.shift) > 1:
+            self._comparison = _Comparison(self._slab, shift, state["used_bytes"])
         comparison = self._comparison
-        if comparison is None or abs(shift - comparison.shift) > 1:
-            comparison = self._comparison = _Comparison(self._slab, shift, state["used_bytes"])
         requests, comparison.cursor = self._slab.read_sample(comparison.cursor, REPLAYED_MAX)
         if not requests or self.weights is None:
             return
         replay = partial(comparison.replay, requests, self.goal, self.weights)
         saved_s = await finish_in_thread(replay)
-        self._saved_s += saved_s * self.is_actor_in_effect
-        loss, limit = comparison.loss, 0 if self._is_losing else LOSS_MAX
-        if loss is not None and (loss > limit) != self._is_losing:
-            self._is_losing = loss > limit
-            self._apply()
-            _log.info("eviction policy changed", extra={"policy": self.describe()["policy"]})
+        if self.is_actor_in_effect:
+            self._saved_s += saved_s
+        if comparison.loss is not None:
+            self._choose_policy(comparison.loss)
 
     def read_sample(self) -> tuple[bytearray, int]:
         """Return the latest sampled requests, and the size of the cache that matches them."""
@@ -157,12 +162,15 @@ class EvictionService:
         _check(weights)
         data = weights + hashlib.sha256(weights).digest()
         await finish_in_thread(partial(replace_file, self._file, data))
-        self._weights, self.is_fine_tuned, self.load_error = weights, True, ""
+        self._weights = weights
+        self.is_fine_tuned = True
+        self.load_error = ""
         self._apply()
 
     def describe(self) -> EvictionPolicy:
         """Return the policy in effect and its decisions as JSON data."""
-        state, weights = self._slab.eviction(), "fine-tuned" if self.is_fine_tuned else "pretrained"
+        state = self._slab.eviction()
+        weights = "fine-tuned" if self.is_fine_tuned else "pretrained"
         return {
             "goal": self.goal,
             "policy": f"PPO, {weights}" if self.is_actor_in_effect else "formula",
@@ -187,6 +195,15 @@ class EvictionService:
             "note": self.load_error or note,
         }
 
+    def _choose_policy(self, loss: float) -> None:
+        """Let the formula decide from a loss of `LOSS_MAX` until the loss is gone."""
+        limit = 0 if self._is_losing else LOSS_MAX
+        is_losing = loss > limit
+        if is_losing != self._is_losing:
+            self._is_losing = is_losing
+            self._apply()
+            _log.info("eviction policy changed", extra={"policy": self.describe()["policy"]})
+
     def _apply(self) -> None:
         if not self._slab.closed:
             self._slab.set_policy(self.goal, self.weights if self.is_actor_in_effect else None)
@@ -207,6 +224,11 @@ class EvictionService:
             return None
         self.is_fine_tuned = True
         return weights
+
+
+def _choose_shift(object_count: int) -> int:
+    """Return the smallest shift at which at most `SAMPLED_OBJECTS` belong to the sample."""
+    return (max(0, object_count - 1) // SAMPLED_OBJECTS).bit_length()
 
 
 def _decode(data: bytes) -> bytes:

@@ -72,12 +72,14 @@ def explore(scenario: Scenario, weights: bytes, seed: int) -> ppo.Rollout:
     simulator.set_policy(scenario.goal, weights)
     steps: NDArray[np.void] = np.empty(_STEPS_PER_REQUEST_MAX * len(scenario.requests), _STEP)
     requests = scenario.requests.view(np.uint8).data
-    steps = steps[: simulator.explore(requests, seed, steps.view(np.uint8).data)]
+    step_count = simulator.explore(requests, seed, steps.view(np.uint8).data)
+    steps = steps[:step_count]
     action = torch.from_numpy(steps["action"].astype(np.int64))
+    review_cost = torch.where(action > 0, REVIEW_COST, 0.0)  # Action 0 grants no lease.
     return ppo.Rollout(
         torch.from_numpy(steps["features"].copy()),
         action,
-        torch.from_numpy(steps["reward"].copy()) - REVIEW_COST * (action > 0),
+        torch.from_numpy(steps["reward"].copy()) - review_cost,
         torch.from_numpy(steps["next"].astype(np.int64)),
     )
 
