@@ -128,16 +128,18 @@ class PredictionFeature(Feature):
             self.pipeline.forget_links(table.lost_hosts)
 
     def open_site(self, settings: SiteSettings, site: Site, /) -> Site:
-        policy, is_predicting = site.policy, self.pipeline is not None
+        is_predicting = self.pipeline is not None
+        policy = site.policy
         if settings.adaptive_ttl and is_predicting:
             policy = replace(policy, has_adaptive_ttl=True)
-        staleness = self.stale_budget.sites[site.rules] = SiteStaleness(
+        staleness = SiteStaleness(
             self.stale_budget,
             site.rules.config,
             policy,
             settings.outdated_one_in,
             should_project=is_predicting,
         )
+        self.stale_budget.sites[site.rules] = staleness
         site = replace(
             site,
             policy=policy,
@@ -175,10 +177,12 @@ class PredictionFeature(Feature):
         return self._page_views.describe(self.describe_checks())
 
     def count_savings(self) -> dict[str, int]:
-        pipeline, stale = self.pipeline, self.stale_budget.describe()
+        pipeline = self.pipeline
+        stale = self.stale_budget.describe()
         state: Prediction = {"enabled": False} if pipeline is None else pipeline.describe()
         refreshes = [state["refresh"]] if "refresh" in state else []
         prefetches: list[Outcomes] = [state[kind] for kind in PREFETCH_KINDS if kind in state]
+        check_count = 0 if pipeline is None else pipeline.checks.count_requests()
         return {
             "background_bytes": sum(each["fetched_bytes"] for each in prefetches + refreshes),
             "background_used_bytes": sum(each["used_bytes"] for each in prefetches + refreshes),
@@ -186,8 +190,7 @@ class PredictionFeature(Feature):
             "learning_cpu_ms": 100 * int(10 * state["cpu"]["spent_s"]) if "cpu" in state else 0,
             "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
-            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes)
-            + (pipeline.checks.count_requests() if pipeline else 0),
+            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes) + check_count,
             "refresh_avoided": sum(each["saved"] for each in refreshes),
             "hits_lost": 0 if pipeline is None else pipeline.scheduler.hits_lost,
             "stale_avoided": stale["active"]["served_stale"],

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.util.key_parts import split_key
 
@@ -22,31 +22,47 @@ LINKS_BY_DEPTH: Final = (6, 4, 3, 2)
 _PAGES_PER_DEPTH: Final = 10
 
 
+class _Step(NamedTuple):
+    """The clicks from one page to `url`, and their share of that page's clicks."""
+
+    url: Url
+    clicks: int
+    share: float
+
+
 def list_starts(urls: UrlTable) -> list[Url]:
     """Return pages from which a graph can start: front pages first, then by their clicks."""
-    pages, visits = urls.list_shared(only_pages=True), attrgetter("visits")
-    front_pages = heapq.nlargest(STARTS_MAX, filter(_is_front_page, pages), visits)
-    for candidates in (front_pages, heapq.nlargest(STARTS_MAX, pages, visits)):
-        ranked = [(sum(n for _, n, _ in _list_confirmed(urls, page)), page) for page in candidates]
-        if found := [page for n, page in sorted(ranked, key=itemgetter(0), reverse=True) if n]:
-            return found
-    return []
+    pages = urls.list_shared(only_pages=True)
+    front_pages = [page for page in pages if _is_front_page(page)]
+    return _rank_starts(urls, front_pages) or _rank_starts(urls, pages)
+
+
+def _rank_starts(urls: UrlTable, pages: list[Url]) -> list[Url]:
+    """Return those of the most visited pages that have confirmed clicks, most clicked first."""
+    ranked = []
+    for page in heapq.nlargest(STARTS_MAX, pages, key=attrgetter("visits")):
+        clicks = sum(step.clicks for step in _list_confirmed(urls, page))
+        if clicks:
+            ranked.append((clicks, page))
+    ranked.sort(key=itemgetter(0), reverse=True)
+    return [page for _, page in ranked]
 
 
 def list_links(urls: UrlTable, start: Url) -> list[NavigationLink]:
     """Return the most clicked links within a few clicks of a page, by a beam search."""
     links: list[NavigationLink] = []
-    seen, pages = {start.key}, [start] if start.is_shared else []
+    seen = {start.key}
+    pages = [start] if start.is_shared else []
     for count in LINKS_BY_DEPTH:
-        reached: list[tuple[int, Url]] = []
+        reached: list[_Step] = []
         for page in pages:
-            for url, clicks, share in _list_confirmed(urls, page)[:count]:
-                source, target = _format(page), _format(url)
-                links.append({"source": source, "target": target, "clicks": clicks, "share": share})
-                if url.key not in seen:
-                    seen.add(url.key)
-                    reached.append((clicks, url))
-        pages = [url for _, url in heapq.nlargest(_PAGES_PER_DEPTH, reached, itemgetter(0))]
+            for step in _list_confirmed(urls, page)[:count]:
+                links.append(_describe_link(page, step))
+                if step.url.key not in seen:
+                    seen.add(step.url.key)
+                    reached.append(step)
+        best = heapq.nlargest(_PAGES_PER_DEPTH, reached, key=attrgetter("clicks"))
+        pages = [step.url for step in best]
     return links
 
 
@@ -66,10 +82,20 @@ def list_predictions(navigation: Navigation) -> list[RecentPrediction]:
     ]
 
 
-def _list_confirmed(urls: UrlTable, page: Url) -> list[tuple[Url, int, float]]:
+def _list_confirmed(urls: UrlTable, page: Url) -> list[_Step]:
     """Return the next pages that at least two clients have chosen, most clicked first."""
-    found = (each for each in urls.list_next_pages(page) if each[0].is_shared and each[1] > 1)
-    return sorted(found, key=itemgetter(1), reverse=True)
+    steps = [_Step(*each) for each in urls.list_next_pages(page)]
+    confirmed = [step for step in steps if step.url.is_shared and step.clicks > 1]
+    return sorted(confirmed, key=attrgetter("clicks"), reverse=True)
+
+
+def _describe_link(page: Url, step: _Step) -> NavigationLink:
+    return {
+        "source": _format(page),
+        "target": _format(step.url),
+        "clicks": step.clicks,
+        "share": step.share,
+    }
 
 
 def _is_front_page(page: Url) -> bool:

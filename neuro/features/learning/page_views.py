@@ -79,27 +79,39 @@ class _Page:
 
     def record_view(self, at_s: float, born_s: int, weight: int, *, is_stale: bool) -> None:
         """Record views without a wait. `born_s` is 0 if their copy has been replaced."""
-        if at_s <= self.fetched_s + _CLOCK_ERROR_S and (is_stale or not born_s):
-            self.site.outdated += weight * (self.was_changed and (is_stale or not self.was_purged))
+        precedes_fetch = at_s <= self.fetched_s + _CLOCK_ERROR_S
+        if precedes_fetch and (is_stale or not born_s):
+            # The last fetch has already shown whether their copy was outdated.
+            if self.was_changed and (is_stale or not self.was_purged):
+                self.site.outdated += weight
         elif is_stale:
-            self.stale_count, self.stale_s = self.stale_count + weight, at_s
+            self.stale_count += weight
+            self.stale_s = at_s
         else:
             count, mean_s = self.hits.get(born_s, (0, at_s))
-            self.hits[born_s] = count + weight, mean_s + (at_s - mean_s) * weight / (count + weight)
+            count += weight
+            mean_s += (at_s - mean_s) * weight / count
+            self.hits[born_s] = (count, mean_s)
             if len(self.hits) > COPIES_MAX:
                 del self.hits[min(self.hits)]
 
     def record_fetch(self, fetched: FetchedObject, born_s: float) -> None:
         """Settle the views of the copies before the one that was generated at `born_s`."""
-        self.fetched_s, self.was_purged = fetched.ended_s, fetched.was_purged
-        self.was_changed, since_s = fetched.finding == Finding.CHANGED, fetched.previous_born_s
-        outdated: float = self.stale_count * (self.stale_s >= since_s)
-        for old_s in [each for each in self.hits if each < born_s or each == since_s]:
-            count, mean_s = self.hits.pop(old_s)
-            if not fetched.was_purged:
-                outdated += count * min(1, max(0, mean_s - since_s) / max(1, born_s - since_s))
-        self.site.outdated += outdated * self.was_changed
+        self.fetched_s = fetched.ended_s
+        self.was_purged = fetched.was_purged
+        self.was_changed = fetched.finding == Finding.CHANGED
+        previous_s = fetched.previous_born_s
+        outdated: float = self.stale_count if self.stale_s >= previous_s else 0
         self.stale_count = 0
+        replaced = [each for each in self.hits if each < born_s or each == previous_s]
+        for copy_born_s in replaced:
+            count, mean_s = self.hits.pop(copy_born_s)
+            if not fetched.was_purged:
+                # This is the probability that the change came before the views.
+                elapsed_share = max(0, mean_s - previous_s) / max(1, born_s - previous_s)
+                outdated += count * min(1, elapsed_share)
+        if self.was_changed:
+            self.site.outdated += outdated
 
 
 class PageViewCounter:
@@ -112,7 +124,9 @@ class PageViewCounter:
         get_sites: Callable[[], SiteTable],
         has_peers: Callable[[], bool],
     ) -> None:
-        self._slab, self._get_sites, self._has_peers = slab, get_sites, has_peers
+        self._slab = slab
+        self._get_sites = get_sites
+        self._has_peers = has_peers
         self._work = feed.add_budget(WorkBudget("page_views"))
         self._sites: dict[str, _SiteCounts] = {}
         self._pages: OrderedDict[int, _Page] = OrderedDict()
@@ -133,16 +147,17 @@ class PageViewCounter:
 
     def _record_access(self, record: tuple[Any, ...], weight: int) -> None:
         ended_us, key_hash, _, _, handle, duration_us, status, outcome, flags, _ = record
-        if flags & (OPEN_FLAG | SYNTHETIC_FLAG) != OPEN_FLAG or status not in _SERVED:
+        if not flags & OPEN_FLAG or flags & SYNTHETIC_FLAG or status not in _SERVED:
             return
         if flags & COOKIE_FLAG and not handle:  # A personal version of the page.
             return
-        page, born_s = self._find_page(handle, int.from_bytes(key_hash[:8], byteorder))
+        page, born_s = self._track_page(handle, int.from_bytes(key_hash[:8], byteorder))
         if page is None:
             return
         at_s = (ended_us - duration_us) / _US_PER_S
         page.site.views += weight
-        if outcome in _HITS or (0 < born_s <= at_s - PEER_AGE_S_MIN and self._has_peers()):
+        is_older_than_request = 0 < born_s <= at_s - PEER_AGE_S_MIN
+        if outcome in _HITS or (is_older_than_request and self._has_peers()):
             page.site.without_wait += weight
             page.record_view(at_s, born_s, weight, is_stale=outcome == Outcome.STALE)
 
@@ -153,7 +168,7 @@ class PageViewCounter:
         key_hash = self._slab.hash(fetched.key)[0]
         # The access record of a stale view may follow, when its handle is no longer valid.
         if key_hash in self._pages or fetched.is_background:
-            page, born_s = self._find_page(fetched.handle, key_hash)
+            page, born_s = self._track_page(fetched.handle, key_hash)
             if page is not None:
                 is_newer = born_s > fetched.previous_born_s
                 page.record_fetch(fetched, born_s if is_newer else fetched.ended_s)
@@ -173,18 +188,29 @@ class PageViewCounter:
             for title, counts in sites.items()
         ]
 
-    def _find_page(self, handle: int, key_hash: int) -> tuple[_Page | None, int]:
-        """Return the page of a response, if it is one, and its birth time or 0 if it is gone."""
+    def _track_page(self, handle: int, key_hash: int) -> tuple[_Page | None, int]:
+        """Start or continue to track the page of a response.
+
+        Returns:
+            The page, or None if the response is not one, and the response's birth time, or 0 if it
+            has left the cache.
+        """
         if not handle or (pinned := self._slab.pin(handle)) is None:
             return self._pages.get(key_hash), 0
         try:
-            key, born_s, is_page = pinned.key, pinned.born, is_html(pinned.headers)
+            key = pinned.key
+            born_s = pinned.born
+            is_page = is_html(pinned.headers)
         finally:
             pinned.release()
         if not is_page:
             return self._pages.get(key_hash), born_s
         if (site := self._get_sites().find(split_key(key).authority)) is None:
             return None, 0
+        return self._open_page(site, key), born_s
+
+    def _open_page(self, site: Site, key: bytes) -> _Page:
+        """Return the page of a cache key, which is added if necessary and becomes the newest."""
         counts = self._sites.setdefault(site.rules.title, _SiteCounts())
         counts.is_compared = site.has_staleness_budget or site.has_checks
         primary_hash = self._slab.hash(primary_of(key))[0]
@@ -196,4 +222,4 @@ class PageViewCounter:
             self._pages.move_to_end(each)
         while len(self._pages) > KEYS_MAX:
             self._pages.popitem(last=False)
-        return page, born_s
+        return page

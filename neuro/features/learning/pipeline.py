@@ -81,7 +81,9 @@ class Pipeline(Service):
         stale: StaleRegistry,
         invalidate: Invalidate,
     ) -> None:
-        feed, store, clock = edge.access, edge.store, edge.clock
+        feed = edge.access
+        store = edge.store
+        clock = edge.clock
         learned = LearnedValues(edge.engine)
         self._has_sites = edge.is_serving
         self.fetcher = fetcher
@@ -119,7 +121,8 @@ class Pipeline(Service):
         )
         self.speculation.view_listeners.append(self.checks.record_accesses)
         self._navigation = self.predictor.navigation
-        self._table_bytes, self._object_count_max = settings.table_bytes, 0
+        self._table_bytes = settings.table_bytes
+        self._object_count_max = 0
         self._feed = feed
         self._cpu = feed.cpu
         self._slab = store.slab
@@ -129,8 +132,8 @@ class Pipeline(Service):
 
     async def _lifespan(self) -> AsyncIterator[None]:
         """Read access records, and save the counts at the end. Requests in flight continue."""
-        model, file = self.predictor.model, self.predictor.file
-        async with model, file, self.scheduler, self.speculation, self.checks:
+        predictor = self.predictor
+        async with predictor.model, predictor.file, self.scheduler, self.speculation, self.checks:
             async with run_tasks(self._run, self._save):
                 yield
             self._feed.unsubscribe(self._records)
@@ -138,10 +141,12 @@ class Pipeline(Service):
     def record_purge(self, purge: Purge) -> None:
         """Record a purge that has taken effect."""
         for selector in purge.selectors:
-            if not (keys := selector.urls()):
+            keys = selector.urls()
+            if not keys:
                 self._navigation.prefetch.reconsider_all()
-            for url in filter(None, map(self.predictor.objects.find, keys)):
-                self._navigation.postpone(url, 0, 0, 0)
+            for key in keys:
+                if url := self.predictor.objects.find(key):
+                    self._navigation.postpone(url, 0, 0, 0)  # This ends any postponement.
         self.speculation.record_purge()
         self.checks.record_purge(purge)
 
@@ -179,14 +184,13 @@ class Pipeline(Service):
         successors: list[Successor] = []
         for url, sessions, share in sorted(found, key=lambda each: -each[1]):
             headers = self.predictor.objects.variants.get_headers(url.variant)
+            is_missing = self.fetcher.needs_prefetch(url.key, headers)
             successors.append(
                 {
                     "url": url.key.decode("latin-1"),
                     "sessions": sessions,
                     "share": share,
-                    "state": "missing"
-                    if self.fetcher.needs_prefetch(url.key, headers)
-                    else "stored",
+                    "state": "missing" if is_missing else "stored",
                     "may_fetch": url.is_shared,
                 }
             )
@@ -235,11 +239,13 @@ class Pipeline(Service):
         except ValueError as error:
             raise ExplainInvalid(f"invalid IP address `{address[:64]}`") from error
         # This mirrors `Address.hash` in zig/src/net/remote_address.zig.
-        is_short = len(packed) < _ADDRESS_BYTES
-        client, _ = self._slab.hash(packed.ljust(_ADDRESS_BYTES, b"\0") if is_short else packed[:8])
+        is_ipv4 = len(packed) < _ADDRESS_BYTES
+        network = packed.ljust(_ADDRESS_BYTES, b"\0") if is_ipv4 else packed[:8]
+        client, _ = self._slab.hash(network)
         self._discard_unread()
         self.speculation.forget_client(client)
-        return {"forgotten": int(self._navigation.forget_client(client))}
+        had_session = self._navigation.forget_client(client)
+        return {"forgotten": 1 if had_session else 0}
 
     # ------------------------------------------------------------- the loop
 
@@ -250,21 +256,24 @@ class Pipeline(Service):
         is_parsing = False
         while True:
             is_busy = is_parsing or self.scheduler.is_pending
-            if combines_ticks := self._combines_ticks:
+            combines_ticks = self._combines_ticks
+            if combines_ticks:
                 await sleep_until_tick(REDUCED_TICKS * self._tick_s)
             else:
                 await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
-            policy = self.expiring.policy
-            policy.lifetime_s_max = (
-                REDUCED_LIFETIME_S_MAX if self._cpu.is_reduced else LIFETIME_S_MAX
-            )
-            policy.delay_s = REDUCED_TICKS * self._tick_s * combines_ticks
+            self._adjust_refresh_ahead(combines_ticks=combines_ticks)
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
             await run_in_slices(self.checks.tick(), self._cpu)
-            is_parsing = not await self.parser.wait_until_idle(PARSE_WAIT_S)
+            is_idle = await self.parser.wait_until_idle(PARSE_WAIT_S)
+            is_parsing = not is_idle
             await run_in_slices(self._finish_tick(), self._cpu)
+
+    def _adjust_refresh_ahead(self, *, combines_ticks: bool) -> None:
+        policy = self.expiring.policy
+        policy.lifetime_s_max = REDUCED_LIFETIME_S_MAX if self._cpu.is_reduced else LIFETIME_S_MAX
+        policy.delay_s = REDUCED_TICKS * self._tick_s if combines_ticks else 0.0
 
     @property
     def _combines_ticks(self) -> bool:
@@ -321,7 +330,8 @@ class Pipeline(Service):
     def _finish_tick(self) -> Iterator[None]:
         if not self._combines_ticks:
             yield from self._offer_candidates()  # Those from the links that were just parsed.
-        yield from self._offer_references(self._now_s())
+        yield from self._offer_successors(self._now_s())
+        yield from self._offer_subresources()
         self._fit_to_cache()
         yield from self.predictor.maintain(self._now_s())
         yield from self.checks.use_views()
@@ -340,29 +350,38 @@ class Pipeline(Service):
 
     def _offer_candidates(self) -> Iterator[None]:
         yield from self.predictor.predict_page_views()
-        variants, now_s = self.predictor.objects.variants, self._now_s()
-        for each in sorted(self.predictor.pop_candidates(), key=lambda each: -each.p):
-            url, source = each.url, "model" if each.is_from_model else "next"
+        variants = self.predictor.objects.variants
+        now_s = self._now_s()
+        candidates = self.predictor.pop_candidates()
+        for each in sorted(candidates, key=lambda each: -each.p):
+            url = each.url
+            source = "model" if each.is_from_model else "next"
             headers = variants.get_headers(each.variant)
             offer = Offer(url.key, each.p, url.size_bytes, each.client, source, headers)
-            if until_s := self.scheduler.consider(offer):
+            until_s = self.scheduler.consider(offer)
+            if until_s:
                 self._navigation.postpone(url, each.variant, now_s, until_s)
             yield
 
-    def _offer_references(self, now_s: float) -> Iterator[None]:
-        """Offer the URLs that documents name, or that continue a sequence."""
-        documents, objects = self.predictor.documents, self.predictor.objects
+    def _offer_successors(self, now_s: float) -> Iterator[None]:
+        """Offer the URLs that continue a sequence."""
+        sequences = self.predictor.documents.sequences
         for url, previous, client in self._navigation.pop_sequence_steps():
             yield
-            urls = (each.key.decode("latin-1") for each in (url, previous) if each)
-            if not (following := documents.sequences.predict_next(*urls)):
+            previous_url = previous.key.decode("latin-1") if previous else ""
+            following = sequences.predict_next(url.key.decode("latin-1"), previous_url)
+            if not following:
                 continue
             key = self.fetcher.normalize(following).encode("latin-1")
-            headers = objects.variants.get_headers(url.variant)
+            headers = self.predictor.objects.variants.get_headers(url.variant)
             if self.fetcher.needs_prefetch(key, headers):
-                p = documents.sequences.expect(key, now_s, is_document=url.is_document)
+                p = sequences.expect(key, now_s, is_document=url.is_document)
                 self.scheduler.consider(Offer(key, p, url.size_bytes, client, "sequences", headers))
-        for subresource in documents.pop_new_subresources():
+
+    def _offer_subresources(self) -> Iterator[None]:
+        """Offer the subresources that newly parsed documents name."""
+        objects = self.predictor.objects
+        for subresource in self.predictor.documents.pop_new_subresources():
             key = self.fetcher.normalize(subresource).encode("latin-1")
             known = objects.find(key)
             headers = objects.variants.get_headers(known.variant) if known else BROWSER_HEADERS
@@ -375,7 +394,8 @@ class Pipeline(Service):
 
     def _track_prefetched(self, job: PrefetchJob, handle: int) -> None:
         """Track a prefetched object until it is known whether a client has used it."""
-        if not self.expiring.policy.adopt(handle, job.record, job.outcomes, self._now_s()):
+        is_tracked = self.expiring.policy.adopt(handle, job.record, job.outcomes, self._now_s())
+        if not is_tracked:
             job.outcomes.record_end(job.record)
             self.scheduler.budget.settle(job.record)
         elif job.offer.source in ("next", "model"):
@@ -392,7 +412,8 @@ class Pipeline(Service):
         """Learn from a request that a peer has served, unless this node has enough of its own."""
         if self.predictor.is_enabled and request.client and self._cpu.get_allowance().has_spare:
             url = self.predictor.objects.add(request.key, is_document=request.is_document)
-            url.size_bytes, url.ttl_s = request.size_bytes, request.ttl_s
+            url.size_bytes = request.size_bytes
+            url.ttl_s = request.ttl_s
             self._navigation.record(
                 request.client, url, self._now_s(), is_remote=True, is_shared=request.is_shared
             )

@@ -44,12 +44,13 @@ class Predictor:
         on_read: Callable[[native.Url, bytes], None] = lambda *_: None,
     ) -> None:
         """Create the stages. `ObjectReader` describes `name_site` and `on_read`."""
-        excluded, directory = settings.patterns.exclude or (), settings.models
+        excluded = settings.patterns.exclude or ()
+        directory = settings.models
         self.is_enabled = settings.config.next_pages
-        self.navigation = navigation = native.Navigation(
-            settings.table_bytes, settings.horizon_s, get_time_scale()
-        )
-        navigation.with_cookies, navigation.seed = settings.patterns.cookies, secrets.randbits(64)
+        navigation = native.Navigation(settings.table_bytes, settings.horizon_s, get_time_scale())
+        navigation.with_cookies = settings.patterns.cookies
+        navigation.seed = secrets.randbits(64)
+        self.navigation = navigation
         self.objects = ObjectReader(slab, navigation.urls, excluded, name_site, on_read)
         self.documents = PageReader(slab, navigation, self.objects, parser, excluded)
         self.model = ActiveModel(ModelStore(directory) if directory else None)
@@ -60,7 +61,8 @@ class Predictor:
     def read_records(self, records: bytes, *, is_busy: bool = False) -> None:
         """Update the sessions and counts, and collect the candidates of each request."""
         if self.is_enabled and records:
-            navigation, cpu = self.navigation, self._cpu
+            navigation = self.navigation
+            cpu = self._cpu
             navigation.is_busy = is_busy
             navigation.may_skip_miss = self.objects.is_image if cpu.is_reduced else None
             navigation.set_allowances(cpu.get_allowance(), cpu.get_allowance(is_protected=True))
@@ -71,7 +73,8 @@ class Predictor:
         """Whether the CPU budget postpones the work on a page until more clients have viewed it."""
         if not (self.is_enabled and self._cpu.is_reduced):
             return False
-        return (url := self.objects.find(key)) is None or url.visits <= REDUCED_VISITS
+        url = self.objects.find(key)
+        return url is None or url.visits <= REDUCED_VISITS
 
     def predict_page_views(self) -> Iterator[None]:
         """Run GPT-2 on the new page views in steps, and collect their prefetch candidates."""
@@ -92,8 +95,11 @@ class Predictor:
             yield
         if self.is_enabled:
             self.model.refresh()
-        if self._cpu.get_allowance().has_spare:
-            return
+        if not self._cpu.get_allowance().has_spare:
+            self._protect_sites()
+
+    def _protect_sites(self) -> None:
+        """Mark the sites that need less than their fair share of work, and start a new interval."""
         sites = self.navigation.urls.list_sites()
         demands = [site.offered_work for site in sites if site.offered_work]
         share = find_fair_share(demands, sum(site.done_work for site in sites))
@@ -103,7 +109,8 @@ class Predictor:
 
     def describe(self) -> Accuracy:
         """Return the size of the tables, and how well the next page was predicted."""
-        navigation, clicks = self.navigation, max(1, self.navigation.clicks)
+        navigation = self.navigation
+        clicks = max(1, navigation.clicks)
         return {
             "urls": len(navigation.urls),
             "table_bytes": navigation.urls.size_bytes,
@@ -122,7 +129,8 @@ class Predictor:
     def _parse_served(self, url: native.Url, handle: int, client: int) -> None:
         if url.is_document and url.visits < REDUCED_VISITS and self._cpu.is_reduced:
             return
-        predict = partial(self.navigation.use_references, client, url, url.link_count > 0)
+        had_links = url.link_count > 0
+        predict = partial(self.navigation.use_references, client, url, had_links)
         with isolate_failure:
             self.documents.parse(url, handle, was_served=True)
             self.documents.call_when_parsed(handle, predict)

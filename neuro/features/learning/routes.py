@@ -115,19 +115,16 @@ async def get_page_views(
 ) -> Json[PageViewReport]:
     """Get each site's page views without a wait, its outdated ones and its background checks."""
     nodes, gaps = await _query(services, node, PAGE_VIEWS_PATH, {"site": site}, _PAGE_VIEWS_REPLY)
-    return Json(
-        {"sites": sum_by_site(row for each in nodes for row in each["sites"]), "gaps": gaps}
-    )
+    rows = chain.from_iterable(each["sites"] for each in nodes)
+    return Json({"sites": sum_by_site(rows), "gaps": gaps})
 
 
 @router.route("POST", "/api/v1/prediction/next", Access.READ, errors=_ERRORS)
 async def list_successors(body: ExplainRequest, services: Services) -> Json[Successors]:
     """List the URLs that clients request after a given URL."""
-    query, prediction = (
-        body.to_query(),
-        _require_enabled(services.features[PredictionFeature].pipeline),
-    )
-    return await _respond(prediction.describe_successors(query))
+    query = body.to_query()
+    pipeline = _require_enabled(services.features[PredictionFeature].pipeline)
+    return await _respond(pipeline.describe_successors(query))
 
 
 @router.route("POST", "/api/v1/prediction/forget", Access.OPERATE, errors=_ERRORS)
@@ -142,7 +139,8 @@ async def forget(body: Forget, services: Services) -> Json[Forgotten]:
             "invalid request body: expected either `client` (an IP address) or `url_prefix` "
             "(starting with http:// or https://)",
         )
-    if "*" in (prefix := body.url_prefix.removesuffix("*")):
+    prefix = body.url_prefix.removesuffix("*")
+    if "*" in prefix:
         raise ApiError(400, f"invalid `url_prefix` `{prefix}`: `*` is supported only at the end")
     prefix = quote(prefix, safe=string.punctuation)  # Cache keys are percent-encoded.
     erasure = _require_enabled(services.features[TrainingFeature].erasure)
@@ -178,22 +176,22 @@ async def warm(body: WarmRequest, services: Services) -> Json[WarmResult]:
 @router.route("POST", "/api/v1/warm/pages", Access.PURGE, code="warm_invalid")
 async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[SitemapPages]:
     """Read the sitemap of a URL's site from its origin, as the background checks do."""
-    query, feature = body.to_query(), services.features[PredictionFeature]
+    query = body.to_query()
+    feature = services.features[PredictionFeature]
     if (site := services.edge.sites.find(query.authority)) is None:
         raise ApiError(400, "no site of this node has this URL")
     base = query.scheme + b"://" + query.authority
     reader = SitemapReader(feature.make_fetcher(()), feature.parser)
     sitemap = await reader.read(site, base, lambda: nullcontext(Permit()))
     # Both schemes may share a cache key.
-    urls = (with_scheme(key, query.scheme) for key in islice(sitemap.pages, _WARM_PAGES_MAX))
+    pages = [with_scheme(key, query.scheme) for key in islice(sitemap.pages, _WARM_PAGES_MAX)]
+    distinct_urls = dict.fromkeys([base + b"/", *pages])
     detail = sitemap.detail
     if len(sitemap.pages) > _WARM_PAGES_MAX:
         detail += f" To warm more than {_WARM_PAGES_MAX:,}, use `neurocache ctl warm --sitemap`."
     elif not sitemap.pages:
         detail += " Without a sitemap, only the front page is warmed."
-    return Json(
-        {"urls": [url.decode() for url in dict.fromkeys((base + b"/", *urls))], "detail": detail}
-    )
+    return Json({"urls": [url.decode() for url in distinct_urls], "detail": detail})
 
 
 async def _query(
@@ -201,7 +199,8 @@ async def _query(
 ) -> tuple[list[_T], list[HistoryGap]]:
     """Return the valid replies of the members, and the members without one."""
     replies = await services.members.query(path, parameters, _MEMBER_TIMEOUT_S, node)
-    valid, gaps = list[_T](), list[HistoryGap]()
+    valid: list[_T] = []
+    gaps: list[HistoryGap] = []
     for member, (reply, error) in replies.items():
         try:
             valid.append(schema.validate_python(reply))
@@ -214,19 +213,20 @@ def _read_newest(
     batches: Iterable[tuple[AccessPattern, ...]], count: int, skip: int
 ) -> list[Pattern]:
     newest = deque(chain.from_iterable(batches), maxlen=count + skip)
-    return [
-        {
-            "client": pattern.client_id.hex(),
-            "started_at": datetime.fromtimestamp(pattern.started_s, UTC)
-            .isoformat()
-            .replace("+00:00", "Z"),
-            "steps": [
-                {"after_s": time / TICKS_PER_S, "url": url.decode("latin-1")}
-                for url, time in zip(pattern.urls, pattern.times, strict=True)
-            ],
-        }
-        for pattern in islice(newest, max(0, len(newest) - skip))
-    ]
+    shown = islice(newest, max(0, len(newest) - skip))
+    return [_describe_pattern(pattern) for pattern in shown]
+
+
+def _describe_pattern(pattern: AccessPattern) -> Pattern:
+    started = datetime.fromtimestamp(pattern.started_s, UTC)
+    return {
+        "client": pattern.client_id.hex(),
+        "started_at": started.isoformat().replace("+00:00", "Z"),
+        "steps": [
+            {"after_s": time / TICKS_PER_S, "url": url.decode("latin-1")}
+            for url, time in zip(pattern.urls, pattern.times, strict=True)
+        ],
+    }
 
 
 def _require_enabled(value: _T | None) -> _T:
