@@ -1,9 +1,18 @@
 """The `neurocache` command line interface, built with typer.
 
-`main` defines the root command and `ctl.subcommand_table` the `ctl` group. Both list their
-subcommands in a table, and import a subcommand's module only when it is used. Each such module has
-an `app`; see `neuro.cli.typer_extensions`. This package contains only argument
-handling, output formats and exit codes.
+In the order in which a command passes through them:
+
+1. `main` defines the root command, and `ctl.subcommand_table` the `ctl` group. Both list their
+   subcommands in a table, and import a subcommand's module only when it is used. Each such module
+   has an `app`; see `typer_extensions`. `option_value_parsers` converts the arguments.
+2. The command runs. `serve` runs a node, `setup` has `up` and `join`, `local` inspects this host,
+   `test` runs local clusters, `licenses` prints the notices, and `ctl` administers a running node.
+3. For `ctl`, `admin_token_lookup` finds the token, and `admin_client` calls one of the
+   `admin_endpoints`. `node_status` has the type of the status.
+4. `output_formats` prints the result, or `error_output` the error. `exit_codes` lists the codes.
+
+`reference_docs` generates the reference page. This package contains only argument handling, output
+formats and exit codes.
 """
 
 import sys

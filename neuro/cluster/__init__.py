@@ -18,6 +18,10 @@ A package imports only from packages below it; pyproject.toml has the exact laye
 
 Start with `metadata.control_plane_interfaces`, then read `coordination.control_plane`.
 
+A change passes from `coordination` or `system` through the log of `backends` to the `metadata` of
+every node. `metadata.owners` gives each owner its quota in the system table. `join.join_server`
+admits a new member, and `join.revocation` locks out a removed one.
+
 On Raft, three modules extend the KV store: `metadata.combined_state_machine` adds the metadata to
 its log, `lifecycle.kv_extensions` adds operations to its API, and `pki.key_list` restricts the keys
 that it accepts.

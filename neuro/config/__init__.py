@@ -4,13 +4,21 @@
 `Config`. This package only describes and parses settings; `neuro.server` applies them. A `Config`
 contains the paths of secret files, never their contents.
 
-Options are declared with `option_declaration.option`: node sections in `schema` and `sections`,
-`[[site]]` tables in `sites`. `value_types` parses single values, `load` merges the sources, and
-`validation` checks combinations. `revision` packages the cluster configuration, and
-`reference_docs` generates the reference page.
+In the order in which a setting passes through them:
 
-`site_dependencies` finds the sites whose files are missing, `site_edits` edits one site's text, and
-`file_import` compares a node's file with the active revision.
+1. `option_declaration` declares an option: node sections are in `schema` and `sections`, and
+   `[[site]]` tables and recipes in `sites`. `reference_docs` generates the reference page from
+   them.
+2. `load` merges the sources. `file_snapshot` reads the files, and `overrides` the flags and
+   variables. `toml_table` converts tables, `value_types` single values, and `secret` reads secrets.
+3. `validation` checks combinations, and `directories` what a directory origin would publish.
+   `demo_mode` rejects real origins on a node of the demo. `site_dependencies` finds the sites whose
+   files are missing. `cache_sizing` derives the sizes.
+4. In a cluster, `shared_sections` separates what all nodes share, and `revision` packages it.
+   `file_import` compares a node's file with the active revision. `diff` and `removals` describe a
+   change.
+
+`site_edits` edits one site's text. `key_lines` and `rule_sources` find the line of a key or a rule.
 """
 
 from __future__ import annotations

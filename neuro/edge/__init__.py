@@ -2,13 +2,14 @@
 
 In the order in which a request passes through them:
 
-- `sites` compiles the site table and its rules.
+- `sites` compiles the site table and its rules. `geo_databases` loads the files for country and ASN
+  conditions (zig/src/net/geo_database.zig).
 - `router` passes on the requests that the node serves itself.
 - `peers` fetches a miss from another node, and `origins` from an origin. `files` serves a directory
   as an origin.
 - `engine_fetches` configures and records the engine's fetches.
 - `parsing` reads pages and sitemaps in a sandboxed worker.
 
-`service` owns the engine, the sites and the origin pools, and `geo_databases` loads the GeoIP
-files. `feature` defines what a feature can contribute, and `api` how it declares an admin route.
+`service` owns the engine, the sites and the origin pools. `feature` defines what a feature can
+contribute, and `api` how it declares an admin route.
 """

@@ -1,7 +1,22 @@
 """Small building blocks without knowledge of caching.
 
-`service` and `tasks` structure background work, `clock` gives it the time, and `token_bucket`
-limits its rate. `listener` accepts connections, with `tls_server` and `handshake_queue`.
-`worker_process` runs a helper, which `sandbox` confines. `record_table` keeps compact histories,
-and `atomic_files` replaces files.
+No data passes through them as a whole, so they are listed by topic:
+
+- Background work: `service` and `tasks`. `tasks.run_in_slices` bounds the work between two
+  requests, and `tasks.Watcher` lets an idle node sleep. `token_bucket` limits a rate.
+- Time: `clock`, and `scaled_clock` for replayed traffic.
+- Connections: `listener` accepts them, `handshake_queue` schedules their handshakes, and
+  `tls_server` computes those in a thread. `fd_limits` divides the file descriptors, and
+  `system_trust_store` finds the CA certificates.
+- Helper processes: `worker_process` runs one, `sandbox` confines it, and `worker_jobs` is its main
+  loop. `served_directory` decides which files may be published. `own_command` has the command that
+  starts this program.
+- This host: `config_paths`, `linux_process`, `local_node_discovery` and `port_owner` find its
+  configuration, processes and ports. `atomic_files` replaces files.
+- The single binary: `unpacked_program` finds its files, and `ml_runtime_loader` loads the machine
+  learning libraries on demand. zig/launcher/unpack_dir.zig removes unused versions.
+- Values: `key_parts` parses a cache key, whose variants and suffixes are in
+  `neuro.engine.cache.key`. The others are `units`, `url_encoding`, `private_domains` and
+  `node_ids`.
+- `record_table` keeps compact histories per URL or client, and `invariants` has the assertions.
 """

@@ -1,6 +1,7 @@
 """Prediction and learning: what a node prefetches, keeps and serves stale.
 
-Prediction is one pipeline of five stages, which `pipeline` connects:
+Prediction is one pipeline of five stages. `predictor` has the first four, and `pipeline` connects
+all of them:
 
 1. `sessions` groups the engine's access records by client. Only anonymous requests for public,
    cached URLs count. The same sessions are published to the cluster as access patterns.
@@ -11,8 +12,9 @@ Prediction is one pipeline of five stages, which `pipeline` connects:
    of a sequence.
 4. `gpt` gives each of those pages its probability. The model is a GPT-2 whose tokens describe page
    views instead of naming URLs, so its pretrained weights work on any site from the first visitor.
-5. `actions` uses the result. It prefetches from the origin within budgets, and names the next pages
-   in the browser's speculation rules.
+5. `actions` uses the result. It prefetches from the origin within budgets, in a cluster at the
+   owner of each key. It also names the next pages in the browser's speculation rules, and warms the
+   cache for `ctl warm`.
 
 The per-request work of the first three stages is in Cython (_core/navigation.pyx). It runs in
 short time slices on the event loop, never on the engine's threads, so no request waits for it.
@@ -24,8 +26,12 @@ Pages are parsed in a separate process (`neuro.edge.parsing`). All learning shar
 `ppo` has the reinforcement learning of per-object decisions. `eviction` trains the actor that
 decides admission and eviction in the engine. `stale` enforces the staleness budget.
 
-`train` runs the jobs that adapt the shipped models to a site. Jobs are separate processes, so a
-node never imports torch.
+`make models` makes the shipped weights, and `train` runs the jobs that adapt them to a site.
+`train.service` starts those automatically. Jobs are separate processes, so a node never imports
+torch.
 
-`feature` and `training_feature` connect all of this to a node.
+`feature` and `training_feature` connect all of this to a node. `page_views` measures the effect on
+visitors. `routes` and `model_routes` serve the admin API, in the schemas of `status`. For the
+Learning page, `training_feature` reports on each node with `navigation_report`, and
+web/src/logic/learning_report.ts merges the reports.
 """

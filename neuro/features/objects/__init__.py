@@ -1,5 +1,11 @@
 """The object API, which stores objects that have no origin under /cache/.
 
-`feature` connects `object_api` to the edge port. In a cluster, `object_cluster` reads and writes
-the objects, `object_replica` keeps this node's copies current, and `object_repair` restores them.
+1. `feature` connects `object_api` to the edge port, and `stored_objects` represents an upload in
+   the cache.
+2. In a cluster, `object_cluster` writes and reads the objects, and
+   `neuro.cluster.metadata.object_table` orders the writes. `peer_reachability` tracks the nodes
+   that do not respond.
+3. `object_replica` keeps this node's copies current, and `confirmation_tree` collects the
+   confirmations of a write.
+4. `object_repair` restores the copies that were lost.
 """

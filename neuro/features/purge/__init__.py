@@ -1,7 +1,12 @@
 """Cache purging. Purges are ordered, and durable and in effect before they are acknowledged.
 
-`request_parser` parses purge requests, and `http_purge_handler` handles the PURGE method. `purger`
-applies purges to the cache and records them in `log`. `cluster_purge` feeds it the purges
-replicated from other nodes, and `cluster_invalidation` those that unsafe requests cause.
-`lag_monitor` forces revalidation while purges may be missing.
+1. A purge arrives at the admin API (`routes`) or as a PURGE request (`http_purge_handler`), and
+   `request_parser` parses it. `rejections` alerts about those that are rejected. Unsafe requests
+   cause the purges of `cluster_invalidation`, and edits those of `edit_invalidation`.
+2. In a cluster, `cluster_purge` receives the replicated purges of all nodes in order. `lag_monitor`
+   forces revalidation while some may be missing.
+3. `purger` applies a purge to the cache, and makes it durable in `log`. `history` publishes it to
+   the fetches in flight.
+
+`feature` connects these to a node, and `status` has the status types and metrics.
 """

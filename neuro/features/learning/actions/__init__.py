@@ -4,6 +4,6 @@
 `prefetch_queue`, and reach the engine through `fetcher`. In a cluster, `owner_relay` passes each
 candidate to the node that owns its key.
 
-`speculation_rules` passes predictions to browsers. `warming` fetches the URLs that an operator
-names.
+`speculation_rules` passes predictions to browsers, and names only the pages that `cached_pages`
+finds. `warming` fetches the URLs that an operator names.
 """

@@ -1,7 +1,8 @@
 """Training and monitoring of the PPO actor that decides admission and eviction.
 
 The actor runs in the engine (zig/src/eviction/policy.zig), and so does the simulator in which it is
-trained. This package is what does not run per request:
+trained. zig/src/eviction/recent_share.zig has the recovery after a change of traffic. This package
+is what does not run per request:
 
 - `pretraining` produces the weights that ship, from `generated_traffic`.
 - `service` gives the engine its goal and weights. Once the cache is full, it replays a sample of
