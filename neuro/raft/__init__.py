@@ -6,11 +6,11 @@ Messages, time and proposals go in, and a `Ready` with the effects comes out:
     ready = node.ready()      # The effects to perform, or None.
     node.advance(number, now) # Everything up to that Ready is durable.
 
-The caller passes a peer's `messages` through `non_member_message_filter` to `node`, the public API.
-`message_validation` checks each one, and `dispatch` calls its handler. The algorithm is in
-`election`, `replication`, `proposals`, `read_index`, `membership` and `leadership_transfer`, which
-share `leader_actions` and `quorum`. They change `member_state`, with its `log`, its `configuration`
-and each peer's `progress`. `ready` defines the effects. The basic definitions are in `types`,
+`node` is the public API. `message_validation` checks each of a peer's `messages`, and `dispatch`
+applies `non_member_message_filter` and calls the handler. The algorithm is in `election`,
+`replication`, `proposals`, `read_index`, `membership` and `leadership_transfer`, which share
+`leader_actions` and `quorum`. They change `member_state`, with its `log`, its `configuration` and
+each peer's `progress`. `ready` defines the effects. The basic definitions are in `types`,
 `options`, `errors` and `fast_frozen_dataclass`.
 
 The caller must process each Ready in this order:
