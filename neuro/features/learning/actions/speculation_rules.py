@@ -169,6 +169,22 @@ class _View:
     next_pages: NextPages | None = None
 
 
+class _LinkedKeys:
+    """The keys that a visitor's pages link to. The other pages are looked up only if needed."""
+
+    def __init__(self, own: Links | None, find_others: Callable[[], list[Links]]) -> None:
+        self._own = own
+        self._find_others = find_others
+        self._others: list[Links] | None = None
+
+    def __contains__(self, key: bytes) -> bool:
+        if self._own is not None and key in self._own:
+            return True
+        if self._others is None:
+            self._others = self._find_others()
+        return any(key in links for links in self._others)
+
+
 class SpeculationRules(Service):
     """Generator of the rules, with each visitor's history, recent prefetches and byte budget."""
 
@@ -619,8 +635,7 @@ class SpeculationRules(Service):
         """
         is_cheap = view.site.rules.config.predictive_delivery and not self._cpu.is_reduced
         minimums = DELTA_PROBABILITIES_MIN if is_cheap else PROBABILITIES_MIN
-        own_links = self._find_current_links(view)
-        other_links: list[Links] | None = None  # These are looked up only if a page needs them.
+        linked = _LinkedKeys(self._find_current_links(view), partial(self._find_other_links, view))
         references: list[str] = []
         size_bytes = 0
         ranked = view.next_pages.rank(minimums[0]) if view.next_pages else []
@@ -630,13 +645,8 @@ class SpeculationRules(Service):
                 break
             if size_bytes + url.size_bytes > view.left_bytes:
                 continue
-            if not url.key.startswith(view.host + b"/"):
+            if not url.key.startswith(view.host + b"/") or url.key not in linked:
                 continue
-            if own_links is None or url.key not in own_links:
-                if other_links is None:
-                    other_links = self._find_other_links(view)
-                if not any(url.key in links for links in other_links):
-                    continue
             page = self._cached.find(url.key, view.headers)
             if page is None or (page.is_cached_by_browsers and url.key_hash in view.history):
                 continue

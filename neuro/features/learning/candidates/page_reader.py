@@ -212,7 +212,7 @@ class PageReader:
         return key
 
     def _read(self, url: Url, handle: int) -> Document | None:
-        """Copy a cached document for the parser. A personal variant ends the URL's need for it."""
+        """Copy a cached document for the parser. A personal variant clears `url.needs_parsing`."""
         if (pinned := self._slab.pin(handle)) is None:
             return None
         try:
