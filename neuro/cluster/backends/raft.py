@@ -55,7 +55,8 @@ class RaftLog(Service):
         self._bootstrap_id = ""
         self._records = MemberRecords()
         self._on_applied: Signal[[]] = Signal()
-        self._log_changes, self._leader_changes = Changes(), Changes()
+        self._log_changes = Changes()
+        self._leader_changes = Changes()
         self._seen_chain = b""
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -92,7 +93,10 @@ class RaftLog(Service):
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""
         watcher = Watcher(self._leader_changes, MEMBERSHIP_POLL_S)
-        while not (status := self._replica.status()).is_removed:
+        while True:
+            status = self._replica.status()
+            if status.is_removed:
+                return
             # A member learns of its removal only while it has no leader.
             await watcher.wait(is_busy=not status.leader.node)
 
@@ -116,7 +120,8 @@ class RaftLog(Service):
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
         """Commit a metadata command through Raft and return its result; see `ReplicatedLog`."""
-        self._has_joined |= op is Op.JOIN
+        if op is Op.JOIN:
+            self._has_joined = True
         payload = make_command(op, self.node, epoch, body)
         try:
             applied = await self._replica.propose(
@@ -136,7 +141,8 @@ class RaftLog(Service):
 
     async def _expire_leases(self) -> None:
         tick_s = self._lease_ttl_ms / 1_000 / EXPIRY_CHECKS
-        watcher, suspects = Watcher(self._leader_changes, tick_s), set[NodeRecord]()
+        watcher = Watcher(self._leader_changes, tick_s)
+        suspects: set[NodeRecord] = set()
         while True:
             silent = self._find_silent()
             # The second check lets a leader that was stalled read the replies that are waiting.
@@ -150,7 +156,10 @@ class RaftLog(Service):
     def _find_silent(self) -> set[NodeRecord] | None:
         """Return the leases that should end, or None if this member has none to check."""
         leases = self.machine.registry.leases
-        if not leases or (status := self._replica.status()).leader.node != self.node:
+        if not leases:
+            return None
+        status = self._replica.status()
+        if status.leader.node != self.node:
             return None
         heard = {peer.node for peer in status.peers if peer.silent_ms < self._lease_ttl_ms}
         if self._has_joined:  # Otherwise, its lease is that of an earlier process.

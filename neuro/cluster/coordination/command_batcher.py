@@ -59,7 +59,8 @@ class CommandBatcher(Service):
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + self._settings.purge_timeout_s
-        self._queue.append(waiter := _Waiter(message, deadline_s, loop.create_future()))
+        waiter = _Waiter(message, deadline_s, loop.create_future())
+        self._queue.append(waiter)
         if self._sender is None or self._sender.done():
             self._sender = loop.create_task(self._send_all(), name=f"send {self._op.name}")
         return await waiter.result
@@ -72,7 +73,8 @@ class CommandBatcher(Service):
             _fail(self._queue.popleft(), LogUnavailable("the node is stopping"))
 
     async def _send_all(self) -> None:
-        while batch := self._take_batch():
+        while self._queue:
+            batch = self._take_batch()
             body = b"".join(waiter.message for waiter in batch)
             try:
                 result = await self._log.propose(
@@ -94,7 +96,8 @@ class CommandBatcher(Service):
                         waiter.result.set_result((result, later_count))
 
     def _take_batch(self) -> list[_Waiter]:
-        batch, size_bytes = list[_Waiter](), 0
+        batch: list[_Waiter] = []
+        size_bytes = 0
         while self._queue:
             size_bytes += len(self._queue[0].message)
             if batch and size_bytes > BATCH_BYTES_MAX:
@@ -104,15 +107,23 @@ class CommandBatcher(Service):
 
     def _retry_later(self, batch: list[_Waiter], error: NeuroCacheError) -> None:
         for waiter in reversed(batch):
-            waiter.is_uncertain |= isinstance(error, OutcomeUnknown)
+            if isinstance(error, OutcomeUnknown):
+                waiter.is_uncertain = True
             self._queue.appendleft(waiter)
         now_s = asyncio.get_running_loop().time()
         while self._queue and self._queue[0].deadline_s <= now_s:
             waiter = self._queue.popleft()
-            is_unsent = isinstance(error, OutcomeUnknown) and not waiter.is_uncertain
-            _fail(waiter, LogUnavailable(error.message) if is_unsent else error)
+            if isinstance(error, OutcomeUnknown):
+                # The outcome is unknown only for the messages that were sent, which are marked.
+                _fail(waiter, LogUnavailable(error.message))
+            else:
+                _fail(waiter, error)
 
 
 def _fail(waiter: _Waiter, error: NeuroCacheError) -> None:
-    if not waiter.result.done():
-        waiter.result.set_exception(OutcomeUnknown(error.message) if waiter.is_uncertain else error)
+    """Raise `error` in the caller, or `OutcomeUnknown` if an attempt may have been committed."""
+    if waiter.result.done():
+        return
+    if waiter.is_uncertain:
+        error = OutcomeUnknown(error.message)
+    waiter.result.set_exception(error)

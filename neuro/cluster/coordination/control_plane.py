@@ -62,7 +62,8 @@ class ClusterControlPlane(Service):
         settings: ControlPlaneSettings | None = None,
     ) -> None:
         self._log = log
-        self._transport, self._address = transport, content_address
+        self._transport = transport
+        self._address = content_address
         self._settings = settings or ControlPlaneSettings()
         self.member = NodeRegistration(self, self._settings, log.wait_for_peers)
         self.calls = MemberCalls(log, transport)
@@ -187,11 +188,12 @@ class ClusterControlPlane(Service):
         """
         if self._reports is None:
             current = self.health.read()
-            self._reports = current | {
+            from_records = {
                 node: MemberReport(version=record.version, region=record.region)
                 for node, record in self.read_records().items()
                 if node not in current
             }
+            self._reports = current | from_records
         return self._reports
 
     def read_records(self) -> Mapping[int, MemberRecord]:
@@ -210,14 +212,17 @@ class ClusterControlPlane(Service):
         """Add to a member's record when its lease ended, unless the record changes meanwhile."""
         name = f"{member_reports.PREFIX}{node}"
         record = self.read_records().get(node)
-        if record is not None and not (record.down_since_s or record.is_forgotten):
-            data = replace(record, down_since_s=since_s).to_bytes()
-            await self.system.swap(name, data, self.system.find(name)[0])
+        if record is None or record.down_since_s or record.is_forgotten:
+            return
+        revision, _ = self.system.find(name)
+        data = replace(record, down_since_s=since_s).to_bytes()
+        await self.system.swap(name, data, revision)
 
     # ------------------------------------------------------------- log
 
     def _on_applied(self) -> None:
-        epoch, registry = self.member.epoch, self._log.machine.registry
+        epoch = self.member.epoch
+        registry = self._log.machine.registry
         known = registry.nodes.get(self._log.node)
         if known is not None and known.epoch == epoch and not known.is_alive:
             self.member.lose_lease(epoch)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.cluster.metadata.member_reports import MemberReport
@@ -48,12 +47,24 @@ class _Entry(NamedTuple):
     data: bytes
 
 
+class _Source(NamedTuple):
+    """A followed node. A new lease or a replaced registry makes it send all reports again."""
+
+    node: int
+    epoch: int
+    registry: NodeRegistry
+
+
 def choose_sources(own: int, nodes: Collection[int]) -> set[int]:
     """Return the nodes whose reports `own` follows: all others in a cluster of up to five."""
     ring = sorted({own, *nodes})
-    start, steps = ring.index(own), range(SOURCE_COUNT)
-    distances = (max(step + 1, int(len(ring) ** (step / SOURCE_COUNT))) for step in steps)
-    return {ring[(start + distance) % len(ring)] for distance in distances} - {own}
+    start = ring.index(own)
+    sources = set()
+    for step in range(SOURCE_COUNT):
+        geometric_distance = int(len(ring) ** (step / SOURCE_COUNT))
+        distance = max(step + 1, geometric_distance)
+        sources.add(ring[(start + distance) % len(ring)])
+    return sources - {own}
 
 
 class HealthGossip(Service):
@@ -66,12 +77,16 @@ class HealthGossip(Service):
         settings: ControlPlaneSettings,
         on_change: Callable[[], None],
     ) -> None:
-        self._log, self._calls, self._on_change = log, calls, on_change
+        self._log = log
+        self._calls = calls
+        self._on_change = on_change
         # A source that has failed loses its lease before this time, and is then reported as down.
         self._silence_max_s = 1.5 * settings.lease_ttl_ms / 1_000
         self._entries: dict[int, _Entry] = {}  # In the order of their positions.
-        self._position = self._source_count = 0
-        self._stored, self._membership = Changes(), Changes()
+        self._position = 0
+        self._source_count = 0
+        self._stored = Changes()
+        self._membership = Changes()
         self._has_new_members = asyncio.Event()
         self._unresponsive: set[int] = set()
 
@@ -91,7 +106,8 @@ class HealthGossip(Service):
 
     def publish(self, report: MemberReport, epoch: int) -> None:
         """Replace this node's report, unless it is unchanged."""
-        report, known = replace(report, epoch=epoch), self._entries.get(self._log.node)
+        report = replace(report, epoch=epoch)
+        known = self._entries.get(self._log.node)
         if known is None or known.report != report:
             self._store(self._log.node, self._position + 1, report, report.to_bytes())
             self._on_change()
@@ -102,9 +118,11 @@ class HealthGossip(Service):
         self._membership.notify()
 
     def _select_current(self) -> dict[int, _Entry]:
-        leases, entries = self._log.machine.registry.leases, self._entries.items()
+        leases = self._log.machine.registry.leases
         return {
-            n: each for n, each in entries if n in leases and leases[n].epoch == each.report.epoch
+            node: entry
+            for node, entry in self._entries.items()
+            if node in leases and leases[node].epoch == entry.report.epoch
         }
 
     def _store(self, node: int, version: int, report: MemberReport, data: bytes) -> None:
@@ -116,14 +134,20 @@ class HealthGossip(Service):
     async def _list_changes(self, after: int) -> object:
         """Wait for reports after a position. Return the next position, and the oldest of them."""
         await self._stored.wait_until(lambda: self._position > after, POLL_S)
-        newer = takewhile(lambda item: item[1].position > after, reversed(self._entries.items()))
-        page = list(newer)[-REPLY_COUNT_MAX:]
-        rows = [[node, each.report.epoch, each.version, each.data] for node, each in page]
-        return [page[0][1].position if page else self._position, rows]
+        newest_first = []
+        for node, entry in reversed(self._entries.items()):
+            if entry.position <= after:
+                break
+            newest_first.append((node, entry))
+        if not newest_first:
+            return [self._position, []]
+        page = newest_first[-REPLY_COUNT_MAX:]
+        _, newest = page[0]
+        rows = [[node, entry.report.epoch, entry.version, entry.data] for node, entry in page]
+        return [newest.position, rows]
 
     async def _follow_sources(self) -> None:
-        # A new lease or a replaced registry makes a source send all reports again.
-        tasks: dict[tuple[int, int, NodeRegistry], asyncio.Task[None]] = {}
+        tasks: dict[_Source, asyncio.Task[None]] = {}
         try:
             while True:
                 self._has_new_members.clear()
@@ -131,10 +155,11 @@ class HealthGossip(Service):
                 registry = self._log.machine.registry
                 nodes = choose_sources(self._log.node, registry.leases)
                 self._source_count = len(nodes)
-                sources = {(node, registry.leases[node].epoch, registry) for node in nodes}
-                await cancel_tasks(*[tasks.pop(source) for source in tasks.keys() - sources])
+                sources = {_Source(node, registry.leases[node].epoch, registry) for node in nodes}
+                obsolete = [tasks.pop(source) for source in tasks.keys() - sources]
+                await cancel_tasks(*obsolete)
                 for source in sources - tasks.keys():
-                    tasks[source] = asyncio.create_task(self._follow(source[0]))
+                    tasks[source] = asyncio.create_task(self._follow(source.node))
                 # A new source is expensive, so a burst of joins must not cause one for each.
                 await asyncio.sleep(CHOICE_S_PER_NODE * len(registry.leases))
                 await self._has_new_members.wait()
@@ -143,7 +168,8 @@ class HealthGossip(Service):
 
     async def _follow(self, node: int) -> None:
         now_s = asyncio.get_running_loop().time
-        position, failed_at_s = 0, None
+        position = 0
+        failed_at_s = None
         try:
             while True:
                 reply = await self._calls.call(node, _PROCEDURE, position, wait_s=POLL_S)
@@ -151,7 +177,9 @@ class HealthGossip(Service):
                     next_position, rows = reply
                     is_complete = self._merge(rows)
                 except (TypeError, ValueError):  # There is no reply, or it is malformed.
-                    position, failed_at_s = 0, failed_at_s or now_s()
+                    position = 0
+                    if failed_at_s is None:
+                        failed_at_s = now_s()
                     if now_s() - failed_at_s > self._silence_max_s:
                         self._unresponsive.add(node)
                     await asyncio.sleep(RETRY_S)
@@ -168,9 +196,12 @@ class HealthGossip(Service):
 
     def _merge(self, rows: Any) -> bool:
         """Store the newer reports. Return False if the lease of one has not arrived here yet."""
-        registry, is_complete, position = self._log.machine.registry, True, self._position
+        registry = self._log.machine.registry
+        old_position = self._position
+        is_complete = True
         for node, epoch, version, data in rows:
-            known, record = self._entries.get(node), registry.nodes.get(node)
+            known = self._entries.get(node)
+            record = registry.nodes.get(node)
             is_known = known and known.report.epoch == epoch and known.version >= version
             if record is None or record.epoch < epoch:
                 is_complete = False
@@ -178,7 +209,7 @@ class HealthGossip(Service):
                 report = MemberReport.from_bytes(data)
                 if report is not None and report.epoch == epoch:
                     self._store(node, int(version), report, data)
-        if self._position != position:
+        if self._position != old_position:
             self._on_change()
         return is_complete
 

@@ -50,13 +50,16 @@ class MemberCalls:
         Args:
             wait_s: The longest time that the procedure waits before it returns.
         """
-        if (record := self._log.machine.registry.leases.get(node)) is None:
+        record = self._log.machine.registry.leases.get(node)
+        if record is None:
             return None
-        if self._epochs.setdefault(node, record.epoch) != record.epoch:
-            self._epochs[node] = record.epoch
+        previous_epoch = self._epochs.get(node, record.epoch)
+        self._epochs[node] = record.epoch
+        if previous_epoch != record.epoch:
             self._transport.reset_calls(node)
         self.count += 1
-        address, request = record.cluster_address, [name, *arguments]
+        address = record.cluster_address
+        request = [name, *arguments]
         try:
             return await self._transport.call(node, address, request, wait_s + TIMEOUT_S)
         except TransportError as error:
@@ -67,8 +70,9 @@ class MemberCalls:
         self.count += 1
         try:
             name, *arguments = request
-            procedure = self._procedures.get(name) if self._log.is_member(node) else None
-            return None if procedure is None else await procedure(*arguments)
+            if not self._log.is_member(node) or name not in self._procedures:
+                return None
+            return await self._procedures[name](*arguments)
         except (TypeError, ValueError, NeuroCacheError) as error:
             _log.debug("member call rejected", extra={"peer": node, "reason": str(error)})
             return None

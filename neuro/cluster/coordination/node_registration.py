@@ -11,6 +11,7 @@ import contextlib
 import heapq
 import logging
 from dataclasses import dataclass
+from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.cluster.backends.callback_list import Signal
@@ -105,7 +106,8 @@ class NodeRegistration(Service):
         """On exit, try to end the lease, so that peers stop using this node."""
         async with run_tasks(self._run):
             yield
-        epoch, self.epoch = self.epoch, 0
+        epoch = self.epoch
+        self.epoch = 0
         if epoch:
             with contextlib.suppress(NeuroCacheError, TimeoutError):
                 async with asyncio.timeout(_LEAVE_TIMEOUT_S):
@@ -146,7 +148,8 @@ class NodeRegistration(Service):
         while True:
             pause_s = self._settings.retry_s
             self._is_due.clear()
-            epoch, sent_s = self.epoch, asyncio.get_running_loop().time()
+            epoch = self.epoch
+            sent_s = asyncio.get_running_loop().time()
             try:
                 if epoch:
                     await self._channel.renew(epoch)
@@ -242,9 +245,10 @@ class PendingChanges:
     def pop(self, count_max: int) -> dict[bytes, bytes | None]:
         """Remove and return up to `count_max` of the oldest changes; None marks a withdrawal."""
         if len(self._records) <= count_max:
-            taken, self._records = self._records, {}
+            taken = self._records
+            self._records = {}
             return taken
-        keys = [key for key, _ in zip(self._records, range(count_max), strict=False)]
+        keys = list(islice(self._records, count_max))
         return {key: self._records.pop(key) for key in keys}
 
     def requeue(self, taken: dict[bytes, bytes | None]) -> None:
@@ -254,8 +258,9 @@ class PendingChanges:
 
     def pop_overflow(self) -> bool:
         """Return whether changes were dropped since the last call, and reset the flag."""
-        lost, self.lost_some = self.lost_some, False
-        return lost
+        lost_some = self.lost_some
+        self.lost_some = False
+        return lost_some
 
     def _put(self, key: bytes, record: bytes | None) -> None:
         self._records.pop(key, None)
@@ -286,7 +291,8 @@ class AccessCounts:
 
     def pop_top(self, count_max: int) -> list[tuple[bytes, int]]:
         """Return the `count_max` most accessed keys with their counts, and reset all counters."""
-        counts, self._counts = self._counts, {}
+        counts = self._counts
+        self._counts = {}
         return heapq.nlargest(count_max, counts.items(), key=lambda item: item[1])
 
 
@@ -324,4 +330,7 @@ class ControlPlaneSettings:
     @property
     def renew_s(self) -> float:
         """Lease renewal interval, which allows three attempts before the lease expires."""
-        return min(self.lease_ttl_ms, self.purge_lag_max_ms or self.lease_ttl_ms) / 3_000
+        limit_ms = self.lease_ttl_ms
+        if self.purge_lag_max_ms:
+            limit_ms = min(limit_ms, self.purge_lag_max_ms)
+        return limit_ms / 3_000

@@ -25,7 +25,10 @@ BATCH_BYTES_MAX: Final = 64 << 10  # Within the log's limit; see neuro.cluster.m
 """Batch size limit: a few hundred patterns, applied in well under 1 ms."""
 TICKS_PER_S: Final = 10
 # Maximum MessagePack overhead per URL, pattern, step and batch.
-_KEY_COST, _PATTERN_COST, _STEP_COST, _BATCH_COST = 3, 24, 6, 16
+_KEY_COST: Final = 3
+_PATTERN_COST: Final = 24
+_STEP_COST: Final = 6
+_BATCH_COST: Final = 16
 
 
 class PatternsInvalid(NeuroCacheError):
@@ -79,7 +82,9 @@ def pack_patterns(
         size_bytes += sum(len(url) + _KEY_COST for url in fresh)
         if size_bytes > bytes_max:
             break
-        steps = [numbers.setdefault(url, len(numbers)) for url in pattern.urls]
+        for url in pattern.urls:
+            numbers.setdefault(url, len(numbers))
+        steps = [numbers[url] for url in pattern.urls]
         rows.append([pattern.client_id, pattern.started_s, steps, list(pattern.times)])
     packed: bytes = msgpack.packb([FORMAT_VERSION, list(numbers), rows])
     return packed, len(rows)

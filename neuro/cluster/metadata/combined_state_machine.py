@@ -10,6 +10,7 @@ never used. Empty input restores the empty state.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from typing import Any, Final
@@ -57,7 +58,8 @@ class ReplicatedState:
 
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state and return its chunks, which another thread may read."""
-        keys, metadata = self.keys.snapshot(), self.metadata
+        keys = self.keys.snapshot()
+        metadata = self.metadata
         head: bytes = msgpack.packb([HEAD_VERSION, *metadata.head_fields()])
         patterns = metadata.patterns.to_fields() if metadata.patterns.last_sequence else None
         system = metadata.system.to_fields() if metadata.system.revision else None
@@ -70,7 +72,8 @@ class ReplicatedState:
         Raises:
             ValueError: The snapshot is invalid. The state is unchanged.
         """
-        keys, metadata = KvStateMachine(), MetadataStateMachine()
+        keys = KvStateMachine()
+        metadata = MetadataStateMachine()
         _read(chunks, keys.restore, metadata)
         self.keys.adopt_state(keys)
         self.metadata = metadata
@@ -78,12 +81,6 @@ class ReplicatedState:
     def verify(self, chunks: Iterable[bytes]) -> None:
         """Raise `ValueError` if `restore` would, using little memory and changing nothing."""
         _read(chunks, self.keys.verify, MetadataStateMachine(), keeps_entries=False)
-
-
-def _joined(start: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
-    if start:
-        yield start
-    yield from rest
 
 
 def _write(
@@ -125,13 +122,15 @@ def _read(
 ) -> None:
     stream = iter(chunks)
     start = b""
-    while len(start) < len(MAGIC) and (piece := next(stream, None)) is not None:
+    for piece in stream:
         start += piece
+        if len(start) >= len(MAGIC):
+            break
     if not start:
         return
     if not start.startswith(MAGIC):
         raise ValueError("unsupported snapshot format")
-    frames = _frames(_joined(start[len(MAGIC) :], stream))
+    frames = _frames(itertools.chain([start.removeprefix(MAGIC)], stream))
     try:
         _read_frames(frames, read_keys, metadata, keeps_entries=keeps_entries)
     except (TypeError, KeyError, IndexError, AttributeError, MemoryError) as error:
@@ -200,7 +199,8 @@ def _frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
     for chunk in chunks:
         pending += chunk
         while len(pending) >= _FRAME_HEAD_BYTES:
-            kind, length = pending[0], int.from_bytes(pending[1:_FRAME_HEAD_BYTES], "big")
+            kind = pending[0]
+            length = int.from_bytes(pending[1:_FRAME_HEAD_BYTES], "big")
             end = _FRAME_HEAD_BYTES + length
             if len(pending) < end:
                 break

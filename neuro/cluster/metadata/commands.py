@@ -124,11 +124,14 @@ def split_messages(body: bytes) -> list[bytes]:
     """Split consecutive MessagePack arrays. The last item has anything else that follows them."""
     unpacker = msgpack.Unpacker(max_buffer_size=len(body))
     unpacker.feed(body)
-    messages, start = [], 0
+    messages = []
+    start = 0
     with contextlib.suppress(ValueError, msgpack.UnpackException):
         while start < len(body):
             for _ in range(unpacker.read_array_header()):
                 unpacker.skip()
             messages.append(body[start : unpacker.tell()])
             start = unpacker.tell()
-    return [*messages, body[start:]] if start < len(body) else messages
+    if start < len(body):
+        messages.append(body[start:])
+    return messages

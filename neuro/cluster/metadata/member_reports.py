@@ -84,9 +84,8 @@ class MemberReport(_JsonFields):
 def _convert(value: object, hint: type) -> object:
     """Check a JSON value against a field's type, and convert its lists to tuples."""
     if get_origin(hint) is tuple and isinstance(value, list):
-        items = get_args(hint)
-        hints = items[:1] * len(value) if items[-1] is Ellipsis else items
-        return tuple(_convert(*pair) for pair in zip(value, hints, strict=True))
+        item_hint, _ = get_args(hint)  # All tuple fields have the form `tuple[X, ...]`.
+        return tuple(_convert(item, item_hint) for item in value)
     if type(value) is not hint:
         raise TypeError(f"expected {hint}, got {type(value)}")
     return value
@@ -102,17 +101,25 @@ class MemberRecords:
 
     def read(self, table: SystemValues) -> Mapping[int, MemberRecord]:
         """Return the valid records by node ID."""
-        if self._seen != (current := (table, table.count_changes(owners.MEMBER_RECORDS))):
+        current = (table, table.count_changes(owners.MEMBER_RECORDS))
+        if self._seen != current:
             self._seen = current
-            self._records = {
-                int(node): record
-                for name, (_, data) in table.items(PREFIX).items()
-                if (node := name.removeprefix(PREFIX)).isdecimal()
-                and (record := self._decode(data)) is not None
-            }
+            self._records = self._decode_all(table)
         return self._records
 
     def list_forgotten(self, machine: MetadataStateMachine) -> set[int]:
         """Return the IDs of the nodes that have left and have not registered again."""
-        records, leases = self.read(machine.system).items(), machine.registry.leases
-        return {node for node, record in records if record.is_forgotten and node not in leases}
+        records = self.read(machine.system)
+        forgotten = {node for node, record in records.items() if record.is_forgotten}
+        return forgotten.difference(machine.registry.leases)
+
+    def _decode_all(self, table: SystemValues) -> dict[int, MemberRecord]:
+        records = {}
+        for name, (_, data) in table.items(PREFIX).items():
+            node = name.removeprefix(PREFIX)
+            if not node.isdecimal():
+                continue
+            record = self._decode(data)
+            if record is not None:
+                records[int(node)] = record
+        return records

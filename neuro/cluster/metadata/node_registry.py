@@ -90,14 +90,16 @@ class NodeRegistry:
         """Register a node with a new lease, ending any previous one. `record.slot` must be free."""
         self.end(record.node)
         self.nodes.pop(record.node, None)
-        self.nodes[record.node] = self.leases[record.node] = record
+        self.nodes[record.node] = record
+        self.leases[record.node] = record
         if record.slot != NO_SLOT:
             self._by_slot[record.slot] = record.node
         self.version += 1
 
     def end(self, node: int) -> None:
         """End a node's lease, if any, and schedule its removal from all directory entries."""
-        if (record := self.leases.pop(node, None)) is None:
+        record = self.leases.pop(node, None)
+        if record is None:
             return
         if record.slot != NO_SLOT:
             del self._by_slot[record.slot]
@@ -106,7 +108,8 @@ class NodeRegistry:
         del self.nodes[node]
         self.nodes[node] = record._replace(slot=NO_SLOT, is_alive=False)
         if len(self.nodes) - len(self.leases) > NODE_COUNT_MAX:
-            del self.nodes[next(known for known in self.nodes if known not in self.leases)]
+            longest_dead = next(known for known in self.nodes if known not in self.leases)
+            del self.nodes[longest_dead]
         self.version += 1
 
     def record_swept(self, shard_count: int) -> None:

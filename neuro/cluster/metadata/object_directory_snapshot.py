@@ -22,7 +22,8 @@ def gather_shards(shards: Iterable[bytes], size_bytes: int) -> Iterator[bytes]:
         total += len(shard)
         if total >= size_bytes:
             yield b"".join(gathered)
-            gathered, total = [], 0
+            gathered = []
+            total = 0
     if gathered:
         yield b"".join(gathered)
 
@@ -46,5 +47,6 @@ def load_chunk(entries: native.MetadataTable, number: int, data: bytes) -> int:
         if end > len(data):
             raise ValueError("truncated metadata shard in the snapshot")
         entries.load_shard(number, data[at:end])
-        number, at = number + 1, end
+        number += 1
+        at = end
     return number

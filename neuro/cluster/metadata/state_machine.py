@@ -32,8 +32,14 @@ class MetadataStateMachine:
     """Deterministic state machine for nodes, objects, purges and the system table."""
 
     __slots__ = (
-        *("_cursor", "chain", "entries", "objects"),
-        *("patterns", "purges", "registry", "system"),
+        "_cursor",
+        "chain",
+        "entries",
+        "objects",
+        "patterns",
+        "purges",
+        "registry",
+        "system",
     )
 
     def __init__(self, *, entry_count_max: int = limits.ENTRY_COUNT_MAX) -> None:
@@ -118,7 +124,8 @@ class MetadataStateMachine:
         return {"sequence": self.objects.last_sequence}
 
     def _store_patterns(self, command: Command, _index: int) -> dict[str, Any]:
-        head, body = commands.STARTED, command.body
+        head = commands.STARTED
+        body = command.body
         if not head.size < len(body) <= head.size + limits.PATTERNS_BATCH_BYTES_MAX:
             raise ValueError("the batch of access patterns is empty or too large")
         self.patterns.append(head.unpack_from(body)[0], body[head.size :])
@@ -165,10 +172,7 @@ class MetadataStateMachine:
 
         The other tables are serialized separately.
         """
-        return [
-            *(self.chain, self._cursor),
-            *(self.registry.to_fields(), self.purges.to_fields()),
-        ]
+        return [self.chain, self._cursor, self.registry.to_fields(), self.purges.to_fields()]
 
     def freeze_entries(self) -> Iterator[bytes]:
         """Capture the directory entries and return them serialized, one item per shard."""

@@ -60,11 +60,15 @@ class SystemValues:
 
     def fits(self, name: str, value: bytes) -> bool:
         """Whether the quota permits this write. It always permits shrinking or deleting."""
-        owner, (_, old) = get_owner(name), self.find(name)
-        partition, added_bytes = self._partitions[owner], len(value) - len(old)
+        _, old = self.find(name)
+        added_bytes = len(value) - len(old)
+        if added_bytes <= 0:
+            return True
+        owner = get_owner(name)
+        partition = self._partitions[owner]
         has_entry = bool(old) or len(partition.values) < owner.count_max
         has_bytes = partition.size_bytes + added_bytes <= owner.bytes_max
-        return added_bytes <= 0 or (has_entry and has_bytes)
+        return has_entry and has_bytes
 
     def list_full(self) -> list[Owner]:
         """Return the owners whose quota may not permit another entry."""
@@ -94,7 +98,8 @@ class SystemValues:
 
     def pop_changed(self) -> set[str]:
         """Return the names written or deleted since the last call. The first call returns all."""
-        changed, self._changed = self._changed, set()
+        changed = self._changed
+        self._changed = set()
         return set(self.items("")) if changed is None else changed
 
     def _store(self, index: int, name: str, value: bytes) -> None:

@@ -117,12 +117,13 @@ class ClusterTable(SystemTable):
 
     def on_applied(self) -> None:
         """Notify the owners of the entries that new commands or a snapshot have changed."""
-        old, self._replica = self._replica, self._log.machine.system
+        old = self._replica
+        self._replica = self._log.machine.system
         names = self._replica.pop_changed()
         if old is not self._replica:
             names.update(old.items(""))
             names = {name for name in names if old.find(name) != self.find(name)}
-            names |= old.pop_changed()
+            names.update(old.pop_changed())
         if names:
             full = self.list_full()
             for owner in set(full).difference(self._logged_full):

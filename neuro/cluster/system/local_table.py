@@ -56,7 +56,8 @@ class LocalTable(SystemTable):
         }
 
     async def put(self, name: str, value: bytes | None) -> None:
-        file, values = self._root / name, self._values[get_owner(name)]
+        file = self._root / name
+        values = self._values[get_owner(name)]
         check(name in values or bool(_NAME.fullmatch(name)), f"`{name}` must be safe as a path")
         if value is None:
             file.unlink(missing_ok=True)

@@ -81,7 +81,10 @@ class MirroredTable(SystemTable, Service):
     def get(self, name: str) -> bytes:
         if not self._is_joined.is_set():
             return self._local.get(name)
-        return self._cluster.get(name) or (self._local.get(name) if _is_copied(name) else b"")
+        value = self._cluster.get(name)
+        if not value and _is_copied(name):
+            return self._local.get(name)
+        return value
 
     def items(self, prefix: str) -> dict[str, bytes]:
         local = self._local.items(prefix)
@@ -104,13 +107,15 @@ class MirroredTable(SystemTable, Service):
             self._on_cluster_change([name])
 
     async def create(self, name: str, value: bytes) -> None:
+        backend = await self._get_backend()
         try:
-            await (await self._get_backend()).create(name, value)
+            await backend.create(name, value)
         except CommandRejected:  # The quota is used up.
             await self.put(name, value)
 
     async def discard(self, name: str, value: bytes) -> None:
-        await (await self._get_backend()).discard(name, value)
+        backend = await self._get_backend()
+        await backend.discard(name, value)
         await self._local.discard(name, value)
 
     async def try_lock(self, seconds: int) -> bool:
@@ -120,11 +125,15 @@ class MirroredTable(SystemTable, Service):
 
     async def unlock(self) -> None:
         self._lock_s = 0
-        await (await self._get_backend()).unlock()
+        backend = await self._get_backend()
+        await backend.unlock()
 
     async def wait_current(self) -> None:
         """Wait until the local files and the cluster have been synchronized once."""
-        await (self._is_settled if self._is_standalone else self._is_joined).wait()
+        if self._is_standalone:
+            await self._is_settled.wait()
+        else:
+            await self._is_joined.wait()
 
     @property
     def _is_standalone(self) -> bool:
@@ -148,10 +157,12 @@ class MirroredTable(SystemTable, Service):
     def _on_cluster_change(self, names: list[str]) -> None:
         if not self._is_joined.is_set():  # The replica may be replaying old entries.
             return
-        if copied := set(filter(_is_copied, names)):
-            self._pending |= copied
-            if self._left_out and not all(map(self._cluster.get, copied)):  # Space was freed.
-                self._pending |= self._left_out
+        copied = set(filter(_is_copied, names))
+        if copied:
+            self._pending.update(copied)
+            is_space_freed = any(not self._cluster.get(name) for name in copied)
+            if is_space_freed:
+                self._pending.update(self._left_out)
             self._has_changed.set()
         self._notify(names)
 
@@ -166,7 +177,8 @@ class MirroredTable(SystemTable, Service):
             if not (self._list_copied() or self._cluster.get(ACME_LOCK.prefix)):
                 await asyncio.sleep(_BOOTSTRAP_WAIT_S)
             self._is_joined.set()
-        self._on_cluster_change([*self._local.items("") | self._cluster.items("")])
+        all_entries = self._local.items("") | self._cluster.items("")
+        self._on_cluster_change(list(all_entries))
         while True:
             await self._has_changed.wait()
             self._has_changed.clear()
@@ -180,7 +192,8 @@ class MirroredTable(SystemTable, Service):
 
         If both have a value, the file wins, because it may have changed since the cluster ended.
         """
-        names, is_complete = self._list_copied(), True
+        names = self._list_copied()
+        is_complete = True
         for name in names:
             if is_complete and not self._local.get(name):
                 is_complete = await self._save(name, self._cluster.get(name))
@@ -191,11 +204,11 @@ class MirroredTable(SystemTable, Service):
 
     async def _upload_all(self) -> None:
         """Upload the entries that only this node has, as after standalone use or a lost log."""
-        local, get = self._local.items(""), self._cluster.get
+        local = self._local.items("")
         if self._is_newest:
-            missing = [name for name, value in local.items() if get(name) != value]
+            missing = [name for name, value in local.items() if self._cluster.get(name) != value]
         else:
-            missing = [name for name in local if _is_copied(name) and not get(name)]
+            missing = [name for name in local if _is_copied(name) and not self._cluster.get(name)]
         if missing or self._lock_s:
             await self._cluster.try_lock(self._lock_s or _UPLOAD_LOCK_S)
             for name in missing:
@@ -208,7 +221,8 @@ class MirroredTable(SystemTable, Service):
         """Make the files and the log agree. A failed file is retried with the next change."""
         is_writable = True
         for name in list(self._pending):
-            if not (value := self._cluster.get(name)):
+            value = self._cluster.get(name)
+            if not value:
                 await self._upload(name)
             elif is_writable and value != self._local.get(name):
                 is_writable = await self._save(name, value)
@@ -219,14 +233,18 @@ class MirroredTable(SystemTable, Service):
     async def _upload(self, name: str) -> None:
         """Copy a file to the log if it fits there, or delete it if it is obsolete."""
         await asyncio.sleep(0)  # There may be thousands, and not all of them wait for the log.
-        if not (value := self._local.get(name)):
+        value = self._local.get(name)
+        if not value:
             return
         if self._cluster.fits(name, value):  # A rejected attempt would cost a log entry.
             if self._is_obsolete(name, value):
                 await self._save(name, None)
                 return
             with contextlib.suppress(CommandRejected):
-                await (self._cluster.put if self._is_newest else self._cluster.create)(name, value)
+                if self._is_newest:
+                    await self._cluster.put(name, value)
+                else:
+                    await self._cluster.create(name, value)
                 return
         self._left_out.add(name)
         self._pending.discard(name)

@@ -80,7 +80,9 @@ def split_parts(prefix: str, data: bytes) -> list[tuple[str, bytes]]:
 def join_parts(entries: Mapping[str, bytes], prefix: str, size_bytes: int) -> bytes | None:
     """Return the file that `split_parts` has split, or None while a part is missing."""
     parts = [part for name, part in sorted(entries.items()) if name.startswith(prefix)]
-    return b"".join(parts) if sum(map(len, parts)) >= size_bytes else None
+    if sum(map(len, parts)) < size_bytes:
+        return None
+    return b"".join(parts)
 
 
 def is_cluster_traffic_private(config: Config) -> bool:

@@ -175,8 +175,8 @@ class EtcdClient:
                 return Page(revision, items)
             key = found[-1].key + b"\0"
             # Size the next page on the assumption that its values are similar.
-            mean_bytes = 1 + max(len(item.value) for item in found)
-            limit = max(1, min(2 * limit, PAGE_COUNT_MAX, PAGE_BYTES // mean_bytes))
+            largest_bytes = 1 + max(len(item.value) for item in found)
+            limit = max(1, min(2 * limit, PAGE_COUNT_MAX, PAGE_BYTES // largest_bytes))
 
     async def txn(
         self, compare: Sequence[dict[str, Any]], success: Sequence[dict[str, Any]]
@@ -312,7 +312,8 @@ class EtcdClient:
     def _fail_over(self, endpoint: Endpoint) -> None:
         """Move a failed member to the end of the endpoint list."""
         if self._endpoints[0] is endpoint:
-            self._endpoints.append(self._endpoints.pop(0))
+            self._endpoints.remove(endpoint)
+            self._endpoints.append(endpoint)
 
     async def authenticate(self) -> None:
         """Obtain an auth token, if a password is configured.
@@ -407,7 +408,8 @@ def _is_rejection(status: int, response: dict[str, Any]) -> bool:
 
 
 def _failure(status: int, response: dict[str, Any], endpoint: str) -> ReplicaError:
-    reason, code = _reason(response), response.get("code", 0)
+    reason = _reason(response)
+    code = response.get("code", 0)
     if code == _OUT_OF_RANGE:
         return EtcdCompacted(reason)
     if _is_rejection(status, response):
@@ -451,7 +453,8 @@ class HttpConnection:
         self._writer = writer
         self._parser = httptools.HttpResponseParser(self)
         self._pieces: list[bytes] = []
-        self._is_complete = self._keeps_alive = True
+        self._is_complete = True
+        self._keeps_alive = True
 
     @classmethod
     async def open(cls, address: Address, tls: ssl.SSLContext | None) -> HttpConnection:
@@ -492,7 +495,8 @@ class HttpConnection:
         size_bytes = 0
         self._begin(method, path, body, headers)
         while not self._is_complete:
-            pieces.append(piece := await self._read_body())
+            piece = await self._read_body()
+            pieces.append(piece)
             size_bytes += len(piece)
             if size_bytes > RESPONSE_BYTES_MAX:
                 raise OutcomeUnknown(
@@ -510,7 +514,8 @@ class HttpConnection:
         self._begin("POST", path, body, headers)
         pending: list[bytes] = []
         while not self._is_complete:
-            first, *others = (await self._read_body()).split(b"\n")
+            piece = await self._read_body()
+            first, *others = piece.split(b"\n")
             pending.append(first)
             for other in others:
                 yield b"".join(pending)
@@ -538,13 +543,15 @@ class HttpConnection:
     async def _read_body(self) -> bytes:
         """Wait for more of the response, and return the part that belongs to its body."""
         try:
-            if not (data := await self._reader.read(READ_BYTES)):
+            data = await self._reader.read(READ_BYTES)
+            if not data:
                 raise self._broken(None)
             self._parser.feed_data(data)
         except (OSError, httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             raise self._broken(error) from error
-        pieces, self._pieces = self._pieces, []
-        return b"".join(pieces)
+        body = b"".join(self._pieces)
+        self._pieces.clear()
+        return body
 
     def _broken(self, error: Exception | None) -> OutcomeUnknown:
         reason = str(error or "") or "closed"

@@ -55,7 +55,8 @@ class EtcdKvProxy(ApiServer):
         trust: TrustStore | None = None,
     ) -> None:
         super().__init__(bind=bind, tls=tls, trust=trust)
-        self._client, self._node = client, node
+        self._client = client
+        self._node = node
         self._prefix = KeyLayout(cluster).user
         self._slots = asyncio.Semaphore(REQUEST_COUNT_MAX)
         self._handlers = {
@@ -102,30 +103,35 @@ class EtcdKvProxy(ApiServer):
         return {"revision": _read_revision(response), **self._describe(response["kvs"][0])}
 
     async def _scan(self, message: Message) -> Message:
-        prefix, after = (
-            parse_key(message, name, may_be_empty=True) for name in ("prefix", "after")
-        )
-        keys_only, revision = parse_flag(message, "keys_only"), parse_number(message, "revision")
+        prefix = parse_key(message, "prefix", may_be_empty=True)
+        after = parse_key(message, "after", may_be_empty=True)
+        keys_only = parse_flag(message, "keys_only")
+        revision = parse_number(message, "revision")
         request = self._select(prefix, is_prefix=True)
         if after and after >= prefix:
             request |= self._select(after + "\0")
         request |= {"revision": str(revision), "keys_only": keys_only}
         limit = parse_limit(message)
-        limit = limit if keys_only else min(limit, PAGE_VALUE_COUNT_MAX)
+        if not keys_only:
+            limit = min(limit, PAGE_VALUE_COUNT_MAX)
         try:
             response = await self._client.call_kv("range", request | {"limit": limit})
         except EtcdRejected:  # Some versions reject a response above 4 MiB.
             response = await self._client.call_kv("range", request | {"limit": 1})
-        found, items, size_bytes = response.get("kvs", ()), [], 0
+        found = response.get("kvs", ())
+        items = []
+        size_bytes = 0
         for kv in found:
             items.append(self._describe(kv, with_value=not keys_only))
-            if (size_bytes := size_bytes + len(kv.get("value", ""))) >= VALUE_BYTES_MAX:
+            size_bytes += len(kv.get("value", ""))
+            if size_bytes >= VALUE_BYTES_MAX:
                 break
         has_more = bool(response.get("more")) or len(items) < len(found)
         return {"revision": revision or _read_revision(response), "items": items, "more": has_more}
 
     async def _put(self, message: Message, *compares: Message) -> Message:
-        key, value = self._select(parse_key(message)), check_value(parse_value(message))
+        key = self._select(parse_key(message))
+        value = check_value(parse_value(message))
         read = {"request_range": key | {"keys_only": True}}
         request = {
             "compare": [key | {"result": "EQUAL"} | each for each in compares],
@@ -142,7 +148,8 @@ class EtcdKvProxy(ApiServer):
         return {"revision": _read_revision(response), **record}
 
     async def _cas(self, message: Message) -> Message:
-        (revision, value), compares = parse_expected(message), []
+        revision, value = parse_expected(message)
+        compares = []
         if revision is not None:
             compares.append({"target": "MOD", "mod_revision": str(revision)})
         if value is not None:
@@ -153,7 +160,8 @@ class EtcdKvProxy(ApiServer):
         is_prefix = parse_flag(message, "prefix")
         request = self._select(parse_key(message, may_be_empty=is_prefix), is_prefix=is_prefix)
         response = await self._client.call_kv("deleterange", request)
-        if not (count := int(response.get("deleted", 0))) and not is_prefix:
+        count = int(response.get("deleted", 0))
+        if not count and not is_prefix:
             raise make_outcome_error(CommandResult("not_found", 0, {}))
         return {"revision": _read_revision(response), "deleted": count, "more": False}
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import secrets
 from contextlib import aclosing
 from functools import partial
@@ -62,7 +63,7 @@ class EtcdLog(Service):
     def __init__(self, client: EtcdClient, cluster: str, node: int, *, lease_ttl_ms: int) -> None:
         """Create the log without connecting."""
         self._client = client
-        self._lease_ttl_s = -(-lease_ttl_ms // _MS_PER_S)
+        self._lease_ttl_s = math.ceil(lease_ttl_ms / _MS_PER_S)
         self.layout = KeyLayout(cluster)
         self.node = node
         self.machine = MetadataStateMachine()
@@ -208,29 +209,38 @@ class EtcdLog(Service):
         layout = self.layout
         is_own = has_lease(layout.node(self.node), self._lease)
         nodes = layout.nodes, end_of(layout.nodes)
-        if (found := await self._client.read_and_count([is_own], layout.tail, nodes)) is None:
+        found = await self._client.read_and_count([is_own], layout.tail, nodes)
+        if found is None:
             _log.warning(
                 "duplicate node id",
                 extra={"member": self.node, "fix": "give each node its own `--id`"},
             )
             raise LeaseLost(f"another node uses the same node ID ({self.node})")
         page, lease_count = found
-        self.server_revision, newest = page.revision, (_get_value(page), lease_count)
-        while not self._is_following or (
-            self.revision <= page.revision and (self._tail, len(self._leased_keys)) != newest
-        ):
+        self.server_revision = page.revision
+        while not self._has_caught_up(page, lease_count):
             self._has_events.clear()
             await self._has_events.wait()
         self._restart_watch_in(self._lease_ttl_s)
 
+    def _has_caught_up(self, tail: Page, lease_count: int) -> bool:
+        """Whether the replica has reached a read of the `tail` key and of the number of leases."""
+        if not self._is_following:
+            return False
+        if self.revision > tail.revision:
+            return True
+        return self._tail == _get_value(tail) and len(self._leased_keys) == lease_count
+
     async def _check_writable(self) -> None:
         """Try a write if there is a sign that etcd would reject it."""
         is_suspect = self._has_rejected_write or bool(self.write_error)
-        if not is_suspect and (now_s := asyncio.get_running_loop().time()) >= self._alarm_due_s:
+        now_s = asyncio.get_running_loop().time()
+        if not is_suspect and now_s >= self._alarm_due_s:
             self._alarm_due_s = now_s + ALARM_INTERVAL_S
             is_suspect = await self._client.has_alarm()
         if is_suspect:
-            key, self._has_rejected_write = self.layout.node(self.node), False
+            self._has_rejected_write = False
+            key = self.layout.node(self.node)
             await self._client.txn([has_lease(key, self._lease)], [put(key, b"", self._lease)])
 
     def _restart_watch_in(self, delay_s: float) -> None:
@@ -241,20 +251,21 @@ class EtcdLog(Service):
     async def _append(
         self, op: Op, epoch: int, body: bytes, *, lease: int = 0, others: Sequence[Any] = ()
     ) -> dict[str, Any]:
-        command, own = make_command(op, self.node, epoch, body), self.layout.node(self.node)
+        command = make_command(op, self.node, epoch, body)
         if get_required_version(command) > FIRST_VERSION:
             raise MembersTooOld(
                 "this command requires a newer cluster version, and clusters on etcd do not "
                 "negotiate versions"
             )
         while self.head is not None:
-            (head, revision), moved = self.head, self._head_moved
+            head, revision = self.head
+            moved = self._head_moved
             self._command_count += 1
             start = self.layout.log_of(head.generation)
             key = b"%b%b/%d" % (start, self._writer, self._command_count)
             compare = [is_unchanged(self.layout.head, revision)]
             if epoch:
-                compare.append(has_lease(own, self._lease))
+                compare.append(has_lease(self.layout.node(self.node), self._lease))
             writes = put(key, command, lease), put(self.layout.tail, key), *others
             outcome = await self._write(key, compare, *writes)
             if outcome is not None:
@@ -276,7 +287,9 @@ class EtcdLog(Service):
         is_written = False
         try:
             is_written, _ = await self._client.txn(compare, writes)
-            return await result if is_written else None
+            if not is_written:
+                return None
+            return await result
         finally:
             del self._waiting[key]
             if is_written and result.cancelled():
@@ -297,9 +310,11 @@ class EtcdLog(Service):
             except TimeoutError:
                 self._record_error("the etcd watch timed out")
             except NeuroCacheError as error:
-                is_denied = isinstance(error, EtcdRejected) and error.status == DENIED
-                hint = f"; the user needs `readwrite` on the prefix `{self.layout.prefix.decode()}`"
-                self._record_error(error.message + (hint if is_denied else ""))
+                reason = error.message
+                if isinstance(error, EtcdRejected) and error.status == DENIED:
+                    prefix = self.layout.prefix.decode()
+                    reason += f"; the user needs `readwrite` on the prefix `{prefix}`"
+                self._record_error(reason)
             except (KeyError, ValueError, TypeError) as error:
                 self._record_error(f"the data in etcd is not in NeuroCache's format: {error!r}")
                 self._is_loaded = False
@@ -317,7 +332,8 @@ class EtcdLog(Service):
         tail = await self._client.read(layout.tail, revision=self.revision)
         if _get_value(tail) != self._tail:
             raise EtcdCompacted("etcd has another history: it was restored from a backup")
-        start = self.revision + self._is_complete
+        # A watch that broke in the middle of a revision must repeat that revision.
+        start = self.revision + 1 if self._is_complete else self.revision
         watch = self._client.watch(layout.head, layout.watched_end, start)
         async with asyncio.timeout(self._lease_ttl_s) as self._watch_timeout, aclosing(watch):
             async for events in watch:
@@ -337,7 +353,7 @@ class EtcdLog(Service):
             self.revision = item.mod_revision
             self._done.clear()
         elif item.key in self._done:
-            return  # A watch that broke in the middle of a revision repeats that revision.
+            return  # The watch repeats a revision that it had delivered in part.
         self._done.add(item.key)
         if item.key == self.layout.head:
             head = Head.from_bytes(item.value) if not item.is_deleted else None
@@ -371,39 +387,56 @@ class EtcdLog(Service):
 
     async def _load(self) -> None:
         """Load the snapshot and the commands after it, all read at one revision."""
-        client, layout = self._client, self.layout
+        client = self._client
+        layout = self.layout
         await client.check_version()
-        page = await client.read(layout.head)
-        if not page.items:
-            first = Head(secrets.token_hex(len(NO_IDENTITY)))
-            await client.txn([is_unchanged(layout.head, 0)], [put(layout.head, first.to_bytes())])
-            page = await client.read(layout.head)
-        revision, head = page.revision, Head.from_bytes(page.items[0].value)
+        page = await self._read_or_create_head()
+        revision = page.revision
+        head = Head.from_bytes(page.items[0].value)
         machine = await load_state(client, layout, head, revision)
         nodes = await client.read(layout.nodes, end_of(layout.nodes), revision=revision)
         log = await client.read(layout.log, end_of(layout.log), revision=revision)
-        # Apply lease expiries first. They are not logged, and later nodes need their slots.
         live = {layout.node_of(item.key) for item in nodes.items}
+        await self._replay(machine, head, log, live)
+        self._tail = _get_value(await client.read(layout.tail, revision=revision))
+        self._leased_keys = {item.key for item in nodes.items}
+        # Update together, because a snapshot needs a consistent head, state and revision.
+        self.machine = machine
+        self.revision = revision
+        self._is_complete = True
+        self._set_head(head, page.items[0].mod_revision, self.log_bytes)
+        self._is_loaded = True
+        self.server_revision = revision
+        self.identity = bytes.fromhex(head.identity)
+        self.restore_count += 1
+        self._is_current.set()
+        self._on_applied()
+
+    async def _read_or_create_head(self) -> Page:
+        """Read the head record. Of the nodes that find none, the first to write one wins."""
+        key = self.layout.head
+        page = await self._client.read(key)
+        if page.items:
+            return page
+        first = Head(secrets.token_hex(len(NO_IDENTITY)))
+        await self._client.txn([is_unchanged(key, 0)], [put(key, first.to_bytes())])
+        return await self._client.read(key)
+
+    async def _replay(
+        self, machine: MetadataStateMachine, head: Head, log: Page, live: set[int]
+    ) -> None:
+        """Apply the commands after a snapshot, and end the leases of all nodes except `live`."""
+        # Apply lease expiries first. They are not logged, and later nodes need their slots.
         for record in machine.registry.live():
             if record.node not in live:
-                _end_lease(machine, record.node, revision)
+                _end_lease(machine, record.node, log.revision)
         self.log_bytes = 0
         items = sorted(log.items, key=lambda item: item.mod_revision)
         newer = (item for item in items if item.mod_revision > head.revision)
         await run_in_slices(map(partial(self._apply_command, machine), newer))
         # A node that crashed, returned and left has a JOIN under a lease that has not expired yet.
         for node in machine.registry.leases.keys() - live:
-            _end_lease(machine, node, revision)
-        self._tail = _get_value(await client.read(layout.tail, revision=revision))
-        self._leased_keys = {item.key for item in nodes.items}
-        # Update together, because a snapshot needs a consistent head, state and revision.
-        self.machine, self.revision, self._is_complete = machine, revision, True
-        self._set_head(head, page.items[0].mod_revision, self.log_bytes)
-        self._is_loaded, self.server_revision = True, revision
-        self.identity = bytes.fromhex(head.identity)
-        self.restore_count += 1
-        self._is_current.set()
-        self._on_applied()
+            _end_lease(machine, node, log.revision)
 
 
 def _get_value(page: Page) -> bytes:
@@ -411,5 +444,6 @@ def _get_value(page: Page) -> bytes:
 
 
 def _end_lease(machine: MetadataStateMachine, node: int, revision: int) -> None:
-    if (record := machine.registry.leases.get(node)) is not None:
+    record = machine.registry.leases.get(node)
+    if record is not None:
         machine.apply(revision, 0, make_command(Op.LEAVE, node, record.epoch))

@@ -76,7 +76,8 @@ async def store_state(
     Raises:
         ReplicaError: etcd failed. The previous snapshot and the log are unchanged.
     """
-    (known, known_revision), (machine, revision) = head, state
+    known, known_revision = head
+    machine, revision = state
     chunks = _freeze(machine)  # Before any await, because the state keeps changing.
     generation = known.generation + 1
     start = layout.state_of(generation, writer)
@@ -85,9 +86,11 @@ async def store_state(
     is_due, _ = await client.txn([is_unchanged(layout.head, known_revision)], [delete(start)])
     if not is_due:
         return False
-    digest, revisions = blake2b(digest_size=16), list[int]()
-    for chunk in chunks:
-        revisions.append(await client.put(chunk_key(start, len(revisions)), chunk))
+    digest = blake2b(digest_size=16)
+    revisions = []
+    for number, chunk in enumerate(chunks):
+        chunk_revision = await client.put(chunk_key(start, number), chunk)
+        revisions.append(chunk_revision)
         digest.update(chunk)
     made = replace(
         known,
@@ -117,36 +120,55 @@ async def load_state(
         EtcdStateWrong: The snapshot is corrupt.
         ReplicaError: etcd failed or has compacted `revision`.
     """
-    machine = MetadataStateMachine()
     if not head.revision:
-        return machine
-    start, digest = layout.state_of(head.generation, head.writer), blake2b(digest_size=16)
-    beginning, number = bytearray(), -1
+        return MetadataStateMachine()
+    start = layout.state_of(head.generation, head.writer)
+    digest = blake2b(digest_size=16)
+    decoder = _SnapshotDecoder()
     try:
         for count in range(head.piece_count):
             page = await client.read(chunk_key(start, count), revision=revision)
             chunk = page.items[0].value
             digest.update(chunk)
-            if number == SHARD_COUNT:
-                machine.objects.load(chunk)
-                continue
-            if number >= 0:
-                number = load_chunk(machine.entries, number, chunk)
-                continue
-            beginning += chunk
-            size_bytes = _SIZE.size + _SIZE.unpack_from(beginning)[0]
-            if len(beginning) >= size_bytes:
-                decoded = msgpack.unpackb(beginning[_SIZE.size :], strict_map_key=True)
-                fields, patterns, system = decoded
-                machine.restore_head(fields)
-                machine.patterns = PatternTable.from_fields(patterns)
-                machine.system = SystemValues.from_fields(system)
-                number = 0
+            decoder.feed(chunk)
     except (ValueError, TypeError, IndexError, struct.error) as error:
         raise EtcdStateWrong("cannot parse the cluster state in etcd") from error
-    if number != SHARD_COUNT or digest.hexdigest() != head.digest:
+    if not decoder.has_all_shards or digest.hexdigest() != head.digest:
         raise EtcdStateWrong("the cluster state in etcd is corrupt")
-    return machine
+    return decoder.machine
+
+
+class _SnapshotDecoder:
+    """Loads the chunks of `_freeze`: the small tables, the directory's shards, the object table."""
+
+    def __init__(self) -> None:
+        self.machine = MetadataStateMachine()
+        self._tables = bytearray()
+        self._has_tables = False
+        self._shard_count = 0
+
+    @property
+    def has_all_shards(self) -> bool:
+        return self._shard_count == SHARD_COUNT
+
+    def feed(self, chunk: bytes) -> None:
+        if not self._has_tables:
+            self._feed_tables(chunk)
+        elif not self.has_all_shards:
+            self._shard_count = load_chunk(self.machine.entries, self._shard_count, chunk)
+        else:
+            self.machine.objects.load(chunk)
+
+    def _feed_tables(self, chunk: bytes) -> None:
+        self._tables += chunk
+        (size_bytes,) = _SIZE.unpack_from(self._tables)
+        if len(self._tables) < _SIZE.size + size_bytes:
+            return
+        fields, patterns, system = msgpack.unpackb(self._tables[_SIZE.size :], strict_map_key=True)
+        self.machine.restore_head(fields)
+        self.machine.patterns = PatternTable.from_fields(patterns)
+        self.machine.system = SystemValues.from_fields(system)
+        self._has_tables = True
 
 
 def put(key: bytes, value: bytes, lease: int = 0) -> dict[str, Any]:
@@ -194,7 +216,8 @@ def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
     """Capture the state now and return its chunks, which can be read while it changes."""
     fields = [machine.head_fields(), machine.patterns.to_fields(), machine.system.to_fields()]
     head: bytes = msgpack.packb(fields)
-    framed, shards = _SIZE.pack(len(head)) + head, machine.freeze_entries()
+    framed = _SIZE.pack(len(head)) + head
+    shards = machine.freeze_entries()
     objects = machine.objects.freeze()
 
     def drain() -> Iterator[bytes]:
@@ -227,7 +250,9 @@ class EtcdMaintenance(Service):
         self._history_s = history_s
         self._log_bytes_min = log_bytes_min
         self._round_s = round_s
-        self._mark = (time.monotonic(), 0)
+        self._marked_s = time.monotonic()
+        self._marked_revision = 0
+        """The revision at `_marked_s`. The next compaction discards the history before it."""
         self.stored_count = 0
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -249,22 +274,24 @@ class EtcdMaintenance(Service):
     async def _store_state(self) -> None:
         log = self._replicated_log
         # Wait until the log is as large as the state, so snapshots at most double the writes.
-        objects, system = log.machine.objects, log.machine.system
+        objects = log.machine.objects
         state_bytes = len(log.machine.entries) * 80 + len(objects) * 100 + objects.key_bytes
-        limit = max(self._log_bytes_min, state_bytes + system.size_bytes)
+        limit = max(self._log_bytes_min, state_bytes + log.machine.system.size_bytes)
         if log.head is None or log.log_bytes < limit:
             return
-        state = log.machine, log.revision
-        if await store_state(self._client, log.layout, log.head, state, log.node):
+        revision = log.revision
+        if await store_state(self._client, log.layout, log.head, (log.machine, revision), log.node):
             self.stored_count += 1
-            _log.info("cluster snapshot stored in etcd", extra={"revision": state[1]})
+            _log.info("cluster snapshot stored in etcd", extra={"revision": revision})
 
     async def _compact_history(self) -> None:
         """Compact history older than `history_s`, which etcd otherwise keeps indefinitely."""
-        now_s, (marked_s, revision) = time.monotonic(), self._mark
-        if not self._history_s or now_s - marked_s < self._history_s:
+        now_s = time.monotonic()
+        if not self._history_s or now_s - self._marked_s < self._history_s:
             return
         log = self._replicated_log
-        self._mark = now_s, max(log.revision, log.server_revision)
+        revision = self._marked_revision
+        self._marked_s = now_s
+        self._marked_revision = max(log.revision, log.server_revision)
         if revision:
             await self._client.compact(revision)
