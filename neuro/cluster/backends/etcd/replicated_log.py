@@ -284,7 +284,6 @@ class EtcdLog(Service):
         """Write, and wait until the watch delivers `key`. Return None if a comparison failed."""
         result: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
         self._waiting[key] = result
-        is_written = False
         try:
             is_written, _ = await self._client.txn(compare, writes)
             if not is_written:
@@ -292,7 +291,7 @@ class EtcdLog(Service):
             return await result
         finally:
             del self._waiting[key]
-            if is_written and result.cancelled():
+            if result.cancelled():
                 # The write was committed but not delivered, so the watch is dead.
                 self._restart_watch_in(0)
 
