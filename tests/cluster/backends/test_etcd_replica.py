@@ -80,6 +80,13 @@ async def test_all_nodes_apply_the_commands_in_the_order_of_their_revisions(
     assert seen == [1, 2]
 
 
+async def test_node_starts_in_an_existing_cluster_without_a_write(group: EtcdGroup) -> None:
+    await purge(await group.start(1), b"a")
+    list_methods(group)
+    assert list_purges(await group.start(2)) == [b"a"]
+    assert set(list_methods(group)) == {"version", "range", "watch"}
+
+
 async def test_command_of_a_newer_cluster_version_is_not_written(
     group: EtcdGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,6 +169,14 @@ async def test_new_lease_revokes_the_previous_one(group: EtcdGroup) -> None:
     assert await log.propose(Op.COUNTS, epoch, timeout_ms=TIMEOUT_MS) == {}
 
 
+async def test_end_of_a_lease_without_a_registration_is_ignored(group: EtcdGroup) -> None:
+    log = await group.start_member(1)
+    for value in (b"", None):
+        group.etcd.write(LAYOUT.node(2), value)
+    await renew(log)
+    assert (list(log.machine.registry.leases), log.revision) == ([1], group.etcd.revision)
+
+
 async def test_second_node_with_the_same_id_takes_the_lease(group: EtcdGroup) -> None:
     first = await group.start_member(1)
     await group.start_member(1)
@@ -213,15 +228,28 @@ async def test_idle_node_writes_nothing_and_keeps_its_watch(group: EtcdGroup) ->
 
 @pytest.mark.parametrize("change", ["purge", "expiry"])
 async def test_renewal_waits_for_the_changes_before_it(group: EtcdGroup, change: str) -> None:
-    log, other = await group.start_member(1), await group.start_member(2)
+    log = await group.start_member(1)
+    other = await group.start_member(2)
     group.etcd.watch_delay_s = 0.5
     if change == "purge":
-        group.stack.push_async_callback(asyncio.wait, [asyncio.create_task(purge(other, b"a"))])
-        await run_ready_tasks()
+        with pytest.raises(OutcomeUnknown):  # It is committed, but not delivered yet.
+            await other.propose(Op.PURGE, 0, b"a", timeout_ms=10)
     else:
         group.expire(2)
     await renew(log)
     assert log.revision == group.etcd.revision
+
+
+async def test_renewal_waits_for_the_rest_of_a_revision(group: EtcdGroup) -> None:
+    await group.start_member(2)
+    group.etcd.stall_watches()
+    log = await group.start_member(1)
+    group.etcd.breaks_next_revision = True
+    group.expire(2)
+    await run_ready_tasks()
+    group.etcd.watch_delay_s = 0.5
+    await renew(log)
+    assert not log.is_member(2)
 
 
 async def test_renewal_ends_although_the_watch_has_passed_its_revision(group: EtcdGroup) -> None:
@@ -304,6 +332,18 @@ async def test_revision_that_was_delivered_in_part_is_completed(group: EtcdGroup
     await join(log)
     await renew(log)
     assert log.machine.chain == (await group.start(2)).machine.chain
+
+
+async def test_after_a_wipe_a_node_stops_maintenance_and_writes_to_the_new_log(
+    group: EtcdGroup,
+) -> None:
+    log = await group.start_member(1)
+    for key in list(group.etcd.keys):
+        group.etcd.write(key, None)
+    await run_ready_tasks()
+    assert not log.is_maintainer
+    assert await purge(log, b"a") == 1
+    assert list_purges(await group.start(2)) == [b"a"]
 
 
 async def test_silent_watch_is_replaced_after_the_ttl(group: EtcdGroup) -> None:

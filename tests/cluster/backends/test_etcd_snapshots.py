@@ -105,11 +105,14 @@ async def test_writer_with_an_outdated_head_changes_nothing(group: EtcdGroup) ->
 
 
 async def test_one_of_two_concurrent_writers_wins(group: EtcdGroup) -> None:
-    first, second = await group.start(1), await group.start(2)
+    first = await group.start(1)
     await purge(first, b"a")
+    group.etcd.stall_watches()  # The two snapshots then differ.
+    second = await group.start(2)
+    await purge(second, b"b")
     outcomes = await asyncio.gather(group.store_snapshot(first), group.store_snapshot(second))
     assert sorted(outcomes) == [False, True]
-    assert list_purges(await group.start(3)) == [b"a"]
+    assert list_purges(await group.start(3)) == [b"a", b"b"]
 
 
 async def test_attempt_whose_chunks_were_replaced_fails_and_deletes_nothing(

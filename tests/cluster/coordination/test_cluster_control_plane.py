@@ -67,6 +67,13 @@ async def test_announcements_withdrawals_and_counts_reach_other_nodes(group: Pla
     assert (second.find(KEY), second.find(OTHER_KEY)) == (expected, None)
 
 
+async def test_each_key_of_a_batch_is_either_announced_or_withdrawn(group: PlaneGroup) -> None:
+    plane = await group.start(1)
+    record = commands.DIRECTORY_ENTRY.pack(KEY, bytes(32), 1, 2)
+    await plane.send_changes(plane.member.epoch, {KEY: record, OTHER_KEY: None})
+    assert commands.split_changes(group.logs[1].proposals[-1].body) == (record, OTHER_KEY)
+
+
 async def test_node_without_a_slot_writes_no_announcements(group: PlaneGroup) -> None:
     for node in range(2, SLOT_COUNT + 2):
         group.join(node)
@@ -107,6 +114,16 @@ async def test_node_is_listed_from_its_start_to_its_stop(group: PlaneGroup) -> N
         assert first.list_leases()[2].cluster_address == "cluster:2"
         assert second.oldest_node == 1
     assert first.nodes() == (own,)
+
+
+async def test_node_that_cannot_register_still_follows_the_others(group: PlaneGroup) -> None:
+    plane = group.make_plane(1)
+    group.logs[1].error = LogUnavailable()
+    await group.stack.enter_async_context(plane)
+    sizes: list[int] = []
+    plane.watch_nodes(lambda: sizes.append(len(plane.nodes())))
+    group.join(2)
+    assert (sizes, plane.own) == ([1], None)
 
 
 async def test_node_counts_as_the_oldest_while_there_is_no_lease(group: PlaneGroup) -> None:

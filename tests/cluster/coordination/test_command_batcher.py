@@ -103,6 +103,14 @@ async def test_lasting_failure_is_reported_at_the_deadline(
     assert 0 <= now_s() - started_s - SETTINGS.purge_timeout_s < SETTINGS.retry_s
 
 
+async def test_attempt_that_ends_at_the_deadline_is_the_last(
+    log: ListLog, batcher: CommandBatcher
+) -> None:
+    log.latency_s = SETTINGS.purge_timeout_s
+    log.errors.append(LogUnavailable())
+    assert await collect(await submit(batcher, A)) == [LogUnavailable]
+
+
 async def test_later_message_outlasts_the_deadline_of_an_earlier_one(
     log: ListLog, batcher: CommandBatcher
 ) -> None:

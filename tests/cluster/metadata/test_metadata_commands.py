@@ -93,6 +93,11 @@ def test_command_of_an_earlier_lease_is_rejected(
     assert machine.find(KEY) is None
 
 
+def test_commands_with_only_their_fixed_fields_are_accepted(machine: MetadataStateMachine) -> None:
+    assert apply(machine, Op.CHANGES, commands.pack_changes([], [])).is_ok
+    assert apply(machine, Op.SYSTEM, commands.pack_system_value("a", b"", 0)).is_ok
+
+
 def test_full_cluster_rejects_only_new_nodes(
     machine: MetadataStateMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -144,6 +144,14 @@ async def test_lock_of_a_single_node_is_carried_into_the_cluster(node: Node, is_
     assert node.list_writes() == ([(LOCK, b"1 %d" % (NOW_S + 777))] if is_held else [])
 
 
+async def test_change_is_reported_once_after_a_node_has_become_a_member(node: Node) -> None:
+    await node.start(is_alone=True)
+    await node.add_member()
+    node.group.put(KEY, b"1")
+    await run_ready_tasks()
+    assert (node.files.get(KEY), node.changes) == (b"1", [[KEY]])
+
+
 async def test_only_the_first_upload_replaces_entries_of_other_nodes(node: Node) -> None:
     table = await node.start(is_alone=True)
     await table.put(KEY, b"ours")
@@ -213,6 +221,13 @@ async def test_member_writes_to_the_log_and_copies_only_keys_to_files(node: Node
     assert table.get(CHALLENGE) == b"3"
     assert node.files.items("") == {KEY: b"1"}
     assert node.changes == [[KEY]]
+
+
+async def test_member_reads_a_new_value_before_its_file_is_updated(node: Node) -> None:
+    node.group.put(KEY, b"old")
+    table = await node.start()
+    node.group.put(KEY, b"new")
+    assert (table.get(KEY), table.items(""), node.files.get(KEY)) == (b"new", {KEY: b"new"}, b"old")
 
 
 async def test_member_uses_the_lock_of_the_cluster(node: Node) -> None:
