@@ -115,6 +115,22 @@ async def test_one_of_two_concurrent_writers_wins(group: EtcdGroup) -> None:
     assert list_purges(await group.start(3)) == [b"a", b"b"]
 
 
+async def test_slow_writer_does_not_overwrite_the_chunks_of_the_winner(group: EtcdGroup) -> None:
+    slow = await group.start(1)
+    await purge(slow, b"a")
+    winner = await group.start(2)
+
+    async def overtake(request: Request) -> None:
+        if request.path == "/v3/kv/put":
+            group.etcd.intercept = None
+            await purge(winner, b"b")
+            await group.store_snapshot(winner)
+
+    group.etcd.intercept = overtake
+    assert not await group.store_snapshot(slow)
+    assert list_purges(await group.start(3)) == [b"a", b"b"]
+
+
 async def test_attempt_whose_chunks_were_replaced_fails_and_deletes_nothing(
     group: EtcdGroup,
 ) -> None:

@@ -66,6 +66,7 @@ def test_a_report_reaches_all_nodes_in_few_hops(count: int, hops_max: int) -> No
     assert len(informed) == count
 
 
+@pytest.mark.slow
 async def test_reports_pass_dead_nodes_and_wait_for_a_replica_that_is_behind() -> None:
     machine, network = register(80), dict[int, Member]()
     network.update({node: Member(node, machine, network) for node in range(1, 81) if node % 9})
