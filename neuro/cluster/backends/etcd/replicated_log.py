@@ -396,7 +396,7 @@ class EtcdLog(Service):
         nodes = await client.read(layout.nodes, end_of(layout.nodes), revision=revision)
         log = await client.read(layout.log, end_of(layout.log), revision=revision)
         live = {layout.node_of(item.key) for item in nodes.items}
-        await self._replay(machine, head, log, live)
+        await self._replay(machine, head, log, live, revision)
         self._tail = _get_value(await client.read(layout.tail, revision=revision))
         self._leased_keys = {item.key for item in nodes.items}
         # Update together, because a snapshot needs a consistent head, state and revision.
@@ -422,20 +422,20 @@ class EtcdLog(Service):
         return await self._client.read(key)
 
     async def _replay(
-        self, machine: MetadataStateMachine, head: Head, log: Page, live: set[int]
+        self, machine: MetadataStateMachine, head: Head, log: Page, live: set[int], revision: int
     ) -> None:
         """Apply the commands after a snapshot, and end the leases of all nodes except `live`."""
         # Apply lease expiries first. They are not logged, and later nodes need their slots.
         for record in machine.registry.live():
             if record.node not in live:
-                _end_lease(machine, record.node, log.revision)
+                _end_lease(machine, record.node, revision)
         self.log_bytes = 0
         items = sorted(log.items, key=lambda item: item.mod_revision)
         newer = (item for item in items if item.mod_revision > head.revision)
         await run_in_slices(map(partial(self._apply_command, machine), newer))
         # A node that crashed, returned and left has a JOIN under a lease that has not expired yet.
         for node in machine.registry.leases.keys() - live:
-            _end_lease(machine, node, log.revision)
+            _end_lease(machine, node, revision)
 
 
 def _get_value(page: Page) -> bytes:
