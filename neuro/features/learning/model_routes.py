@@ -65,7 +65,8 @@ async def activate_model(body: ModelRequest, services: Services) -> Json[ActiveM
 @contextmanager
 def _use_models(services: FeatureServices) -> Iterator[ModelSync]:
     """Provide the cluster's models, and convert their errors to responses."""
-    if (models := services.features[TrainingFeature].models) is None:
+    models = services.features[TrainingFeature].models
+    if models is None:
         text = "prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
         raise ApiError(409, text, "prediction_off")
     try:

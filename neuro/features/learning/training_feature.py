@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.features.learning.feature import PredictionFeature
     from neuro.features.learning.pipeline import Pipeline
+    from neuro.features.learning.predictor import Predictor
     from neuro.features.learning.status.report import NodeLearning
     from neuro.telemetry.stat_declarations import Stats
     from neuro.util.service import Commit, Service
@@ -69,7 +70,8 @@ class TrainingFeature(Feature):
         members: MemberQueries,
         prediction: PredictionFeature,
     ) -> None:
-        self._config, self._edge = config, edge
+        self._config = config
+        self._edge = edge
         self._directory = config.node.data_dir / MODELS_DIRECTORY_NAME
         self.plane = None if control is None else control.plane
         self.pipeline = prediction.pipeline
@@ -87,7 +89,9 @@ class TrainingFeature(Feature):
         members.offer(PAGE_VIEWS_PATH, self._query_page_views)
 
     def _add_training(self, pipeline: Pipeline) -> None:
-        node, settings, clock = self._config.node, self._config.prediction, self._edge.clock
+        node = self._config.node
+        settings = self._config.prediction
+        clock = self._edge.clock
         table = self.plane.system if self.plane else LocalTable(self._directory, _LOCAL_TABLE)
         self.models = ModelSync(ModelStore(self._directory), table, node.id)
         self.erasure = ErasureSync(table, pipeline.forget_urls, self._directory, node.id)
@@ -104,7 +108,8 @@ class TrainingFeature(Feature):
             self._training.register(gpt)
             self._services += [self.erasure, gpt]
             if plane is not None:
-                navigation, cpu = pipeline.predictor.navigation, self._edge.access.cpu
+                navigation = pipeline.predictor.navigation
+                cpu = self._edge.access.cpu
                 self._publisher = PatternPublisher(navigation, plane.patterns, cpu, clock)
                 self._services.append(self._publisher)
         self._training.register(EvictionTask(self._eviction))
@@ -131,7 +136,8 @@ class TrainingFeature(Feature):
 
     def _apply_policy(self, config: Config) -> None:
         """Apply `[policy]`, keeping all learned state."""
-        policy = self._policy = config.policy
+        policy = config.policy
+        self._policy = policy
         self._eviction.configure(config)
         self._prediction.agent.set_learning(is_on=policy.online_learning)
         if self.pipeline is not None:
@@ -184,9 +190,10 @@ class TrainingFeature(Feature):
     async def _query_page_views(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
         """Yield an empty string, and then this node's `NodePageViews` of `site` or of all sites."""
         yield ""
-        site, rows = parameters.get("site", ""), self._prediction.describe_page_views()
-        sites = sum_by_site(row for row in rows if site in ("", row["site"]))
-        yield json.dumps([NodePageViews(sites=sites), None])
+        rows = self._prediction.describe_page_views()
+        if site := parameters.get("site"):
+            rows = [row for row in rows if row["site"] == site]
+        yield json.dumps([NodePageViews(sites=sum_by_site(rows)), None])
 
     async def _query_learning(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
         """Yield an empty string, and then a member's reply with its `NodeLearning`.
@@ -203,12 +210,20 @@ class TrainingFeature(Feature):
             "predictions": [],
             "decisions": self.describe_policy()["learning"]["savings"],
         }
-        if self.pipeline is not None and (predictor := self.pipeline.predictor).is_enabled:
-            urls, key = predictor.navigation.urls, parameters.get("start", "")
-            report["accuracy"] = predictor.describe()
-            report["predictions"] = list_predictions(predictor.navigation)
-            report["starts"] = [page.key.decode("latin-1") for page in list_starts(urls)]
-            key = key or next(iter(report["starts"]), "")
-            if key and (start := predictor.objects.find(key.encode("latin-1", "replace"))):
-                report["links"] = list_links(urls, start)
+        if self.pipeline is not None and self.pipeline.predictor.is_enabled:
+            _add_navigation(report, self.pipeline.predictor, parameters.get("start", ""))
         yield json.dumps([report, None])
+
+
+def _add_navigation(report: NodeLearning, predictor: Predictor, start_key: str) -> None:
+    """Fill in a report's predictions and its graph, which by default has the first of `starts`."""
+    urls = predictor.navigation.urls
+    report["accuracy"] = predictor.describe()
+    report["predictions"] = list_predictions(predictor.navigation)
+    report["starts"] = [page.key.decode("latin-1") for page in list_starts(urls)]
+    if not start_key:
+        if not report["starts"]:
+            return
+        start_key = report["starts"][0]
+    if start := predictor.objects.find(start_key.encode("latin-1", "replace")):
+        report["links"] = list_links(urls, start)

@@ -332,7 +332,7 @@ class SpeculationRules(Service):
             listener(block)
 
     async def _wait_for_model(self, predictions: list[NextPages]) -> None:
-        while self._predictor.model.is_pending(predictions):
+        while self._predictor.model.request_loading(predictions):
             self._waits_until_s = self._waits_until_s or time.monotonic() + MODEL_WAIT_S
             if time.monotonic() >= self._waits_until_s:
                 return

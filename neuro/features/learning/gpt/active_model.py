@@ -11,7 +11,7 @@ import asyncio
 import logging
 import time
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.features.learning.gpt.inference import BATCH_MAX, OnnxModel
 from neuro.features.learning.gpt.model_file import ModelInvalid, decode_model, read_pretrained
@@ -37,6 +37,18 @@ RETRY_S: Final = 60.0
 """Time after which loading is tried again if ONNX Runtime could not be unpacked."""
 
 
+class _Selection(NamedTuple):
+    """The fine-tuned model that the model directory marks as active."""
+
+    name: str
+    mtime_ns: int
+    """Modification time of its file, which changes when a corrupt file is replaced."""
+
+
+_NO_SELECTION: Final = _Selection("", 0)
+_UNREADABLE_SELECTION: Final = _Selection("", -1)
+
+
 class ActiveModel(Service):
     """Holder of the loaded model, which follows the selection in the node's model directory."""
 
@@ -47,15 +59,16 @@ class ActiveModel(Service):
         self._is_available = not self._error
         self._name = PRETRAINED if self._is_available else ""
         self._is_needed = False
-        self._selected: tuple[str, int] | None = None  # Name and file modification time.
+        self._selected: _Selection | None = None  # None until the first load has ended.
         self._rejected = ""
-        self._check_s, self._retry_s = 0.0, inf
+        self._check_s = 0.0
+        self._retry_s = inf
         self._loading: asyncio.Task[None] | None = None
         self.views = self.model_views = 0
         """Page views that had candidates, and those among them that GPT-2 has scored."""
 
-    def is_pending(self, predictions: list[NextPages]) -> bool:
-        """Whether predictions need a model that is still being loaded for the first time."""
+    def request_loading(self, predictions: list[NextPages]) -> bool:
+        """Start the first load if predictions need it, and return whether they must wait for it."""
         if self._selected is not None or not any(each.has_inputs for each in predictions):
             return False
         self._is_needed = True
@@ -64,15 +77,17 @@ class ActiveModel(Service):
 
     def predict(self, predictions: list[NextPages]) -> None:
         """Replace the hand rule's probabilities, if a model is loaded."""
-        if not self.is_pending(predictions) and self._model is not None:
+        self.request_loading(predictions)
+        if self._model is not None:
             try:
                 self._model.predict(predictions)
             except ModelInvalid as error:
-                _log.warning("model failed", extra={"model": self._name, "reason": str(error)})
-                self._model, self._name, self._error = None, "", str(error)
-                self._rejected, self._check_s, self._retry_s = str(error), 0, 0
-        self.views += sum(bool(each.urls) for each in predictions)
-        self.model_views += sum(each.is_from_model for each in predictions)
+                self._reject(str(error))
+        for prediction in predictions:
+            if prediction.urls:
+                self.views += 1
+            if prediction.is_from_model:
+                self.model_views += 1
 
     def predict_in_steps(self, predictions: list[NextPages]) -> Iterator[None]:
         """Like `predict`, but yield after each run of the model."""
@@ -82,7 +97,7 @@ class ActiveModel(Service):
 
     def refresh(self) -> None:
         """Start loading in the background if the selection may have changed. Call it regularly."""
-        is_due = time.monotonic() >= self._check_s or (self._is_needed and self._selected is None)
+        is_due = time.monotonic() >= self._check_s or self._is_first_load_due
         if self._is_available and is_due and self._loading is None:
             self._loading = asyncio.create_task(self._reload(), name="load model")
 
@@ -95,24 +110,43 @@ class ActiveModel(Service):
         """Return the name of the model in use, and why the selected one is not."""
         return {"name": self._name[:SHORT_NAME_LENGTH], "error": self._error}
 
+    @property
+    def _is_first_load_due(self) -> bool:
+        return self._is_needed and self._selected is None
+
+    def _reject(self, reason: str) -> None:
+        """Unload a model that has failed, and make the next `refresh` load the pretrained one."""
+        _log.warning("model failed", extra={"model": self._name, "reason": reason})
+        self._unload(reason)
+        self._rejected = reason
+        self._check_s = self._retry_s = 0
+
+    def _unload(self, reason: str) -> None:
+        self._model = None
+        self._name = ""
+        self._error = reason
+
     async def _reload(self) -> None:
         try:
             selected, error = await asyncio.to_thread(self._read_selection)
-            is_changed = selected != (self._selected or ("", 0))
-            is_first = self._is_needed and self._selected is None
-            if is_changed or is_first or time.monotonic() >= self._retry_s:
-                error = error or ("" if is_changed else self._rejected)
-                self._retry_s, self._rejected = inf, ""
-                await self._load("" if error else selected[0], error)
+            is_changed = selected != (self._selected or _NO_SELECTION)
+            if is_changed or self._is_first_load_due or time.monotonic() >= self._retry_s:
+                if not error and not is_changed:
+                    error = self._rejected
+                self._retry_s = inf
+                self._rejected = ""
+                await self._load("" if error else selected.name, error)
                 self._selected = selected
         finally:
-            self._loading, self._check_s = None, time.monotonic() + CHECK_S
+            self._loading = None
+            self._check_s = time.monotonic() + CHECK_S
 
     async def _load(self, name: str, error: str) -> None:
         """Load a fine-tuned model, or the pretrained one if `name` is empty or fails."""
         try:
             self._model = await asyncio.to_thread(self._open, name)
-            self._name, self._error = name or PRETRAINED, error
+            self._name = name or PRETRAINED
+            self._error = error
         except (ModelInvalid, MlUnavailable, OSError) as failure:
             _log.warning(
                 "cannot load the model", extra={"model": name or PRETRAINED, "reason": str(failure)}
@@ -120,18 +154,20 @@ class ActiveModel(Service):
             if name and not isinstance(failure, MlUnavailable):
                 await self._load("", str(failure))
             else:
-                self._model, self._name, self._error = None, "", str(failure)
+                self._unload(str(failure))
                 self._retry_s = time.monotonic() + RETRY_S
 
-    def _read_selection(self) -> tuple[tuple[str, int], str]:
+    def _read_selection(self) -> tuple[_Selection, str]:
+        """Return the selected model, and the error if the selection cannot be read."""
         if self._model_store is None:
-            return ("", 0), ""
+            return _NO_SELECTION, ""
         try:
             name = self._model_store.find_active()
         except OSError as error:  # For example, the directory belongs to another user.
-            return ("", -1), str(error)
-        # The modification time detects a corrupt file that has been replaced.
-        return (name, self._model_store.get_mtime_ns(name) if name else 0), ""
+            return _UNREADABLE_SELECTION, str(error)
+        if not name:
+            return _NO_SELECTION, ""
+        return _Selection(name, self._model_store.get_mtime_ns(name)), ""
 
     def _open(self, name: str) -> OnnxModel:
         if name and self._model_store is not None:

@@ -43,6 +43,14 @@ class Examples(NamedTuple):
         return Examples(*(column[part] for column in self))
 
 
+class _Unlabeled(NamedTuple):
+    """An example whose client has not viewed another page yet."""
+
+    row: int
+    at_s: float
+    candidates: list[native.Url]
+
+
 def hash_url(url: bytes) -> int:
     """Return the key hash of a URL in a table that no node uses."""
     return int.from_bytes(blake2b(url, digest_size=8).digest())
@@ -55,12 +63,15 @@ def replay(
     navigation = native.Navigation(TABLE_BYTES)
     navigation.predicts_requests = False
     for at_s, client, key in views:
-        if (url := navigation.urls.find(key_hash := hash_url(key))) is None:
+        key_hash = hash_url(key)
+        url = navigation.urls.find(key_hash)
+        if url is None:
             host = split_key(key).authority
             url = navigation.urls.add(key_hash, key, host, is_document=True)
-            navigation.urls.set_links(url, [*map(hash_url, links.get(key, ()))])
+            navigation.urls.set_links(url, [hash_url(link) for link in links.get(key, ())])
         navigation.record(client, url, at_s)
-        yield navigation, next(iter(navigation.pop_page_views()), None)
+        predictions = navigation.pop_page_views()
+        yield navigation, predictions[0] if predictions else None
 
 
 def make_examples(
@@ -70,27 +81,40 @@ def make_examples(
 ) -> Examples:
     """Return the examples of the views with the wanted indexes. The others are only counted."""
     wanted = list(map(is_wanted, range(len(views))))
-    size, count = sum(wanted), 0
-    examples = Examples(
-        np.zeros((size, native.HISTORY_MAX, native.TOKEN_SIZE), np.float16),
-        np.zeros((size, native.CANDIDATES_MAX, native.FEATURE_COUNT), np.float16),
-        np.full(size, OTHER),
-        np.zeros(size, bool),
-        np.zeros(size, np.uint64),
-    )
-    waiting: dict[int, tuple[int, float, list[native.Url]]] = {}  # Each client's last example.
+    examples = _allocate_examples(wanted.count(True))
+    count = 0
+    unlabeled: dict[int, _Unlabeled] = {}  # By client.
     for view, is_example, (_, pages) in zip(views, wanted, replay(views, links), strict=True):
         if pages is None:
             continue
-        index, at_s, urls = waiting.pop(view.client, (0, -np.inf, []))
-        if view.at_s - at_s <= native.SESSION_GAP_S:
-            examples.is_click[index] = True
-            keys = [url.key for url in urls]
-            examples.labels[index] = keys.index(view.url) if view.url in keys else OTHER
+        previous = unlabeled.pop(view.client, None)
+        if previous is not None and view.at_s - previous.at_s <= native.SESSION_GAP_S:
+            examples.is_click[previous.row] = True
+            examples.labels[previous.row] = _find_label(previous.candidates, view.url)
         if is_example and pages.has_inputs:
-            for column, data in zip(examples[:2], native.pack_inputs([pages]), strict=True):
-                column[count] = np.frombuffer(data, np.float32).reshape(column.shape[1:])
+            tokens, features = native.pack_inputs([pages])
+            examples.tokens[count] = _unpack(tokens, examples.tokens.shape[1:])
+            examples.features[count] = _unpack(features, examples.features.shape[1:])
             examples.clients[count] = view.client
-            waiting[view.client] = count, view.at_s, pages.urls
+            unlabeled[view.client] = _Unlabeled(count, view.at_s, pages.urls)
             count += 1
     return examples.select(slice(count))
+
+
+def _allocate_examples(count: int) -> Examples:
+    return Examples(
+        tokens=np.zeros((count, native.HISTORY_MAX, native.TOKEN_SIZE), np.float16),
+        features=np.zeros((count, native.CANDIDATES_MAX, native.FEATURE_COUNT), np.float16),
+        labels=np.full(count, OTHER),
+        is_click=np.zeros(count, bool),
+        clients=np.zeros(count, np.uint64),
+    )
+
+
+def _find_label(candidates: list[native.Url], viewed_key: bytes) -> int:
+    keys = [url.key for url in candidates]
+    return keys.index(viewed_key) if viewed_key in keys else OTHER
+
+
+def _unpack(data: bytes, shape: tuple[int, ...]) -> np.ndarray:
+    return np.frombuffer(data, np.float32).reshape(shape)

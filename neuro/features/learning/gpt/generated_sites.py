@@ -39,18 +39,24 @@ def generate_site(seed: int) -> GeneratedSite:
     random = Random(seed)
     section_count = random.choice((1, 1, 1, 1, 1, 1, 3, 12))
     view_count = _draw_between(random, 600, 20_000) / section_count**0.5
-    has_links, behavior_seed = random.random() < 0.5, random.getrandbits(32)
+    has_links = random.random() < 0.5
+    behavior_seed = random.getrandbits(32)
     views: list[View] = []
     links: dict[bytes, list[bytes]] = {}
     for _ in range(section_count):
-        section = _Section(random, "http://site" + ("/" + _draw_word(random)) * (section_count > 1))
+        directory = "/" + _draw_word(random)
+        prefix = "http://site" + directory if section_count > 1 else "http://site"
+        section = _Section(random, prefix)
         visitors = _Visitors(random, Random(behavior_seed), section)
-        count, at_s = len(views) + view_count, 0.0
-        while len(views) < count:
-            client, at_s = len(views) + 1, at_s + _SESSION_GAP_S
-            pages = enumerate(visitors.visit())
-            views += [View(at_s + 30 * step, client, section.urls[page]) for step, page in pages]
-        links |= section.list_visible_links() if has_links else {}
+        total_count = len(views) + view_count
+        started_s = 0.0
+        while len(views) < total_count:
+            client = len(views) + 1
+            started_s += _SESSION_GAP_S
+            for step, page in enumerate(visitors.visit()):
+                views.append(View(started_s + 30 * step, client, section.urls[page]))
+        if has_links:
+            links.update(section.draw_visible_links())
     return GeneratedSite(sorted(views), links)
 
 
@@ -68,8 +74,10 @@ class _Section:
 
     def __init__(self, random: Random, prefix: str) -> None:
         self._random = random
-        self._parents, self.children = [0], [list[int]()]
-        self.urls = [(prefix + path).encode() for path in self._grow_tree()]
+        self._parents = [0]
+        self.children: list[list[int]] = [[]]
+        stems = self._grow_tree()
+        self.urls = [(prefix + path).encode() for path in self._draw_paths(stems)]
         self.pages = range(len(self.urls))
         spread = random.uniform(0.6, 1.6)
         self._appeal = [random.lognormvariate(0, spread) / (page + 3) ** 0.5 for page in self.pages]
@@ -84,54 +92,68 @@ class _Section:
         """Draw pages by their appeal."""
         return self._random.choices(self.pages, cum_weights=self._cumulative, k=count)
 
-    def get_links(self, page: int) -> list[_Link]:
-        """Return a page's links in document order. Early ones of each kind get more clicks."""
+    def draw_links_once(self, page: int) -> list[_Link]:
+        """Return a page's links in document order. The first call for a page draws them."""
         if page not in self._links:
-            random, siblings = self._random, self.children[self._parents[page]]
-            following = [page + 1] * (page + 1 in siblings)
-            related = self.draw_pages(random.randint(1, self._related_max))
-            groups = self.children[page], [self._parents[page]], siblings, following, self._menu
-            self._links[page] = links = []
-            for kind in self._layout:
-                targets = (*groups, related)[kind]
-                weights = [
-                    self._appeal[target]
-                    * random.lognormvariate(0, 0.7)
-                    / place**self._position_bias
-                    for place, target in enumerate(targets, 1)
-                ]
-                unit = random.lognormvariate(0, 0.8) / (sum(weights) or 1)
-                links += map(_Link, targets, [kind] * len(targets), [unit * w for w in weights])
+            self._links[page] = self._draw_links(page)
         return self._links[page]
 
-    def list_visible_links(self) -> dict[bytes, list[bytes]]:
-        """Return the links in the HTML of the visited pages. Scripts add some kinds of link."""
-        visible = {kind for kind in self._layout if self._random.random() < 0.9}
-        return {
-            self.urls[page]: [
-                self.urls[target]
-                for target in dict.fromkeys(
-                    link.target for link in self.get_links(page) if link.kind in visible
-                )
-                if target != page
-            ]
-            for page in self.pages
+    def draw_visible_links(self) -> dict[bytes, list[bytes]]:
+        """Return the links in the HTML of each page. Scripts add some kinds of link."""
+        visible_kinds = {kind for kind in self._layout if self._random.random() < 0.9}
+        visible_links = {}
+        for page in self.pages:
+            links = self.draw_links_once(page)
+            targets = dict.fromkeys(link.target for link in links if link.kind in visible_kinds)
+            visible_links[self.urls[page]] = [self.urls[each] for each in targets if each != page]
+        return visible_links
+
+    def _draw_links(self, page: int) -> list[_Link]:
+        """Draw a page's links. Early ones of each kind get more clicks."""
+        random = self._random
+        parent = self._parents[page]
+        siblings = self.children[parent]
+        targets_by_kind = {
+            "children": self.children[page],
+            "parent": [parent],
+            "siblings": siblings,
+            "next": [page + 1] if page + 1 in siblings else [],
+            "menu": self._menu,
+            "related": self.draw_pages(random.randint(1, self._related_max)),
         }
+        links = []
+        for kind in self._layout:
+            targets = targets_by_kind[LINK_KINDS[kind]]
+            weights = [
+                self._appeal[target] * random.lognormvariate(0, 0.7) / place**self._position_bias
+                for place, target in enumerate(targets, 1)
+            ]
+            unit = random.lognormvariate(0, 0.8) / (sum(weights) or 1)
+            for target, weight in zip(targets, weights, strict=True):
+                links.append(_Link(target, kind, unit * weight))
+        return links
 
     def _grow_tree(self) -> list[str]:
-        random, stems = self._random, [""]
-        count, disorder = _draw_between(random, 40, 2_000), random.random() ** 2
+        """Add the pages to the tree, and return their paths without a suffix."""
+        random = self._random
+        stems = [""]
+        count = _draw_between(random, 40, 2_000)
+        disorder = random.random() ** 2
         while len(stems) < count:
             parent = int(len(stems) * random.random() ** 2)
             base = stems[parent] if random.random() > disorder else "/" + _draw_word(random)
             series = _draw_word(random) if random.random() < 0.35 else ""
             for number in range(1, int(_draw_between(random, 2, 20)) + 1):
+                name = f"{series}-{number}" if series else _draw_word(random)
                 self.children[parent].append(len(stems))
-                stems.append(
-                    f"{base}/{series}-{number}" if series else f"{base}/{_draw_word(random)}"
-                )
+                stems.append(f"{base}/{name}")
                 self._parents.append(parent)
                 self.children.append([])
+        return stems
+
+    def _draw_paths(self, stems: list[str]) -> list[str]:
+        """Draw a URL style, and return the path of each page in that style."""
+        random = self._random
         index, suffix = random.choice(
             (("/", "/"), ("/", ".html"), ("/index.html", ".html"), ("", ""))
         )
@@ -140,17 +162,19 @@ class _Section:
             return [f"/{_draw_word(random)}{_draw_word(random)}{suffix}" for _ in stems]
         if style < 0.3:
             return [f"/item-{number}{suffix}" for number in random.sample(range(9_999), len(stems))]
-        return [
-            stem + (index if children else suffix) or "/"
-            for stem, children in zip(stems, self.children, strict=True)
-        ]
+        paths = []
+        for stem, children in zip(stems, self.children, strict=True):
+            path = stem + (index if children else suffix)
+            paths.append(path or "/")
+        return paths
 
 
 class _Visitors:
     """The visitors of one section. Each one varies the behavior of the site."""
 
     def __init__(self, random: Random, behavior: Random, section: _Section) -> None:
-        self._random, self._section = random, section
+        self._random = random
+        self._section = section
         self._kinds = [_draw_between(behavior, *bounds) for bounds in _BEHAVIOR_RANGES]
         self._leaving = _draw_between(behavior, 0.02, 6)  # These five are odds.
         self._bouncing = _draw_between(behavior, 1, 12)
@@ -175,11 +199,16 @@ class _Visitors:
             for odds in (self._leaving, self._going_back, self._repeating, self._searching)
         )
         shows_back = self._happens(repeating)  # Otherwise the browser's cache hides it.
-        page, pages, stack = self._choose_entry(), list[int](), list[int]()
+        page = self._choose_entry()
+        pages: list[int] = []
+        stack: list[int] = []
         while len(pages) < _SESSION_VIEWS_MAX:
             pages.append(page)
             stack.append(page)
-            if self._happens(leaving * self._exits[page] * (1 if pages[1:] else self._bouncing)):
+            exit_odds = leaving * self._exits[page]
+            if len(pages) == 1:
+                exit_odds *= self._bouncing
+            if self._happens(exit_odds):
                 break
             while len(stack) > 1 and self._happens(going_back * self._exits[stack[-1]]):
                 stack.pop()
@@ -189,9 +218,13 @@ class _Visitors:
             if self._happens(searching):
                 page = random.choice(self._section.pages)
                 continue
-            links = [link for link in self._section.get_links(stack[-1]) if link.target != page]
+            shown_links = self._section.draw_links_once(stack[-1])
+            links = [link for link in shown_links if link.target != page]
             seen = set(pages)
-            weights = [w * kinds[kind] * (repeating if to in seen else 1) for to, kind, w in links]
+            weights = [
+                link.weight * kinds[link.kind] * (repeating if link.target in seen else 1)
+                for link in links
+            ]
             page = random.choices(links, weights)[0].target
         return pages
 

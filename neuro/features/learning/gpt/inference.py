@@ -37,7 +37,8 @@ class OnnxModel:
         described = [each for each in predictions if each.has_inputs]
         for start in range(0, len(described), BATCH_MAX):
             batch = described[start : start + BATCH_MAX]
-            (tokens, features), count = native.pack_inputs(batch), len(batch)
+            tokens, features = native.pack_inputs(batch)
+            count = len(batch)
             inputs = {
                 b"tokens": (tokens, (count, native.HISTORY_MAX, native.TOKEN_SIZE)),
                 b"features": (features, (count, native.CANDIDATES_MAX, native.FEATURE_COUNT)),

@@ -59,7 +59,8 @@ def decode_model(data: bytes) -> Model:
     Raises:
         ModelInvalid: The file is corrupt, or is for another version of the program.
     """
-    model, expected = _decode(data), len(read_pretrained().weights)
+    model = _decode(data)
+    expected = len(read_pretrained().weights)
     if len(model.weights) != expected:
         raise ModelInvalid(
             f"the model file has {len(model.weights)} bytes of weights, expected {expected}"

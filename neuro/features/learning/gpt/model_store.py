@@ -20,7 +20,6 @@ from neuro.features.learning.gpt.model_file import (
 )
 from neuro.util.atomic_files import replace_file
 
-"""Name of the model directory inside a node's data directory."""
 _ACTIVE: Final = "active"
 _NAME: Final = re.compile(r"[0-9a-f]{64}")
 FILES_MAX: Final = 8

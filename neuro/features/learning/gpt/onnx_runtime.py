@@ -62,18 +62,21 @@ class _Api:
         except OSError as error:
             raise MlUnavailable(f"cannot load ONNX Runtime: {error}") from error
         get_base.restype = POINTER(CFUNCTYPE(POINTER(c_void_p), ctypes.c_uint32))
-        if not (table := get_base()[0](_API_VERSION)):
+        get_api = get_base()[0]
+        table = get_api(_API_VERSION)
+        if not table:
             raise MlUnavailable(f"ONNX Runtime lacks version {_API_VERSION} of its API")
-        self.functions = {
-            name: CFUNCTYPE(c_void_p, *(_TYPES[each] for each in parameters))(table[position])
-            for name, (position, parameters) in _FUNCTIONS.items()
-        }
+        self.functions = {}
+        for name, (position, parameters) in _FUNCTIONS.items():
+            prototype = CFUNCTYPE(c_void_p, *(_TYPES[each] for each in parameters))
+            self.functions[name] = prototype(table[position])
         self.environment = self.create("CreateEnv", _LOG_FATAL, b"neurocache")
         self.call("DisableTelemetryEvents", self.environment)
         self.cpu_memory = self.create("CreateCpuMemoryInfo", 0, 0)
 
     def call(self, name: str, *args: object) -> None:
-        if status := self.functions[name](*args):
+        status = self.functions[name](*args)
+        if status:
             message = ctypes.string_at(self.functions["GetErrorMessage"](status))
             self.functions["ReleaseStatus"](status)
             raise OnnxError(message.decode(errors="replace"))
@@ -101,7 +104,8 @@ class Session:
             OnnxError: The graph or the weights are invalid.
             MlUnavailable: The library is missing, or could not be unpacked.
         """
-        self._api = api = _load_api()
+        api = _load_api()
+        self._api = api
         self._weights = weights
         options = api.create("CreateSessionOptions")
         try:
@@ -136,6 +140,7 @@ class Session:
         output = ctypes.create_string_buffer(_FLOAT_BYTES * math.prod(shape))
         with contextlib.ExitStack() as stack:
             tensors = [self._wrap(stack, *each) for each in inputs.values()]
+            output_tensor = self._wrap(stack, output, shape)
             self._api.call(
                 "Run",
                 self._handle,
@@ -145,13 +150,14 @@ class Session:
                 len(inputs),
                 _make_array(c_char_p, name),
                 1,
-                byref(self._wrap(stack, output, shape)),
+                byref(output_tensor),
             )
         return output.raw
 
     def _wrap(self, stack: contextlib.ExitStack, data: Any, shape: Sequence[int]) -> c_void_p:
         """Return a tensor that borrows `data` until the stack is closed."""
-        api, layout = self._api, (_make_array(c_int64, *shape), len(shape), _FLOAT)
+        api = self._api
+        layout = (_make_array(c_int64, *shape), len(shape), _FLOAT)
         tensor = api.create(
             "CreateTensorWithDataAsOrtValue", api.cpu_memory, data, len(data), *layout
         )

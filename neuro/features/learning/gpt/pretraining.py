@@ -71,7 +71,8 @@ def export_graph(network: NextPageGpt2) -> bytes:
             dynamo=False,
         )
         model = onnx.load_from_string(file.getvalue())
-    initializers, offset = {each.name: each for each in model.graph.initializer}, 0
+    initializers = {each.name: each for each in model.graph.initializer}
+    offset = 0
     for name, parameter in network.named_parameters(prefix="network"):
         tensor = initializers.pop(name)
         onnx.external_data_helper.set_external_data(
@@ -89,7 +90,8 @@ def main() -> None:
     torch.set_num_threads(1)
     torch.manual_seed(0)
     columns = zip(*map(sample_site, range(SITE_COUNT)), strict=True)
-    examples, network = Examples(*map(np.concatenate, columns)), NextPageGpt2()
+    examples = Examples(*map(np.concatenate, columns))
+    network = NextPageGpt2()
     fit(network, examples, steps=STEPS, learning_rate=LEARNING_RATE)
     report = {"sites": SITE_COUNT, "page_views": len(examples.labels), "steps": STEPS}
     PRETRAINED_FILE.write_bytes(encode_model(Model(dump_weights(network), report)))

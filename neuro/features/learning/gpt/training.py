@@ -70,10 +70,16 @@ def fit(
 @torch.no_grad()
 def find_predicted(network: NextPageGpt2, examples: Examples) -> np.ndarray:
     """Return whether each example's next view is among the likeliest pages: bool [views]."""
-    parts = np.array_split(np.arange(len(examples.labels)), len(examples.labels) // BATCH + 1)
-    top = [_compute_logits(network, examples, part)[:, :-1].topk(TOP_COUNT)[1] for part in parts]
-    return (torch.cat(top).numpy() == examples.labels[:, None]).any(1)
+    count = len(examples.labels)
+    top_candidates = []
+    for rows in np.array_split(np.arange(count), count // BATCH + 1):
+        candidate_logits = _compute_logits(network, examples, rows)[:, :-1]  # Without `OTHER`.
+        top_candidates.append(candidate_logits.topk(TOP_COUNT).indices)
+    is_label = torch.cat(top_candidates).numpy() == examples.labels[:, None]  # [views, TOP_COUNT]
+    return is_label.any(1)
 
 
 def _compute_logits(network: NextPageGpt2, examples: Examples, rows: np.ndarray) -> torch.Tensor:
-    return network(*(torch.from_numpy(column[rows]).float() for column in examples[:2]))
+    tokens = torch.from_numpy(examples.tokens[rows]).float()
+    features = torch.from_numpy(examples.features[rows]).float()
+    return network(tokens, features)

@@ -56,7 +56,8 @@ def decode_weights(data: bytes) -> dict[str, Any]:
     except RecursionError as error:
         raise ValueError("the JSON is nested too deeply") from error
     is_known = isinstance(document, dict) and document.get("format") == FORMAT
-    if not is_known or not isinstance(states := document.get("decisions"), dict):
+    states = document.get("decisions") if is_known else None
+    if not isinstance(states, dict):
         raise ValueError(f"expected a JSON object in the format `{FORMAT}`")
     return states
 
@@ -75,14 +76,7 @@ class OnlineAgent(Service):
     def learner(self, decision: Decision) -> Learner:
         """Return the learner of a decision. The first call creates it from the saved weights."""
         if decision.name not in self._learners:
-            learner = self._learners[decision.name] = Learner(
-                decision, mode=self._mode, has_spare_cpu=lambda: self._cpu.get_allowance().has_spare
-            )
-            if decision.name in self._saved:
-                try:
-                    learner.restore(self._saved[decision.name])
-                except ValueError as error:
-                    self._log_unusable(f"{decision.name}: {error}")
+            self._learners[decision.name] = self._create_learner(decision)
         return self._learners[decision.name]
 
     def set_learning(self, *, is_on: bool) -> None:
@@ -101,7 +95,7 @@ class OnlineAgent(Service):
         return {
             "is_on": self._mode == "auto",
             "decisions": decisions,
-            "savings": [*map(_describe_savings, self._learners.values())],
+            "savings": [_describe_savings(learner) for learner in self._learners.values()],
         }
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -124,6 +118,17 @@ class OnlineAgent(Service):
                 _log.warning("policy weights not saved", extra=fields)
             else:
                 self._saved = states
+
+    def _create_learner(self, decision: Decision) -> Learner:
+        learner = Learner(
+            decision, mode=self._mode, has_spare_cpu=lambda: self._cpu.get_allowance().has_spare
+        )
+        if decision.name in self._saved:
+            try:
+                learner.restore(self._saved[decision.name])
+            except ValueError as error:
+                self._log_unusable(f"{decision.name}: {error}")
+        return learner
 
     async def _run(self) -> None:
         while True:

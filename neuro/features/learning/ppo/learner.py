@@ -81,10 +81,12 @@ class Score:
 
     def add(self, reward: float, latency_s: float) -> None:
         """Count an outcome for which the policy chose to act."""
-        self.successes += reward > 0
-        self.failures += reward <= 0
         self.reward += reward
-        self.saved_s += latency_s * (reward > 0)
+        if reward > 0:
+            self.successes += 1
+            self.saved_s += latency_s
+        else:
+            self.failures += 1
 
 
 class CurvePoint(NamedTuple):
@@ -141,7 +143,9 @@ class Learner:
         )
         self._samples = self._learned_samples = 0
         self._gain = self._gain_samples = 0.0
-        self._baseline, self._learned, self._chosen = Score(), Score(), Score()
+        self._baseline = Score()
+        self._learned = Score()
+        self._chosen = Score()
         self._curve: list[CurvePoint] = []
         self._curve_step = UPDATE_SAMPLES
 
@@ -185,10 +189,9 @@ class Learner:
         if choice.acts:
             self._chosen.add(reward, latency_s)
         self._samples += 1
-        self._learned_samples += self.is_learned_active
-        self._gain += reward * (choice.learned_acts - choice.baseline_acts)
-        self._gain -= self._gain / SCORE_SAMPLES
-        self._gain_samples += 1 - self._gain_samples / SCORE_SAMPLES
+        if self.is_learned_active:
+            self._learned_samples += 1
+        self._update_recent_gain(choice, reward)
         if self._samples % self._curve_step == 0:
             self._extend_curve()
         self.network.add_sample(choice.features, choice.prior, benefit)
@@ -240,6 +243,14 @@ class Learner:
             raise ValueError(f"missing or malformed field: {error}") from error
         self._gain, self._gain_samples = gain, gain_samples
 
+    def _update_recent_gain(self, choice: Choice, reward: float) -> None:
+        """Add the difference between the rewards of both policies, and let older ones decay."""
+        learned_reward = reward if choice.learned_acts else 0.0
+        baseline_reward = reward if choice.baseline_acts else 0.0
+        self._gain += learned_reward - baseline_reward
+        self._gain -= self._gain / SCORE_SAMPLES
+        self._gain_samples += 1 - self._gain_samples / SCORE_SAMPLES
+
     def _update(self) -> None:
         self.network.update(self.network.draw_batch())
 
@@ -247,4 +258,5 @@ class Learner:
         point = CurvePoint(self._samples, self._baseline.reward, self._learned.reward)
         self._curve.append(point)
         if len(self._curve) == CURVE_POINTS_MAX:
-            self._curve, self._curve_step = self._curve[1::2], 2 * self._curve_step
+            self._curve = self._curve[1::2]
+            self._curve_step *= 2

@@ -109,7 +109,8 @@ def update(
 
 def train(policy: Policy, decision: Decision, samples: Samples, updates: int, seed: int) -> None:
     """Run `updates` PPO updates, each on random samples with log-uniform random prices."""
-    random, optimizer = torch.Generator().manual_seed(seed), make_optimizer(policy)
+    random = torch.Generator().manual_seed(seed)
+    optimizer = make_optimizer(policy)
     low, high = log(decision.price_min), log(decision.price_max)
     for _ in range(updates):
         rows = torch.randint(len(samples.prior), (BATCH,), generator=random)

@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 VALUES_MIN: Final = 3
+_Z: Final = 1.96
+"""The 97.5% quantile of the normal distribution."""
 
 
 def find_bounds(values: Sequence[float]) -> tuple[float, float]:
@@ -22,12 +24,13 @@ def find_bounds(values: Sequence[float]) -> tuple[float, float]:
     count = len(values)
     if count < VALUES_MIN:
         return -math.inf, math.inf
-    free, normal = count - 1, 1.96
+    degrees_of_freedom = count - 1
     quantile = (
-        normal
-        + (normal**3 + normal) / (4 * free)
-        + (5 * normal**5 + 16 * normal**3 + 3 * normal) / (96 * free**2)
-        + (3 * normal**7 + 19 * normal**5 + 17 * normal**3 - 15 * normal) / (384 * free**3)
+        _Z
+        + (_Z**3 + _Z) / (4 * degrees_of_freedom)
+        + (5 * _Z**5 + 16 * _Z**3 + 3 * _Z) / (96 * degrees_of_freedom**2)
+        + (3 * _Z**7 + 19 * _Z**5 + 17 * _Z**3 - 15 * _Z) / (384 * degrees_of_freedom**3)
     )
-    reach = quantile * stdev(values) / math.sqrt(count)
-    return fmean(values) - reach, fmean(values) + reach
+    mean = fmean(values)
+    half_width = quantile * stdev(values) / math.sqrt(count)
+    return mean - half_width, mean + half_width

@@ -15,6 +15,7 @@ from neuro.features.learning.train.job_reporting import NotEnoughData, ProgressR
 
 if TYPE_CHECKING:
     from numpy.random import Generator
+    from numpy.typing import NDArray
 
     from neuro.features.learning.eviction.traces import Scenario
 
@@ -58,7 +59,8 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
         capacity_bytes = int(options.capacity * random.uniform(0.6, 1.4))
         return traces.Scenario(requests[:first_held_out], capacity_bytes, options.goal)
 
-    active, progress = options.active.read_bytes() or None, ProgressReporter()
+    active = options.active.read_bytes() or None
+    progress = ProgressReporter()
     weights = training.train_actor(
         draw_scenario,
         Schedule(ITERATIONS, learning_rate=0.005, entropy_coefficient=0.005, critic_iterations=4),
@@ -78,15 +80,21 @@ def evaluate(scenario: Scenario, first: int, weights: bytes, rival: bytes | None
 
     costs = traces.compute_costs(scenario.requests, scenario.goal)
     starts = np.linspace(first, len(costs), BLOCKS, endpoint=False).astype(int)
-    own, previous, formula = (
-        np.add.reduceat(costs * ~traces.simulate(scenario, each), starts) + 1e-9
-        for each in (weights, rival, None)
-    )
+
+    def sum_miss_costs_by_block(policy: bytes | None) -> NDArray[np.float64]:
+        miss_costs = np.where(traces.simulate(scenario, policy), 0.0, costs)
+        return np.add.reduceat(miss_costs, starts) + 1e-9  # The sums are used as divisors.
+
+    own = sum_miss_costs_by_block(weights)
+    previous = sum_miss_costs_by_block(rival)
+    formula = sum_miss_costs_by_block(None)
     gain = float(1 - own.sum() / previous.sum())
-    lower, upper = find_bounds(((previous - own) / previous.mean()).tolist())
+    block_gains = (previous - own) / previous.mean()
+    lower, upper = find_bounds(block_gains.tolist())
     summary = (
         f"on {len(costs) - first:,} test requests, the fine-tuned actor had {1 - gain:.1%} of the "
         f"previous policy's miss cost (95% CI: {1 - upper:.1%} to {1 - lower:.1%}), and "
         f"{own.sum() / formula.sum():.1%} of the formula's"
     )
-    return {"is_won": lower > 0 and gain >= GAIN_MIN, "summary": summary}
+    is_won = lower > 0 and gain >= GAIN_MIN
+    return {"is_won": is_won, "summary": summary}

@@ -35,10 +35,11 @@ class EvictionTask:
     def status(self) -> TaskStatus:
         """Return the number of requests that no job has used."""
         eviction = self._eviction
+        unused_count = eviction.sampled.stop - self._used_count
         return TaskStatus(
-            min(len(eviction.sampled), eviction.sampled.stop - self._used_count),
-            REQUESTS_MIN,
-            eviction.is_fine_tuned and eviction.is_enabled,
+            collected=min(len(eviction.sampled), unused_count),
+            required=REQUESTS_MIN,
+            is_active=eviction.is_fine_tuned and eviction.is_enabled,
             standby_reason="" if eviction.is_enabled else "`policy.online_learning` is false",
             load_error=eviction.load_error,
         )

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import json
 from collections import Counter
-from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -68,12 +67,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
 
     progress = ProgressReporter()
     views, log_stats = read_views(options.logs, progress)
-    links = {
-        _to_key(page): [*map(_to_key, targets)]
-        for page, targets in (
-            json.loads(options.links.read_bytes()) if options.links else {}
-        ).items()
-    }
+    links = _read_links(options.links)
     examples = make_examples(views, links, lambda index: index >= len(views) - EXAMPLES_MAX)
     if len(examples.labels) < EXAMPLES_MIN:
         raise NotEnoughData(
@@ -81,13 +75,12 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
             f"{log_stats['lines']:,} log lines ({log_stats['bad_lines']} unparsable), and at least "
             f"{EXAMPLES_MIN:,} are required"
         )
-    rival = read_pretrained()
-    if options.active:
-        with suppress(ModelInvalid, OSError):  # An unusable model is no competitor.
-            rival = decode_model(options.active.read_bytes())
+    rival = _read_rival(options.active)
     split = int(len(examples.labels) * (1 - HELD_OUT_SHARE))
+    training_examples = examples.select(slice(split))
+    held_out_examples = examples.select(slice(split, None))
     weights = fine_tune(
-        examples.select(slice(split)),
+        training_examples,
         options.seed,
         lambda share, loss: progress.step("training", share, f"loss {loss:.2f}"),
     )
@@ -96,7 +89,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
         "created": datetime.now(UTC).isoformat(timespec="seconds"),
         "logs": log_stats,
         "page_views": len(views),
-        **evaluate(examples.select(slice(split, None)), weights, rival.weights),
+        **evaluate(held_out_examples, weights, rival.weights),
     }
     name = ModelStore(options.models).add(encode_model(Model(weights, report)))
     return {"name": name, "report": report}
@@ -123,17 +116,11 @@ def evaluate(examples: Examples, weights: bytes, rival_weights: bytes) -> dict[s
     """Compare two models and the hand rule by the share of clicks that go to their top 4 pages."""
     from neuro.features.learning.gpt import training  # noqa: PLC0415
 
-    own, rival = (
-        training.find_predicted(training.load_network(each), examples)
-        for each in (weights, rival_weights)
-    )
+    own = training.find_predicted(training.load_network(weights), examples)
+    rival = training.find_predicted(training.load_network(rival_weights), examples)
     clicks = max(1, int(examples.is_click.sum()))
-    gains = Counter[int]()  # By client, because a client's clicks are not independent.
-    for client, gain in zip(examples.clients.tolist(), (1 * own - rival).tolist(), strict=True):
-        gains[client] += gain
-    lower, upper = (
-        max(-1, min(1, b * len(gains) / clicks)) for b in find_bounds([*gains.values()])
-    )
+    example_gains = own.astype(int) - rival.astype(int)
+    lower, upper = _find_gain_bounds(examples.clients.tolist(), example_gains.tolist(), clicks)
     recall = {
         "model": int(own.sum()) / clicks,
         "previous": int(rival.sum()) / clicks,
@@ -148,6 +135,45 @@ def evaluate(examples: Examples, weights: bytes, rival_weights: bytes) -> dict[s
     return {"recall": recall, "summary": summary, "is_won": is_won}
 
 
+def _find_gain_bounds(clients: list[int], gains: list[int], clicks: int) -> tuple[float, float]:
+    """Return the 95% confidence interval of the gain in recall, within -1 to 1.
+
+    The sample consists of clients, because the clicks of one client are not independent.
+
+    Args:
+        gains: For each example, 1 if only the new model has predicted it, -1 if only the previous
+            one has, and otherwise 0.
+    """
+    client_gains = Counter[int]()
+    for client, gain in zip(clients, gains, strict=True):
+        client_gains[client] += gain
+
+    def to_recall(gain_per_client: float) -> float:
+        gain_per_click = gain_per_client * len(client_gains) / clicks
+        return max(-1, min(1, gain_per_click))
+
+    lower, upper = find_bounds(list(client_gains.values()))
+    return to_recall(lower), to_recall(upper)
+
+
+def _read_links(file: Path | None) -> dict[bytes, list[bytes]]:
+    if file is None:
+        return {}
+    links = json.loads(file.read_bytes())
+    return {_to_key(page): list(map(_to_key, targets)) for page, targets in links.items()}
+
+
+def _read_rival(active_file: Path | None) -> Model:
+    """Return the model to beat: the active one if it is usable, or else the pretrained one."""
+    pretrained = read_pretrained()
+    if active_file is None:
+        return pretrained
+    try:
+        return decode_model(active_file.read_bytes())
+    except (ModelInvalid, OSError):
+        return pretrained
+
+
 def read_views(files: list[Path], progress: ProgressReporter) -> tuple[list[View], dict[str, Any]]:
     """Return the latest page views in access logs in time order, and counts of the other lines.
 
@@ -156,7 +182,8 @@ def read_views(files: list[Path], progress: ProgressReporter) -> tuple[list[View
     from neuro.features.learning.gpt.examples import View  # noqa: PLC0415
 
     views: list[View] = []
-    excluded, keys = Counter[str](), dict[bytes, bytes]()
+    excluded = Counter[str]()
+    keys: dict[bytes, bytes] = {}  # The views of a page share one copy of its key.
 
     def keep_latest() -> None:
         views.sort(key=lambda view: view.at_s)
@@ -170,7 +197,8 @@ def read_views(files: list[Path], progress: ProgressReporter) -> tuple[list[View
                 excluded[reason] += 1
             else:
                 client = hash(record.client) % 2**63 + 1
-                views.append(View(record.time_s, client, keys.setdefault(key, key)))
+                shared_key = keys.setdefault(key, key)
+                views.append(View(record.time_s, client, shared_key))
         if len(views) >= 2 * VIEWS_MAX:
             keep_latest()
 
@@ -188,7 +216,9 @@ def _find_exclusion(record: AccessRecord, key: bytes) -> str:
         return "status"
     if not is_page(key):
         return "subresource"
-    return "private" if find_secret(key) else ""
+    if find_secret(key):
+        return "private"
+    return ""
 
 
 def _to_key(url: str) -> bytes:

@@ -52,6 +52,8 @@ _SESSIONS_AT_ONCE: Final = 16
 _LINKED_PAGES_MAX: Final = 4_096
 _NAME: Final = "models/training"
 _TRAINER: Final = "models/trainer"
+_CONSTANT_DETAILS: Final = {"collecting": "", "training": "in progress"}
+"""Replacements for the details that change all the time, which would fill the replicated log."""
 
 
 class _Shared(NamedTuple):
@@ -88,7 +90,9 @@ class GptTask(Service):
         self._is_trainer = False
         self._missing = explain_missing("torch", "onnxruntime")
         self._collected = 0
-        self._counted = 0, 0  # `_collected` covers the batches between these sequence numbers.
+        self._counted_after = 0
+        self._counted_until = 0
+        """`_collected` covers the batches between these two sequence numbers."""
         self._job_sequence = 0
         self._job_rival = ""
         self._writing = asyncio.Lock()
@@ -100,14 +104,11 @@ class GptTask(Service):
 
     def status(self) -> TaskStatus:
         """Return the amount of new data, and the trainer's state if that is another node."""
-        shared, error = (
-            self._read_shared(),
-            self._missing or self._predictor.model.describe()["error"],
-        )
-        collected = self._collected if self._counted[0] == shared.sequence else 0
-        status = TaskStatus(
-            collected, shared.required, bool(self._models.active_name and not error)
-        )
+        shared = self._read_shared()
+        error = self._missing or self._predictor.model.describe()["error"]
+        collected = self._collected if self._counted_after == shared.sequence else 0
+        is_active = bool(self._models.active_name) and not error
+        status = TaskStatus(collected, shared.required, is_active)
         if self._missing:
             return status._replace(standby_reason=error, standby_state="unavailable")
         if self._patterns is None:
@@ -115,8 +116,10 @@ class GptTask(Service):
             return status._replace(standby_reason=reason)
         trainer = self._find_trainer()
         if trainer is None or trainer.id == self._models.node_id:
-            is_due = collected >= shared.required and not (trainer and self._is_trainer)
-            reason = "choosing a node to train" if is_due and self._service.can_run(self) else ""
+            is_elected = trainer is not None and self._is_trainer
+            is_due = collected >= shared.required
+            is_choosing = is_due and not is_elected and self._service.can_run(self)
+            reason = "choosing a node to train" if is_choosing else ""
             return status._replace(standby_reason=reason, load_error=error)
         detail = shared.detail or f"{collected:,} of {shared.required:,} {self.unit}"
         return status._replace(
@@ -128,7 +131,8 @@ class GptTask(Service):
     async def prepare(self, directory: Path) -> Sequence[str]:
         """Write the recorded page views as a JSON access log, and return the job's arguments."""
         self._job_sequence, views = self._read_views(0)
-        self._job_rival, log = self._models.active_name, directory / "sessions"
+        self._job_rival = self._models.active_name
+        log = directory / "sessions"
         viewed: dict[str, None] = {}
 
         def write() -> None:
@@ -164,20 +168,25 @@ class GptTask(Service):
             shared = self._read_shared()
             await self._count(shared)
             has_begun = shared != _Shared() or self._collected >= shared.required
-            self._is_trainer = has_begun and await self._claim()
+            if has_begun:
+                self._is_trainer = await self._claim()
+            else:
+                self._is_trainer = False
             if self._is_trainer:
-                own = next(each for each in self._service.describe() if each["name"] == self.name)
-                # Details that change all the time would fill the replicated log.
-                details = {"collecting": "", "training": "in progress"}
-                await self._publish(
-                    state=own["state"], detail=details.get(own["state"], own["detail"])
-                )
+                await self._publish_own_state()
+
+    async def _publish_own_state(self) -> None:
+        own = next(each for each in self._service.describe() if each["name"] == self.name)
+        detail = _CONSTANT_DETAILS.get(own["state"], own["detail"])
+        await self._publish(state=own["state"], detail=detail)
 
     async def _read_links(self, pages: list[str]) -> dict[str, list[str]]:
         """Return the links of pages, which access patterns lack. Unknown targets are empty."""
-        links, urls = {}, self._predictor.navigation.urls
+        links = {}
+        urls = self._predictor.navigation.urls
         for count, name in enumerate(pages, 1):
-            if (page := self._predictor.objects.find(name.encode("latin-1"))) is not None:
+            page = self._predictor.objects.find(name.encode("latin-1"))
+            if page is not None:
                 targets = urls.list_links(page)
                 links[name] = [each.key.decode("latin-1") if each else "" for each in targets]
             if count % _SESSIONS_AT_ONCE == 0:
@@ -185,8 +194,12 @@ class GptTask(Service):
         return links
 
     def _find_trainer(self) -> NodeInfo | None:
+        if self._plane is None:
+            return None
         claim = self._models.table.get(_TRAINER)
-        nodes = self._plane.metadata.nodes() if claim and self._plane is not None else ()
+        if not claim:
+            return None
+        nodes = self._plane.metadata.nodes()
         return next((node for node in nodes if _make_claim(node) == claim), None)
 
     async def _claim(self) -> bool:
@@ -194,45 +207,62 @@ class GptTask(Service):
 
         A new claim counts from the next call, when the last of any concurrent claims has won.
         """
-        own, trainer = self._plane.membership.own if self._plane else None, self._find_trainer()
-        if own is None or (trainer is not None and trainer.id != own.id):
+        own = self._plane.membership.own if self._plane else None
+        if own is None:
             return False
-        can_train = self._service.can_run(self)
-        if can_train == (trainer is None):
-            await self._put(_TRAINER, _make_claim(own) if can_train else None)
-        return can_train and trainer is not None
+        trainer = self._find_trainer()
+        if trainer is None:
+            if self._service.can_run(self):
+                await self._put(_TRAINER, _make_claim(own))
+            return False
+        if trainer.id != own.id:
+            return False
+        if not self._service.can_run(self):
+            await self._put(_TRAINER, None)
+            return False
+        return True
 
     async def _count(self, shared: _Shared) -> None:
         """Add the page views of new batches, until there are enough."""
-        if self._counted[0] != shared.sequence:
-            self._collected, self._counted = 0, (shared.sequence, shared.sequence)
-        is_new = self._patterns is not None and self._patterns.last_sequence > self._counted[1]
-        if is_new and (wanted := shared.required - self._collected) > 0:
-            last, views = self._read_views(self._counted[1])
-            self._collected += await asyncio.to_thread(sum, (1 for _ in islice(views, wanted)))
-            self._counted = shared.sequence, last
+        if self._counted_after != shared.sequence:
+            self._collected = 0
+            self._counted_after = self._counted_until = shared.sequence
+        if self._patterns is None or self._patterns.last_sequence <= self._counted_until:
+            return
+        missing_count = shared.required - self._collected
+        if missing_count > 0:
+            last_sequence, views = self._read_views(self._counted_until)
+            new_count = await asyncio.to_thread(_count_items, islice(views, missing_count))
+            self._collected += new_count
+            self._counted_until = last_sequence
 
     def _read_views(self, after: int) -> tuple[int, Iterator[tuple[bytes, float, str]]]:
         """Return the last batch's sequence number, and an iterator for use in another thread."""
-        if (patterns := self._patterns) is None:
+        if self._patterns is None:
             return after, iter(())
-        sessions = chain.from_iterable(patterns.recent(after))
+        sessions = chain.from_iterable(self._patterns.recent(after))
         erasures = read_erasures(self._models.table)
-        return patterns.last_sequence, find_page_views(sessions, erasures)
+        return self._patterns.last_sequence, find_page_views(sessions, erasures)
 
     def _read_shared(self) -> _Shared:
         return _Shared(*json.loads(self._models.table.get(_NAME) or b"[]"))
 
     async def _publish(self, **changes: Any) -> None:
         async with self._writing:
-            if (shared := self._read_shared()._replace(**changes)) != self._read_shared():
-                await self._put(_NAME, json.dumps(shared).encode())
+            current = self._read_shared()
+            changed = current._replace(**changes)
+            if changed != current:
+                await self._put(_NAME, json.dumps(changed).encode())
 
     async def _put(self, name: str, value: bytes | None) -> None:
         try:
             await self._models.table.put(name, value)
         except (OSError, NeuroCacheError) as error:
             _log.debug("publishing training state failed", extra={"reason": str(error)})
+
+
+def _count_items(items: Iterable[object]) -> int:
+    return sum(1 for _ in items)
 
 
 def _make_claim(node: NodeInfo) -> bytes:

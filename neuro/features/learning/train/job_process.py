@@ -47,13 +47,15 @@ class JobProcess:
         """
         last: dict[str, Any] = {}
         with self._child as child:
-            while child.stdout and (line := child.stdout.readline(MESSAGE_BYTES_MAX)):
+            assert child.stdout is not None
+            while line := child.stdout.readline(MESSAGE_BYTES_MAX):
                 try:
                     message = json.loads(line)
                 except ValueError:
                     continue
                 if isinstance(message, dict):
-                    on_message(last := message)
+                    last = message
+                    on_message(message)
         return {**last, "status": child.returncode}
 
     def kill(self) -> None:

@@ -68,10 +68,10 @@ def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
     # Set this before torch loads: with such a small network, threads only wait for each other.
     os.environ["OMP_NUM_THREADS"] = "1"
     try:
-        if packages and (reason := explain_missing(*packages)):
-            emit({"error": f"cannot train: {reason}", "code": "missing"})
-            return 1
         if packages:
+            if reason := explain_missing(*packages):
+                emit({"error": f"cannot train: {reason}", "code": "missing"})
+                return 1
             enable_training_packages()
         emit(work())
     except KeyboardInterrupt:

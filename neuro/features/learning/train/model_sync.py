@@ -93,7 +93,8 @@ class ModelSync(Service):
             ModelInvalid: `data` is not a valid model.
             OSError, NeuroCacheError: The model could not be stored.
         """
-        model, name = decode_model(data), hash_model(data)
+        model = decode_model(data)
+        name = hash_model(data)
         await asyncio.to_thread(self._model_store.add, data)
         known = KnownModel(name, int(time.time()), len(data), model.report)
         await self._registry.add(known, data)
@@ -111,7 +112,8 @@ class ModelSync(Service):
             ModelInvalid: The prefix does not match exactly one complete model.
             OSError, NeuroCacheError: The change could not be replicated.
         """
-        await self._registry.activate(self._registry.find(id_prefix).name if id_prefix else "")
+        name = self._registry.find(id_prefix).name if id_prefix else ""
+        await self._registry.activate(name)
         return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
 
     def _describe(self, model: KnownModel) -> KnownModelDocument:
@@ -185,7 +187,7 @@ class ModelRegistry:
     def list_all(self) -> list[KnownModel]:
         """Return all registered models, newest first."""
         found = self._table.items(_KNOWN)
-        models = [_read(name.removeprefix(_KNOWN), value) for name, value in found.items()]
+        models = [_decode_entry(name.removeprefix(_KNOWN), value) for name, value in found.items()]
         return sorted(models, key=lambda model: (model.created_s, model.name), reverse=True)
 
     def find(self, prefix: str) -> KnownModel:
@@ -211,47 +213,65 @@ class ModelRegistry:
         Raises:
             ModelInvalid: The model is not listed, or its upload was interrupted.
         """
-        data = join_parts(self._table.items(_PARTS), f"{_PARTS}{name}.", self.find(name).size_bytes)
+        size_bytes = self.find(name).size_bytes
+        data = join_parts(self._table.items(_PARTS), f"{_PARTS}{name}.", size_bytes)
         if data is None or hash_model(data) != name:
             raise ModelInvalid(f"model `{name[:SHORT_NAME_LENGTH]}` is incomplete: upload it again")
         return data
 
     async def add(self, model: KnownModel, data: bytes) -> None:
         """Register a model, dropping the oldest beyond `MODELS_MAX` except the active one."""
-        attributes = model._asdict()
-        del attributes["name"]
-        value = json.dumps(attributes, separators=(",", ":")).encode()
-        if len(value) > REPORT_BYTES_MAX:
-            raise ModelInvalid(
-                f"the model's report is too large: {len(value)} bytes, the limit is "
-                f"{REPORT_BYTES_MAX}"
-            )
-        known = [each for each in self.list_all() if each.name != model.name]
-        for old in known[MODELS_MAX - 1 :]:
-            if old.name != self.active_name:
-                await self._table.put(_KNOWN + old.name, None)
-        await self._table.put(_KNOWN + model.name, value)
-        listed = tuple(_PARTS + each.name for each in self.list_all())
-        for name in self._table.items(_PARTS):
-            if not name.startswith(listed):
-                await self._table.put(name, None)
+        entry = _encode_entry(model)
+        await self._unlist_oldest(model.name)
+        await self._table.put(_KNOWN + model.name, entry)
+        await self._delete_unlisted_parts()
         for name, part in split_parts(f"{_PARTS}{model.name}.", data):
             await self._table.put(name, part)
 
     async def activate(self, name: str) -> None:
         """Record `name` as the active model. An empty name deactivates the current one."""
-        if name != self.active_name:
-            if name:
-                self.read(name)  # Raises unless all nodes can load it.
-            await self._table.put(_IN_USE, name.encode("ascii") or None)
+        if name == self.active_name:
+            return
+        if name:
+            self.read(name)  # Raises unless all nodes can load it.
+        await self._table.put(_IN_USE, name.encode("ascii") or None)
+
+    async def _unlist_oldest(self, new_name: str) -> None:
+        others = [each for each in self.list_all() if each.name != new_name]
+        for old in others[MODELS_MAX - 1 :]:
+            if old.name != self.active_name:
+                await self._table.put(_KNOWN + old.name, None)
+
+    async def _delete_unlisted_parts(self) -> None:
+        listed = tuple(_PARTS + each.name for each in self.list_all())
+        for name in self._table.items(_PARTS):
+            if not name.startswith(listed):
+                await self._table.put(name, None)
 
 
 def _read_recall(report: dict[str, Any]) -> dict[str, float]:
     """Return the valid figures of a report, which an operator may have uploaded."""
     recall = report.get("recall")
-    items = recall.items() if isinstance(recall, dict) else ()
-    return {name: value for name, value in items if isinstance(value, float) and 0 <= value <= 1}
+    if not isinstance(recall, dict):
+        return {}
+    return {name: value for name, value in recall.items() if _is_share(value)}
 
 
-def _read(name: str, value: bytes) -> KnownModel:
+def _is_share(value: object) -> bool:
+    return isinstance(value, float) and 0 <= value <= 1
+
+
+def _encode_entry(model: KnownModel) -> bytes:
+    """Return a model's value in the registry, or raise `ModelInvalid` if it is too large."""
+    attributes = model._asdict()
+    del attributes["name"]
+    value = json.dumps(attributes, separators=(",", ":")).encode()
+    if len(value) > REPORT_BYTES_MAX:
+        raise ModelInvalid(
+            f"the model's report is too large: {len(value)} bytes, the limit is {REPORT_BYTES_MAX}"
+        )
+    return value
+
+
+def _decode_entry(name: str, value: bytes) -> KnownModel:
     return KnownModel(name, **json.loads(value))

@@ -14,7 +14,7 @@ import logging
 import shutil
 from dataclasses import asdict, dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
+from typing import IO, TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 from neuro.config.cache_sizing import read_available_memory_bytes
 from neuro.errors import NeuroCacheError
@@ -108,7 +108,11 @@ class _LastJob:
 
     def compute_wait_s(self, now_s: int) -> int:
         """Return the time until the next job may start. A clock step cannot prolong it much."""
-        delay_s = BACKOFF_S[min(self.setbacks, len(BACKOFF_S)) - 1] if self.setbacks else RETRAIN_S
+        if self.setbacks:
+            step = min(self.setbacks, len(BACKOFF_S)) - 1
+            delay_s = BACKOFF_S[step]
+        else:
+            delay_s = RETRAIN_S
         return max(0, int(to_real_s(delay_s)) - abs(now_s - self.ended_s))
 
 
@@ -162,20 +166,24 @@ class TrainingService(Service):
     async def run_due_jobs(self) -> None:
         """Run the job of each task that has enough data and memory, and is not backing off."""
         for task in self._tasks:
-            status, last = task.status(), self._last.get(task.name, _LastJob())
+            status = task.status()
+            last = self._last.get(task.name, _LastJob())
             self._shortages.pop(task.name, None)
             is_ready = status.collected >= status.required and not status.standby_reason
             if not is_ready or self._compute_wait_s(last):
                 continue
-            if (available_bytes := read_available_memory_bytes()) < task.memory_bytes:
+            available_bytes = read_available_memory_bytes()
+            if available_bytes < task.memory_bytes:
                 self._shortages[task.name] = (
                     f"training needs {format_size_rounded(task.memory_bytes)} of memory, "
                     f"but {format_size_rounded(available_bytes)} is available"
                 )
                 continue
-            self._running, self._progress = task, ""
+            self._running = task
+            self._progress = ""
             try:
-                await self._record(task, last, *await self._train(task, last))
+                result, detail = await self._train(task, last)
+                await self._record(task, last, result, detail)
             finally:
                 self._running = None
                 await self._remove_directory()
@@ -202,7 +210,8 @@ class TrainingService(Service):
         result: _Result = "failed"
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)
-            message = await self._run_job(task, await task.prepare(self._directory))
+            args = await task.prepare(self._directory)
+            message = await self._run_job(task, args)
             if "error" in message:
                 result = "unavailable" if message.get("code") == "missing" else "failed"
                 detail = str(message["error"])
@@ -233,12 +242,11 @@ class TrainingService(Service):
                 message = await waiting
             if not done:
                 return {"error": f"the job did not finish within {DEADLINE_S:.0f} s"}
-            if (status := message["status"]) < 0:
+            status = message["status"]
+            if status < 0:
                 return {"error": f"the job was killed by signal {-status}"}
             if status and "error" not in message:
-                stderr.seek(max(0, stderr.tell() - _DETAIL_CHARS_MAX))
-                line = stderr.read().decode(errors="replace").strip().rpartition("\n")[2]
-                return {"error": f"the job exited with code {status}: {line}"}
+                return {"error": f"the job exited with code {status}: {_read_last_line(stderr)}"}
             return message
 
     def _record_progress(self, message: dict[str, Any]) -> None:
@@ -277,26 +285,13 @@ class TrainingService(Service):
         return {}
 
     def _describe(self, task: TrainingTask) -> Training:
-        status, last = task.status(), self._last.get(task.name, _LastJob())
-        reason = status.standby_reason if self._is_enabled else "`prediction.training` is false"
-        state: TrainingState
-        if task is self._running:
-            state, detail = "training", self._progress
-        elif status.load_error:
-            state, detail = "unavailable", status.load_error
-        elif status.is_active:
-            state, detail = "active", reason or self._shortages.get(task.name, last.detail)
-        elif reason:
-            state, detail = status.standby_state if self._is_enabled else "standby", reason
-        elif self._missing:
-            state, detail = "unavailable", self._missing
-        elif task.name in self._shortages:
-            state, detail = "unavailable", self._shortages[task.name]
-        elif last.result in ("not_better", "failed", "unavailable"):
-            state, detail = last.result, last.detail
-        else:
-            state, detail = "collecting", f"{status.collected:,} of {status.required:,} {task.unit}"
-        is_waiting = not reason and task is not self._running
+        status = task.status()
+        if not self._is_enabled:
+            reason = "`prediction.training` is false"
+            status = status._replace(standby_reason=reason, standby_state="standby")
+        last = self._last.get(task.name, _LastJob())
+        state, detail = self._describe_state(task, status, last)
+        is_waiting = not status.standby_reason and task is not self._running
         return {
             "name": task.name,
             "title": task.title,
@@ -307,3 +302,30 @@ class TrainingService(Service):
             "required": status.required,
             "next_job_in_s": self._compute_wait_s(last) if is_waiting else 0,
         }
+
+    def _describe_state(
+        self, task: TrainingTask, status: TaskStatus, last: _LastJob
+    ) -> tuple[TrainingState, str]:
+        """Return the state to display, and its detail."""
+        if task is self._running:
+            return "training", self._progress
+        if status.load_error:
+            return "unavailable", status.load_error
+        if status.is_active:
+            return "active", status.standby_reason or self._shortages.get(task.name, last.detail)
+        if status.standby_reason:
+            return status.standby_state, status.standby_reason
+        if self._missing:
+            return "unavailable", self._missing
+        if task.name in self._shortages:
+            return "unavailable", self._shortages[task.name]
+        if last.result in ("not_better", "failed", "unavailable"):
+            return last.result, last.detail
+        return "collecting", f"{status.collected:,} of {status.required:,} {task.unit}"
+
+
+def _read_last_line(file: IO[bytes]) -> str:
+    """Return the end of the last line before the file's position."""
+    file.seek(max(0, file.tell() - _DETAIL_CHARS_MAX))
+    text = file.read().decode(errors="replace")
+    return text.strip().rpartition("\n")[2]

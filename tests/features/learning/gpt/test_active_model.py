@@ -35,7 +35,7 @@ def fill_weights(value: float) -> bytes:
 async def predict(model: ActiveModel) -> bool:
     """Let the model follow its directory, and return whether it scores a page view."""
     pages = teach(["/a", "/b"], 3).predict("/a")
-    model.is_pending([pages])
+    model.request_loading([pages])
     async with model:
         model.refresh()
     model.predict([pages])
