@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from math import inf, isfinite, nan
 from random import Random
@@ -9,8 +10,23 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.features.learning.ppo.agent import FILE_NAME, OnlineAgent, encode_weights
-from neuro.features.learning.ppo.learner import CURVE_POINTS_MAX, Decision, Learner
+from neuro.features.learning.ppo.agent import (
+    FILE_BYTES_MAX,
+    FILE_NAME,
+    FORMAT,
+    SAVE_INTERVAL_S,
+    OnlineAgent,
+    decode_weights,
+    encode_weights,
+)
+from neuro.features.learning.ppo.learner import (
+    CURVE_POINTS_MAX,
+    UPDATE_SAMPLES,
+    Decision,
+    Learner,
+    Mode,
+    Score,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -87,7 +103,14 @@ async def test_weights_and_the_policy_in_effect_survive_a_restart(tmp_path: Path
 
 @pytest.mark.parametrize(
     "damage",
-    [{"version": 2}, {"weights": [1.0]}, {"weights": [nan] * 67}, {"updates": -1}, {"gain": None}],
+    [
+        {"version": 2},
+        {"weights": [1.0]},
+        {"weights": [nan] * 67},
+        {"updates": -1},
+        {"gain": None},
+        {"gain": inf},
+    ],
 )
 def test_unusable_weights_are_ignored(
     damage: dict[str, Any], tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -106,3 +129,85 @@ def test_unusable_file_is_ignored(
     (tmp_path / FILE_NAME).write_text(text)
     assert OnlineAgent(tmp_path).learner(DECISION).network.updates == 0
     assert caplog.messages == ["saved policy weights ignored"]
+
+
+@pytest.mark.parametrize(
+    "document", [[], {"format": "other", "decisions": {}}, {"format": FORMAT, "decisions": []}]
+)
+def test_document_of_another_format_is_rejected(document: object) -> None:
+    with pytest.raises(ValueError, match="expected a JSON object"):
+        decode_weights(json.dumps(document).encode())
+
+
+def test_file_above_the_size_limit_is_rejected() -> None:
+    assert decode_weights(encode_weights({}).ljust(FILE_BYTES_MAX)) == {}
+    with pytest.raises(ValueError, match="larger than"):
+        decode_weights(encode_weights({}).ljust(FILE_BYTES_MAX + 1))
+
+
+def test_each_policy_is_scored_on_the_outcomes_for_which_it_acted() -> None:
+    learner = Learner(DECISION)
+    learner.observe(learner.decide((0, 0), -9, 2, baseline_acts=True), 3, latency_s=0.5)
+    learner.observe(learner.decide((0, 0), 9, 2, baseline_acts=True), 0, latency_s=7)
+    learner.observe(learner.decide((0, 0), 9, 100, baseline_acts=False), 0, latency_s=7)
+    status = learner.status()
+    assert status.baseline == status.chosen == Score(1, 1, reward=3 - 2, saved_s=0.5)
+    assert status.learned == Score(0, 2, reward=-2 - DECISION.price_max)
+    assert status.recent_gain == pytest.approx((-3 - DECISION.price_max) / 3, rel=0.01)
+
+
+def test_learned_policy_does_not_act_at_odds_that_equal_the_price() -> None:
+    assert not Learner(DECISION).decide((0, 0), 0, 1, baseline_acts=False).learned_acts
+
+
+@pytest.mark.parametrize(
+    ("mode", "has_spare_cpu", "policy", "updates"),
+    [
+        ("baseline", True, "baseline", 0),
+        ("frozen", True, "learned", 0),
+        ("learned", True, "learned", 1),
+        ("learned", False, "learned", 0),
+    ],
+)
+def test_mode_selects_the_policy_and_an_update_needs_spare_cpu_time(
+    mode: Mode, has_spare_cpu: bool, policy: str, updates: int
+) -> None:
+    learner = Learner(DECISION, mode=mode, has_spare_cpu=lambda: has_spare_cpu)
+    run(learner, UPDATE_SAMPLES, is_baseline_right=True)
+    assert (learner.status().policy, learner.status().updates) == (policy, updates)
+
+
+def test_baselines_of_all_decisions_apply_while_learning_is_off() -> None:
+    def list_active() -> list[bool]:
+        return [savings["is_active"] for savings in agent.describe()["savings"]]
+
+    agent, tolerant = OnlineAgent(None), DECISION._replace(tolerance=1)
+    first = agent.learner(tolerant)
+    agent.set_learning(is_on=False)
+    agent.learner(tolerant._replace(name="second"))
+    assert (agent.describe()["is_on"], list_active()) == (False, [False, False])
+    agent.set_learning(is_on=True)
+    assert (agent.describe()["is_on"], list_active()) == (True, [True, True])
+    first.unused_reason = "no site has a budget"
+    assert list_active() == [False, True]
+    assert agent.learner(tolerant) is first
+
+
+@pytest.mark.virtual_time
+async def test_weights_are_saved_at_intervals_if_they_have_changed(tmp_path: Path) -> None:
+    file = tmp_path / FILE_NAME
+    async with OnlineAgent(tmp_path) as agent:
+        learner = agent.learner(DECISION)
+        await asyncio.sleep(SAVE_INTERVAL_S + 1)
+        assert not file.exists()
+        run(learner, UPDATE_SAMPLES)
+        await asyncio.sleep(SAVE_INTERVAL_S)
+        assert decode_weights(file.read_bytes()) == {DECISION.name: learner.export()}
+        file.unlink()
+    assert not file.exists()
+
+
+async def test_agent_without_a_directory_saves_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    async with OnlineAgent(None) as agent:
+        run(agent.learner(DECISION), UPDATE_SAMPLES)
+    assert caplog.messages == []

@@ -6,6 +6,7 @@ import asyncio
 import math
 from array import array
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
@@ -40,6 +41,13 @@ async def predict(model: ActiveModel) -> bool:
         model.refresh()
     model.predict([pages])
     return pages.is_from_model
+
+
+async def refresh(model: ActiveModel) -> str:
+    """Let the model follow its directory without a page view, and return its name."""
+    async with model:
+        model.refresh()
+    return model.describe()["name"]
 
 
 @pytest.fixture(autouse=True)
@@ -113,6 +121,79 @@ async def test_hand_rule_predicts_until_the_runtime_can_be_unpacked(
     assert model.describe() == {"name": "", "error": "disk full"}
     assert await predict(model)
     assert model.describe() == {"name": "pretrained", "error": ""}
+
+
+async def test_new_selection_is_loaded_after_a_model_has_failed(tmp_path: Path) -> None:
+    store, model = ModelStore(tmp_path), ActiveModel(ModelStore(tmp_path))
+    store.activate(store.add(fill_weights(1e30)))
+    assert not await predict(model)
+    store.activate(name := store.add(make_model("a")))
+    assert await predict(model)
+    assert model.describe() == {"name": name[:12], "error": ""}
+
+
+async def test_selection_is_read_at_the_first_candidate_and_then_at_intervals(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(active_model, "time", clock)
+    monkeypatch.setattr(active_model, "CHECK_S", 10)
+    store, model = ModelStore(tmp_path), ActiveModel(ModelStore(tmp_path))
+    first, second = store.add(make_model("a")), store.add(make_model("b"))
+    assert await refresh(model) == "pretrained"
+    store.activate(first)
+    assert await refresh(model) == "pretrained"
+    assert await predict(model)
+    store.activate(second)
+    assert await refresh(model) == first[:12]
+    clock.monotonic = lambda: 10
+    assert await refresh(model) == second[:12]
+
+
+@pytest.mark.parametrize(
+    ("error", "is_fine_tuned"), [(MlUnavailable("disk full"), True), (ModelInvalid("bad"), False)]
+)
+async def test_load_without_a_fallback_is_tried_once_per_interval(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    error: Exception,
+    is_fine_tuned: bool,
+) -> None:
+    def fail(_: Model) -> None:
+        raise error
+
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(active_model, "time", clock)
+    monkeypatch.setattr(active_model, "OnnxModel", fail)
+    store, model = ModelStore(tmp_path), ActiveModel(ModelStore(tmp_path))
+    store.activate(store.add(make_model("a")) if is_fine_tuned else "")
+    for _ in range(2):
+        assert not await predict(model)
+    assert caplog.messages == ["cannot load the model"]
+    clock.monotonic = lambda: active_model.RETRY_S
+    await refresh(model)
+    assert caplog.messages == ["cannot load the model"] * 2
+
+
+async def test_without_the_runtime_nothing_is_loaded_or_waited_for(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(active_model, "explain_missing", lambda _: "no runtime")
+    model = ActiveModel(None)
+    assert not model.request_loading([teach(["/a", "/b"], 3).predict("/a")])
+    assert not await predict(model)
+    assert model.describe() == {"name": "", "error": "no runtime"}
+
+
+async def test_views_with_candidates_are_counted_and_those_that_the_model_has_scored() -> None:
+    model, site = ActiveModel(None), teach(["/a", "/b"], 3)
+    async with model:
+        assert model.request_loading([site.predict("/a")])
+        model.predict([site.predict("/a")])
+    assert not model.request_loading([site.predict("/a")])
+    model.predict([site.predict("/a"), teach(["/a"]).predict("/a")])
+    assert (model.views, model.model_views) == (2, 1)
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from neuro.features.learning import training_feature
 from neuro.features.learning.train import gpt_task, job_reporting, service
 from tests.features.learning.train.training_fakes import Host
 
@@ -15,6 +16,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Host:
     monkeypatch.setattr(service, "JobProcess", host.start_job)
     monkeypatch.setattr(service, "read_available_memory_bytes", lambda: host.available_bytes)
     monkeypatch.setattr(gpt_task, "explain_missing", lambda *_: None)
+    monkeypatch.setattr(training_feature, "explain_missing", lambda *_: None)
     return host
 
 

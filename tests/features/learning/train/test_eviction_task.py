@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from neuro.features.learning.train.eviction_task import EvictionTask
-from tests.features.learning.train.training_fakes import get_option
+from tests.features.learning.train.training_fakes import get_option, read_input
 
 
 class Eviction:
@@ -40,7 +40,7 @@ async def test_job_receives_the_sample_and_the_active_weights(
     args = await eviction.task.prepare(tmp_path)
     assert list(args[:4]) == ["--goal", "hits", "--capacity", "4096"]
     assert get_option(args, "--active").read_bytes() == (weights or b"")
-    assert Path(args[-1]).read_bytes() == b"requests"
+    assert read_input(args) == b"requests"
 
 
 @pytest.mark.parametrize(("is_won", "weights"), [(True, b"new"), (False, b"old")])

@@ -22,7 +22,13 @@ from neuro.features.learning.train import gpt_task
 from neuro.features.learning.train.gpt_task import PAGE_VIEWS_MIN, GptTask, find_page_views
 from neuro.features.learning.train.model_sync import ModelSync
 from neuro.features.learning.train.service import TrainingService
-from tests.features.learning.train.training_fakes import Host, MemoryCluster, Program, get_option
+from tests.features.learning.train.training_fakes import (
+    Host,
+    MemoryCluster,
+    Program,
+    get_option,
+    read_input,
+)
 from tests.support.manual_clock import ManualClock
 from tests.support.models import make_model
 from tests.support.navigation import Visitors
@@ -329,7 +335,7 @@ async def test_job_receives_the_views_that_are_not_erased_and_their_links(
     await cluster.table.put(f"{owners.ERASURES.prefix}1", erasures)
     args = await node.task.prepare(tmp_path)
     request = {"client": "01" * 8, "method": "GET", "status": 200}
-    assert list(map(json.loads, Path(args[-1]).read_text().splitlines())) == [
+    assert list(map(json.loads, read_input(args).splitlines())) == [
         request | {"ts": 100, "url": home},
         request | {"ts": 102, "url": unknown},
     ]

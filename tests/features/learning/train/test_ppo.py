@@ -88,3 +88,40 @@ def test_statistics_match_their_definitions() -> None:
         clip_fraction=0.4,
     )
     assert ppo.compute_losses(agent, batch, 0.5)[2] == pytest.approx(expected, rel=1e-4)
+
+
+def test_batch_pairs_each_step_with_its_advantage_return_and_old_probability() -> None:
+    agent, observation = ppo.ActorCritic(3, 4, 3), torch.eye(3)
+    reward = torch.tensor([1.0, 2.0, 3.0])
+    rollout = ppo.Rollout(observation, torch.arange(3), reward, torch.full((3,), -1))
+    batch = ppo.make_batch(agent, rollout)
+    steps = batch.action  # Each step has its own action.
+    log_probability = agent.actor(observation).log_softmax(-1).diagonal()
+    assert torch.equal(batch.observation, observation[steps])
+    assert torch.allclose(batch.value_target, reward[steps])
+    assert torch.allclose(batch.advantage, (reward - agent.critic(observation)[:, 0])[steps])
+    assert torch.allclose(batch.log_probability, log_probability[steps])
+    assert not batch.log_probability.requires_grad
+
+
+def test_advantage_discounts_the_rewards_of_a_limited_number_of_steps() -> None:
+    count = ppo.GAE_STEPS + 1
+    reward, following = torch.zeros(count), torch.tensor([*range(1, count), -1])
+    reward[-1] = 1
+    found = ppo.estimate_advantages(reward, torch.zeros(count), following)
+    discounts = [ppo.GAE_LAMBDA**distance for distance in range(ppo.GAE_STEPS)]
+    assert found.tolist() == pytest.approx([0, *reversed(discounts)], rel=1e-5)
+
+
+def test_actor_does_not_change_during_the_iterations_of_the_critic() -> None:
+    torch.manual_seed(0)
+    agent, observation, actions = ppo.ActorCritic(2, 4, 2), torch.eye(2), torch.tensor([0, 1])
+    rollout = ppo.Rollout(observation, actions, torch.tensor([1.0, -1.0]), torch.full((2,), -1))
+    initial, is_unchanged = agent.actor(observation), []
+    ppo.train(
+        agent,
+        lambda: [rollout],
+        ppo.Schedule(2, 0.05, 0, critic_iterations=1),
+        lambda *_: is_unchanged.append(torch.equal(agent.actor(observation), initial)),
+    )
+    assert is_unchanged == [True, False]

@@ -42,6 +42,7 @@ def write_log(file: Path, visits: int = VISITS) -> None:
     file.write_bytes(gzip.compress("".join(lines).encode()))
 
 
+@pytest.mark.slow
 def test_log_produces_an_evaluated_usable_model(tmp_path: Path) -> None:
     write_log(tmp_path / "access.log.1.gz")
     models = ("--models", tmp_path / "models")

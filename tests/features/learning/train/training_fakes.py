@@ -143,6 +143,11 @@ class FakeJob:
         pass
 
 
+def read_input(args: Sequence[str]) -> bytes:
+    """Return the content of the file that is a job's last argument."""
+    return Path(args[-1]).read_bytes()
+
+
 def get_option(args: Sequence[str], name: str) -> Path:
     """Return the path that follows an option in a job's arguments."""
     return Path(args[args.index(name) + 1])
