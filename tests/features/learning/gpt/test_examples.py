@@ -33,4 +33,5 @@ def test_label_is_the_next_view_of_the_session(following: View, label: int, is_c
     views = [*EARLIER, View(100, 9, HOME), following]
     examples = make_examples(views, {}, lambda index: index == len(EARLIER))
     assert examples.clients.tolist() == [9]
-    assert (examples.labels[0], examples.is_click[0]) == (label, is_click)
+    assert examples.labels.tolist() == [label]
+    assert examples.is_click.tolist() == [is_click]

@@ -19,9 +19,10 @@ from neuro.features.learning.counts.erasure import Erasure
 from neuro.features.learning.gpt.model_file import hash_model
 from neuro.features.learning.gpt.model_store import ModelStore
 from neuro.features.learning.train import gpt_task
+from neuro.features.learning.train.eviction_task import EvictionTask
 from neuro.features.learning.train.gpt_task import PAGE_VIEWS_MIN, GptTask, find_page_views
 from neuro.features.learning.train.model_sync import ModelSync
-from neuro.features.learning.train.service import TrainingService
+from neuro.features.learning.train.service import TaskStatus, TrainingService
 from tests.features.learning.train.training_fakes import (
     Host,
     MemoryCluster,
@@ -60,6 +61,16 @@ async def poll(count: int = 3) -> None:
     await asyncio.sleep(count * gpt_task.POLL_S + 0.01)
 
 
+class IdleTask(EvictionTask):
+    """Another task of the node, whose state the trainer must not publish."""
+
+    def __init__(self) -> None:
+        pass
+
+    def status(self) -> TaskStatus:
+        return TaskStatus(0, 1, is_active=True)
+
+
 class Node:
     """The training services of one node. Its jobs start only at `training.run_due_jobs`."""
 
@@ -76,10 +87,11 @@ class Node:
             model=SimpleNamespace(describe=lambda: {"error": self.load_error}),
         )
         self.task = GptTask(self.training, predictor, self.models, plane)
+        self.training.register(IdleTask())
         self.training.register(self.task)
 
     def describe(self) -> str:
-        return "{state}: {detail}".format_map(self.training.describe()[0])
+        return "{state}: {detail}".format_map(self.training.describe()[-1])
 
 
 class Cluster(MemoryCluster):
@@ -122,9 +134,12 @@ class Cluster(MemoryCluster):
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, host: Host) -> AsyncIterator[Cluster]:
+async def cluster(
+    tmp_path: Path, host: Host, caplog: pytest.LogCaptureFixture
+) -> AsyncIterator[Cluster]:
     async with contextlib.AsyncExitStack() as running:
         yield Cluster(tmp_path, running)
+    assert not any(record.exc_info for record in caplog.get_records("call")), "a loop has crashed"
 
 
 async def test_nothing_is_written_until_there_are_enough_page_views(cluster: Cluster) -> None:

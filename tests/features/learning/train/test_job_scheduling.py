@@ -21,7 +21,8 @@ from tests.support.manual_clock import ManualClock
 pytestmark = pytest.mark.virtual_time
 
 READY = TaskStatus(5, 5, is_active=False)
-WINS, LOSES = {"wins": True}, {"wins": False}
+WINS: dict[str, Any] = {"wins": True}
+LOSES: dict[str, Any] = {"wins": False}
 
 
 class Task:
@@ -79,7 +80,7 @@ def node(tmp_path: Path, host: Host) -> Node:
 
 async def test_backoff_grows_to_its_limit_and_a_win_resets_it(node: Node) -> None:
     setbacks = [(LOSES, wait_s) for wait_s in service.BACKOFF_S]
-    failure = {"error": "crashed"}
+    failure: dict[str, Any] = {"error": "crashed"}
     for result, wait_s in [
         *setbacks,
         (failure, service.BACKOFF_S[-1]),

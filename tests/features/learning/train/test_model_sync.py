@@ -33,7 +33,7 @@ from tests.support.models import make_model
 pytestmark = pytest.mark.virtual_time
 
 OLD, NEW = make_model("old"), make_model("new")
-CATALOG, PARTS = "models/catalog/", "models/part/"
+CATALOG, PARTS, IN_USE = "models/catalog/", "models/part/", "models/in-use"
 
 
 @pytest.fixture
@@ -72,6 +72,8 @@ async def test_node_follows_each_activation_at_once(
     uploader: ModelSync, follower: ModelSync, store: ModelStore
 ) -> None:
     async with follower:
+        await settle()
+        assert (await follower.describe())["error"] == ""
         old = await uploader.add(OLD, should_activate=True)
         new = await uploader.add(NEW, should_activate=False)
         await settle()
@@ -134,7 +136,7 @@ async def test_model_is_listed_then_stored_then_activated_once(
 ) -> None:
     await uploader.add(OLD, should_activate=True)
     await uploader.activate(hash_model(OLD))
-    assert table.written == [CATALOG + hash_model(OLD), *table.items(PARTS), "models/in-use"]
+    assert table.written == [CATALOG + hash_model(OLD), *table.items(PARTS), IN_USE]
 
 
 async def test_lost_model_is_uploaded_again_at_most_once_per_interval(
@@ -154,7 +156,7 @@ async def test_lost_model_is_uploaded_again_at_most_once_per_interval(
         await settle()
         assert (await uploader.describe())["error"] == "no quorum"
         table.write_error = None
-        await table.put("models/training", b"[]")  # Any change wakes the node.
+        await table.put(IN_USE, table.get(IN_USE))  # This wakes the node.
         await settle()
         assert table.items(PARTS) == {}
         await asyncio.sleep(CHECK_INTERVAL_S)
