@@ -67,6 +67,7 @@ def test_learned_policy_takes_effect_while_it_is_better() -> None:
     run(learner, 2_000)
     status = learner.status()
     assert (status.policy, status.updates) == ("learned", 2_000 // 64)
+    assert status.learned_samples > 1_000
     assert status.learned.reward >= status.chosen.reward - 2 > 300 > status.baseline.reward
     assert learner.decide((2, 0), 0, 2, baseline_acts=False).acts
     assert not learner.decide((-2, 0), 0, 2, baseline_acts=True).acts

@@ -35,3 +35,7 @@ def test_label_is_the_next_view_of_the_session(following: View, label: int, is_c
     assert examples.clients.tolist() == [9]
     assert examples.labels.tolist() == [label]
     assert examples.is_click.tolist() == [is_click]
+
+
+def test_view_without_a_candidate_is_no_example() -> None:
+    assert len(make_examples([View(0, 1, HOME)], {}).labels) == 0
