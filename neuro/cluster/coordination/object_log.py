@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import TYPE_CHECKING
 
 from neuro.cluster.coordination.command_batcher import CommandBatcher
@@ -68,16 +67,18 @@ class ObjectLog(Service):
         Raises the errors of `commit`.
         """
         await self.commit(message)
-        if (decision := self.table.find_decision(version)) is None:
+        decision = self.table.find_decision(version)
+        if decision is None:
             raise OutcomeUnknown("the outcome of the write is no longer recorded")
         return decision
 
     async def try_commit(self, messages: Iterable[bytes]) -> bool:
         """Commit messages together, and return whether all are confirmed."""
-        with contextlib.suppress(NeuroCacheError):
+        try:
             await asyncio.gather(*map(self.commit, messages))
-            return True
-        return False
+        except NeuroCacheError:
+            return False
+        return True
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with self._batcher:

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
+    from neuro.cluster.metadata.object_table import ObjectRecord
     from neuro.raft import Change
 
 WAIT_S: Final = 2.0
@@ -63,10 +64,12 @@ async def guard_removals(
     plane: ClusterControlPlane, changes: Sequence[Change]
 ) -> AsyncIterator[None]:
     """Move the uploads of the running members that the block removes. Raises `UploadsMoving`."""
-    live = _list_live(plane)
-    removed = live.intersection(each.node for each in changes if each.kind is ChangeKind.REMOVE)
-    for node in removed if len(plane.objects.table) and len(plane.cache_nodes) > 1 else ():
-        await move_uploads(plane, node)
+    named = [change.node for change in changes if change.kind is ChangeKind.REMOVE]
+    removed = _list_live(plane).intersection(named)
+    has_uploads = len(plane.objects.table) > 0
+    if has_uploads and len(plane.cache_nodes) > 1:
+        for node in removed:
+            await move_uploads(plane, node)
     try:
         yield
     except InvalidChange:
@@ -81,15 +84,25 @@ def _list_live(plane: ClusterControlPlane) -> set[int]:
 
 async def _count_dependent(plane: ClusterControlPlane, node: int) -> int:
     """Count the objects of a node that have too few copies on the running nodes that stay."""
-    table, count, now_s = plane.objects.table, 0, time.time()
+    table = plane.objects.table
+    now_s = time.time()
     staying = _list_live(plane).intersection(plane.cache_nodes) - table.leaving - {node}
     keys = table.list_keys()
+    count = 0
     for at in range(0, len(keys), KEYS_PER_STEP):
-        for record in map(table.get, keys[at : at + KEYS_PER_STEP]):
-            if record is not None and node in record.holders and record.expires_at > now_s:
-                needed = min(record.copies, max(1, len(staying)))
-                count += len(staying.intersection(record.holders)) < needed
+        for key in keys[at : at + KEYS_PER_STEP]:
+            record = table.get(key)
+            if record is None or record.expires_at <= now_s:
+                continue
+            if node in record.holders and not _has_enough_copies(record, staying):
+                count += 1
         if count >= COUNT_MAX:
             break
         await asyncio.sleep(0)
     return count
+
+
+def _has_enough_copies(record: ObjectRecord, staying: set[int]) -> bool:
+    """Whether the nodes in `staying` have all copies that they can hold, and at least one."""
+    possible = max(1, len(staying))
+    return len(staying.intersection(record.holders)) >= min(record.copies, possible)

@@ -79,7 +79,9 @@ class Preconditions(NamedTuple):
         def includes(tags: Sequence[bytes]) -> bool:
             return etag is not None and (b"*" in tags or etag in tags)
 
-        return (self.match is None or includes(self.match)) and not includes(self.none_match or ())
+        if self.match is not None and not includes(self.match):
+            return False
+        return self.none_match is None or not includes(self.none_match)
 
 
 class Decision(NamedTuple):
@@ -166,7 +168,8 @@ class ObjectTable:
         count = self.last_sequence - after
         if not 0 <= count <= len(self._decisions):
             return None
-        return list(islice(reversed(self._decisions), count))[::-1]
+        newest_first = list(islice(reversed(self._decisions), count))
+        return newest_first[::-1]
 
     # ------------------------------------------------------------- commands
 
@@ -191,7 +194,10 @@ class ObjectTable:
                 case (_Kind.IMPORTED, int(node)):
                     self.imported.add(node)
                 case (_Kind.LEAVING, int(node), bool(is_leaving)):
-                    self.leaving = self.leaving | {node} if is_leaving else self.leaving - {node}
+                    if is_leaving:
+                        self.leaving = self.leaving | {node}
+                    else:
+                        self.leaving = self.leaving - {node}
                 case _:
                     raise ValueError("malformed command: unknown object message")
 
@@ -232,10 +238,15 @@ class ObjectTable:
         if record is None or record.version != version or node not in record.holders:
             return
         holders = tuple(each for each in record.holders if each != node)
-        self.loss_count += not is_evicted
-        copies = min(record.copies, len(holders)) if is_evicted else record.copies
-        self._put(key, record._replace(holders=holders, copies=copies) if holders else None)
-        if not holders:
+        copies = record.copies
+        if is_evicted:
+            copies = min(copies, len(holders))
+        else:
+            self.loss_count += 1
+        if holders:
+            self._put(key, record._replace(holders=holders, copies=copies))
+        else:
+            self._put(key, None)
             self._decide(b"", key, WriteOutcome.DELETED)
 
     def _put(self, key: bytes, record: ObjectRecord | None) -> None:
@@ -273,9 +284,8 @@ class ObjectTable:
             [_Section.HEAD, [self.last_sequence, sorted(self.imported), *sorted(self.leaving)]]
         )
         decisions = _pack_chunks(_Section.DECISIONS, list(self._decisions))
-        return chain(
-            [head], decisions, _pack_chunks(_Section.RECORDS, self._records.copy().items())
-        )
+        records = _pack_chunks(_Section.RECORDS, self._records.copy().items())
+        return chain([head], decisions, records)
 
     def load(self, chunk: bytes) -> None:
         """Add the next chunk of a snapshot to a table that was empty.
@@ -286,7 +296,8 @@ class ObjectTable:
         section, items = msgpack.unpackb(chunk, use_list=False)
         match _Section(section):
             case _Section.HEAD:
-                self.last_sequence, self.imported = int(items[0]), set(items[1])
+                self.last_sequence = int(items[0])
+                self.imported = set(items[1])
                 self.leaving = frozenset(items[2:])
             case _Section.DECISIONS:
                 for decision in items:
@@ -297,13 +308,15 @@ class ObjectTable:
 
 
 def _pack_chunks(section: _Section, items: Iterable[Sequence[object]]) -> Iterator[bytes]:
-    chunk, size_bytes = [], 0
+    chunk = []
+    size_bytes = 0
     for item in items:
         chunk.append(item)
         size_bytes += sum(len(part) for part in item if isinstance(part, bytes))
         if size_bytes >= CHUNK_BYTES:
             yield _pack([section, chunk])
-            chunk, size_bytes = [], 0
+            chunk = []
+            size_bytes = 0
     if chunk:
         yield _pack([section, chunk])
 

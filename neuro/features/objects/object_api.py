@@ -161,7 +161,7 @@ class ObjectApi:
             self._send_text(
                 exchange, 405, "Method not allowed: use GET, HEAD, PUT or DELETE", (b"Allow", ALLOW)
             )
-        elif self._may_write(exchange):
+        elif self._authorize_write(exchange):
             if b"if-unmodified-since" in exchange.headers and b"if-match" not in exchange.headers:
                 self._send_text(exchange, 400, "If-Unmodified-Since is not supported: use If-Match")
             elif method == b"PUT":
@@ -255,8 +255,8 @@ class ObjectApi:
 
     # -------------------------------------------------------------- writing
 
-    def _may_write(self, exchange: ClientExchange) -> bool:
-        """Whether the client may write. If not, an error response has been sent.
+    def _authorize_write(self, exchange: ClientExchange) -> bool:
+        """Return True if the client may write. Otherwise send an error response.
 
         Source: docs/development/decisions/0021.
         """

@@ -210,9 +210,12 @@ class ObjectCluster(Service):
             record = self.find_record(key)
             return conditions.hold(None if record is None else record.etag)
 
+        if hold():
+            return False
         # A committed message shows that the local table has every earlier write.
         barrier = object_table.pack_cancel(make_version())
-        return not hold() and await self._log.try_commit([barrier]) and not hold()
+        is_table_current = await self._log.try_commit([barrier])
+        return is_table_current and not hold()
 
     async def put(
         self, key: bytes, record: ObjectRecord, fill: Fill, conditions: Preconditions
@@ -225,7 +228,8 @@ class ObjectCluster(Service):
         version, own = record.version, self._log.node
         if not self.replica.stage(key, version, fill):
             raise ObjectUnavailable("Nothing was changed: this node is stopping")
-        needed, holders = min(self._copies, len(self._log.cache_nodes)), []
+        needed = min(self._copies, len(self._log.cache_nodes))
+        holders = []
         try:
             holders = await self._add_holders(key, version, [own], needed)
         finally:
@@ -313,7 +317,8 @@ class ObjectCluster(Service):
 
         if len({*holders} - self._log.table.leaving) >= needed or not is_current():
             return
-        if len(await self._add_holders(key, version, holders, needed)) < needed and is_current():
+        holders = await self._add_holders(key, version, holders, needed)
+        if len(holders) < needed and is_current():
             raise ObjectUnavailable(
                 f"The write has taken effect, but fewer than {needed} nodes have the object"
             )
@@ -326,7 +331,9 @@ class ObjectCluster(Service):
         Leaving and unreachable nodes are used only if the others are too few. Copies that are
         all on leaving nodes count as none.
         """
-        holders, leaving, tried = list(holders), self._log.table.leaving, set(holders)
+        holders = list(holders)
+        tried = set(holders)
+        leaving = self._log.table.leaving
         avoided = leaving | self.reachability.unreachable
         target = _format_target(STORE_PATH, key, version)
         postpone = partial(self.replica.postpone_cancellation, version)
@@ -398,7 +405,8 @@ class ObjectCluster(Service):
             except (UpstreamError, SlabError) as error:
                 _log.info("cannot copy an object", extra={"peer": node, "reason": str(error)})
                 return False
-        if not (self.replica.stage if is_staged else self.replica.publish)(key, version, fill):
+        end_fill = self.replica.stage if is_staged else self.replica.publish
+        if not end_fill(key, version, fill):
             return False
         record, own = self._log.table.get(key), self._log.node
         if record is not None and record.version == version and own not in record.holders:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cluster.metadata.object_table import pack_add_holder, pack_drop_holder, pack_leaving
@@ -21,7 +22,7 @@ from neuro.features.objects.object_replica import KEYS_PER_STEP
 from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
     from neuro.cluster.coordination.object_log import ObjectLog
     from neuro.cluster.metadata.object_table import ObjectRecord
@@ -52,6 +53,19 @@ class _Situation(NamedTuple):
     loss_count: int
 
 
+@dataclass(slots=True)
+class _Findings:
+    """What the comparison of some records has found."""
+
+    corrections: list[bytes] = field(default_factory=list)
+    """The messages that correct their holders."""
+    wanted: list[tuple[bytes, ObjectRecord]] = field(default_factory=list)
+    """The objects that this node must copy."""
+    underreplicated_count: int = 0
+    has_missing_copies: bool = False
+    """Whether this or another node must copy an object."""
+
+
 class ObjectRepair:
     """Background service of one node. `run` it until canceled."""
 
@@ -78,23 +92,33 @@ class ObjectRepair:
 
     async def run(self) -> None:
         """Compare the records whenever that is due."""
-        due_s, own = 0.0, self._log.node
+        own = self._log.node
+        due_s = 0.0
         await self._log.wait_current()
         has_returned = own in self._log.table.leaving
         while True:
             await sleep_until_tick(POLL_S)
+            self._record_leases()
             situation = self._observe()
             is_due = time.monotonic() >= due_s or situation != self._compared_with
             if is_due and self._replica.is_checked and self._replica.is_imported:
                 pause_s = await self._compare_all(situation)
-                due_s, self._compared_with = time.monotonic() + pause_s, situation
+                due_s = time.monotonic() + pause_s
+                self._compared_with = situation
             if has_returned and self._are_entries_correct:
-                has_returned = not await self._log.try_commit([pack_leaving(own, is_leaving=False)])
+                is_unmarked = await self._log.try_commit([pack_leaving(own, is_leaving=False)])
+                has_returned = not is_unmarked
+
+    def _list_live(self) -> frozenset[int]:
+        return frozenset((self._log.node, *self._peers.list_members()))
+
+    def _record_leases(self) -> None:
+        self._seen_s.update(dict.fromkeys(self._list_live(), time.monotonic()))
 
     def _observe(self) -> _Situation:
-        members, table = self._log.cache_nodes, self._log.table
-        live = frozenset((self._log.node, *self._peers.list_members()))
-        self._seen_s.update(dict.fromkeys(live, time.monotonic()))
+        members = self._log.cache_nodes
+        table = self._log.table
+        live = self._list_live()
         lost = self._find_lost(members, live)
         return _Situation(
             members, live.intersection(members), lost, table.leaving, table.loss_count
@@ -102,54 +126,81 @@ class ObjectRepair:
 
     def _find_lost(self, nodes: Iterable[int], live: Collection[int]) -> frozenset[int]:
         before_s = time.monotonic() - DOWN_S_MIN
+        down = (node for node in nodes if node not in live)
         return frozenset(
-            n for n in nodes if n not in live and self._seen_s.get(n, self._started_s) < before_s
+            node for node in down if self._seen_s.get(node, self._started_s) < before_s
         )
 
     async def _compare_all(self, situation: _Situation) -> float:
         """Correct all records, and return the seconds until that is due again."""
-        previous_count, self._eviction_count = self._eviction_count, self._count_evictions()
-        keys, busy_s, is_settled = self._log.table.list_keys(), 0.0, True
+        previous_eviction_count = self._eviction_count
+        self._eviction_count = self._count_evictions()
+        keys = self._log.table.list_keys()
+        busy_s = 0.0
+        is_settled = True
+        are_entries_correct = True
+        underreplicated_count = 0
         results: list[bool] = []
-        live, short_count, are_correct = situation.live, 0, True
-        staying = live - situation.leaving
         for at in range(0, len(keys), KEYS_PER_STEP):
-            started_s, table = time.thread_time(), self._log.table
-            step = keys[at : at + KEYS_PER_STEP]
-            records = [(key, record) for key in step if (record := table.get(key)) is not None]
-            holders = {node for _, record in records for node in record.holders}
-            lost = self._find_lost(holders, live)
-            removed = lost.difference(self._log.cache_nodes) if lost else lost
+            started_s = time.thread_time()
             # What is missing at the first comparison was lost while the node was down.
-            has_evicted = previous_count not in (None, self._count_evictions())
-            messages = [
-                message
-                for key, record in records
-                for message in self._correct_holders(key, record, removed, has_evicted=has_evicted)
-            ]
-            wanted, uncounted = [], lost | situation.leaving
-            for key, record in records:
-                live_count = len(live.intersection(record.holders))
-                is_short = live_count < min(record.copies, len(situation.members))
-                missing = _count_missing(record, staying, uncounted) if live_count else 0
-                if (is_short or missing) and self._cluster.find_record(key) is not None:
-                    short_count += is_short
-                    is_settled &= not missing
-                    if missing and self._is_chosen(
-                        key, staying.difference(record.holders), missing
-                    ):
-                        wanted.append((key, record))
-            is_settled &= not messages
+            has_evicted = previous_eviction_count not in (None, self._count_evictions())
+            step = keys[at : at + KEYS_PER_STEP]
+            findings = self._compare(step, situation, has_evicted=has_evicted)
             busy_s += time.thread_time() - started_s
-            self.underreplicated_count = max(self.underreplicated_count, short_count)
-            are_correct &= await self._log.try_commit(messages)
-            results += await self._restore(iter(wanted))
+            if findings.corrections or findings.has_missing_copies:
+                is_settled = False
+            underreplicated_count += findings.underreplicated_count
+            self.underreplicated_count = max(self.underreplicated_count, underreplicated_count)
+            if not await self._log.try_commit(findings.corrections):
+                are_entries_correct = False
+            results += await self._restore(iter(findings.wanted))
             await asyncio.sleep(0)
-        self.underreplicated_count, self._are_entries_correct = short_count, are_correct
+        self.underreplicated_count = underreplicated_count
+        self._are_entries_correct = are_entries_correct
         if results:
-            counts = {"restored": sum(results), "failed": results.count(False)}
+            counts = {"restored": results.count(True), "failed": results.count(False)}
             _log.warning("objects had too few copies", extra=counts)
         return busy_s * (PAUSE_FACTOR if is_settled else UNSETTLED_PAUSE_FACTOR)
+
+    def _compare(
+        self, keys: Sequence[bytes], situation: _Situation, *, has_evicted: bool
+    ) -> _Findings:
+        """Compare the records of some keys with this node's cache and with the running nodes."""
+        records = self._read_records(keys)
+        holders = {node for record in records.values() for node in record.holders}
+        lost = self._find_lost(holders, situation.live)
+        removed = lost.difference(self._log.cache_nodes)
+        staying = situation.live - situation.leaving
+        uncounted = lost | situation.leaving
+        findings = _Findings()
+        for key, record in records.items():
+            findings.corrections += self._correct_holders(
+                key, record, removed, has_evicted=has_evicted
+            )
+            live_count = len(situation.live.intersection(record.holders))
+            is_underreplicated = live_count < min(record.copies, len(situation.members))
+            missing = _count_missing(record, staying, uncounted) if live_count else 0
+            if not is_underreplicated and not missing:
+                continue
+            if self._cluster.find_record(key) is None:  # The object has expired.
+                continue
+            if is_underreplicated:
+                findings.underreplicated_count += 1
+            if missing:
+                findings.has_missing_copies = True
+                if self._is_chosen(key, staying.difference(record.holders), missing):
+                    findings.wanted.append((key, record))
+        return findings
+
+    def _read_records(self, keys: Iterable[bytes]) -> dict[bytes, ObjectRecord]:
+        """Return the records of those keys that still have one."""
+        table = self._log.table
+        records = {}
+        for key in keys:
+            if (record := table.get(key)) is not None:
+                records[key] = record
+        return records
 
     def _count_evictions(self) -> int:
         return self._store.stats()["evictions"]
@@ -158,7 +209,8 @@ class ObjectRepair:
         self, key: bytes, record: ObjectRecord, removed: Collection[int], *, has_evicted: bool
     ) -> Iterator[bytes]:
         """Yield the messages that correct this node's entry, and drop nodes that have left."""
-        own, version = self._log.node, record.version
+        own = self._log.node
+        version = record.version
         is_expired = self._cluster.find_record(key) is None
         has_copy = not is_expired and self._replica.has_version(key, version)
         if has_copy and own not in record.holders:
@@ -188,7 +240,9 @@ def _count_missing(
     record: ObjectRecord, staying: Collection[int], uncounted: Collection[int]
 ) -> int:
     """Return how many copies of an object the nodes in `staying` can and should add."""
-    missing = record.copies - sum(node not in uncounted for node in record.holders)
+    counted = [node for node in record.holders if node not in uncounted]
+    missing = record.copies - len(counted)
     if missing <= 0:
         return 0
-    return min(missing, len(staying) - sum(node in staying for node in record.holders))
+    staying_holders = [node for node in record.holders if node in staying]
+    return min(missing, len(staying) - len(staying_holders))
