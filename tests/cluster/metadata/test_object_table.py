@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.cluster.metadata import Op, limits, make_command, object_table
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
-from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions, WriteOutcome
+from neuro.cluster.metadata.object_table import (
+    ObjectRecord,
+    ObjectTable,
+    Preconditions,
+    WriteOutcome,
+)
 from neuro.engine.cache.purge_rule import Purge, parse_selector
 
 KEY = b"cache:/cache/a"
@@ -107,3 +115,122 @@ def test_leaving_nodes_survive_a_snapshot() -> None:
     assert apply(state, *messages)
     restored.restore(state.snapshot())
     assert restored.metadata.objects.leaving == {3}
+
+
+def make_table(*messages: bytes) -> ObjectTable:
+    table = ObjectTable()
+    table.apply(b"".join(messages))
+    return table
+
+
+def delete(version: bytes, conditions: Preconditions = ALWAYS) -> bytes:
+    return object_table.pack_write(KEY, version, None, conditions, 0)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "etag", "holds"),
+    [
+        (ALWAYS, None, True),
+        (Preconditions([b"*"]), None, False),
+        (Preconditions([b"*"]), b"a", True),
+        (Preconditions([b"b", b"a"]), b"a", True),
+        (Preconditions([b"b"]), b"a", False),
+        (Preconditions([]), b"a", False),
+        (Preconditions(None, [b"*"]), None, True),
+        (Preconditions(None, [b"b"]), b"a", True),
+        (Preconditions([b"a"], [b"a"]), b"a", False),
+    ],
+)
+def test_both_preconditions_must_hold(
+    conditions: Preconditions, etag: bytes | None, holds: bool
+) -> None:
+    assert conditions.hold(etag) == holds
+
+
+def test_decision_has_a_key_only_if_copies_may_be_outdated() -> None:
+    table = make_table(
+        put(b"1"), delete(b"2", Preconditions([b"x"])), delete(b"3"), object_table.pack_cancel(b"4")
+    )
+    assert table.list_decisions(0) == [
+        (1, b"1", KEY, WriteOutcome.CREATED),
+        (2, b"2", b"", WriteOutcome.PRECONDITION_FAILED),
+        (3, b"3", KEY, WriteOutcome.DELETED),
+        (4, b"4", b"", WriteOutcome.CANCELED),
+    ]
+    assert (table.get(KEY), table.key_bytes) == (None, 0)
+    assert (table.list_decisions(4), table.list_decisions(5)) == ([], None)
+
+
+def test_holder_is_added_once_and_only_to_its_version() -> None:
+    add = partial(object_table.pack_add_holder, KEY)
+    table = make_table(put(b"1"), add(b"1", 3), add(b"1", 3), add(b"other", 4))
+    assert table.get(KEY) == (b"1", b'"1"', 1, 100, 2, (1, 2, 3))
+
+
+def test_only_the_loss_of_a_listed_copy_is_counted() -> None:
+    drop = partial(object_table.pack_drop_holder, KEY, b"1")
+    table = make_table(drop(1, is_evicted=False), put(b"1"), drop(3, is_evicted=False))
+    table.apply(drop(1, is_evicted=True))
+    assert table.loss_count == 0
+    table.apply(drop(2, is_evicted=False))
+    assert table.loss_count == 1
+    assert table.list_decisions(1) == [(2, b"", KEY, WriteOutcome.DELETED)]
+    assert table.find_decision(b"") is None
+
+
+def test_bytes_of_all_keys_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "OBJECT_KEY_BYTES_MAX", 4)
+    keys = [b"aa", b"aa", b"bbb", b"cc"]
+    table = make_table(*(put(b"%d" % at, key=key) for at, key in enumerate(keys)))
+    assert (table.list_keys(), table.key_bytes) == ([b"aa", b"cc"], 4)
+
+
+@pytest.mark.parametrize(
+    ("limit", "value"), [("DECISION_COUNT_MAX", 2), ("DECISION_BYTES_MAX", 2 * len(KEY))]
+)
+def test_oldest_decisions_are_forgotten(
+    monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(limits, limit, value)
+    table = make_table(put(b"1"), put(b"2"), put(b"3"))
+    assert (table.find_decision(b"1"), table.list_decisions(0)) == (None, None)
+    assert [decision.version for decision in table.list_decisions(1) or ()] == [b"2", b"3"]
+
+
+@pytest.mark.parametrize(
+    ("message", "chunk_count"),
+    [
+        (b"", 0),
+        (object_table.pack_imported(1), 1),
+        (object_table.pack_cancel(b"1"), 2),
+        (put(b"1") + put(b"2", key=b"other"), 3),
+    ],
+    ids=["unused", "imported", "decision", "records"],
+)
+def test_snapshot_has_one_chunk_for_each_part_in_use(message: bytes, chunk_count: int) -> None:
+    table = make_table(message)
+    chunks = list(table.freeze())
+    assert len(chunks) == chunk_count
+    restored = ObjectTable()
+    for chunk in chunks:
+        restored.load(chunk)
+    assert restored.imported == table.imported
+    assert restored.list_decisions(0) == table.list_decisions(0)
+    assert restored.get(KEY) == table.get(KEY)
+
+
+def test_snapshot_does_not_include_later_writes() -> None:
+    table = make_table(put(b"1"))
+    chunks = table.freeze()
+    table.apply(put(b"2"))
+    assert list(chunks) == list(make_table(put(b"1")).freeze())
+
+
+@pytest.mark.parametrize(
+    ("holders", "conditions"),
+    [((), ALWAYS), ((1, "2"), ALWAYS), ((1,), (1, None)), ((1,), (None, b"*"))],
+)
+def test_malformed_write_is_rejected(holders: Any, conditions: Any) -> None:
+    record = ObjectRecord(b"1", b"etag", 1, 100, 2, holders)
+    with pytest.raises(ValueError, match="malformed command"):
+        make_table(object_table.pack_write(KEY, b"1", record, conditions, 0))
