@@ -615,7 +615,7 @@ class Upload:
                 )
             for each in hashes.values():
                 each.update(data)
-            if self._spool_fill is None and self.length <= MEMORY_BYTES_MAX:
+            if self.length <= MEMORY_BYTES_MAX:
                 self._memory += data
                 continue
             if self._spool_fill is None:
