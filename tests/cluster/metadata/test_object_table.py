@@ -234,3 +234,10 @@ def test_malformed_write_is_rejected(holders: Any, conditions: Any) -> None:
     record = ObjectRecord(b"1", b"etag", 1, 100, 2, holders)
     with pytest.raises(ValueError, match="malformed command"):
         make_table(object_table.pack_write(KEY, b"1", record, conditions, 0))
+
+
+def test_chunk_ends_once_it_has_reached_its_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(object_table, "CHUNK_BYTES", 2)
+    table = make_table(*map(object_table.pack_cancel, [b"1", b"2", b"3"]))
+    _head, *chunks = table.freeze()
+    assert len(chunks) == 2

@@ -89,7 +89,12 @@ class FaultyStore(ObjectStore):
         self.is_full = False
         self.is_scanning = False
         self.sync_error: OSError | None = None
+        self.has_deleted = asyncio.Event()
         self._eviction_count = 0
+
+    def delete(self, key: bytes) -> bool:
+        self.has_deleted.set()
+        return super().delete(key)
 
     def evict(self, key: bytes) -> None:
         assert self.delete(key)
@@ -321,6 +326,7 @@ class Node:
         node: int,
         *,
         has_cluster: bool = True,
+        has_peer_port: bool = True,
         leaves_on_shutdown: bool = False,
         **api_settings: Any,
     ) -> None:
@@ -344,7 +350,7 @@ class Node:
         self.control = SimpleNamespace(plane=self.log, status=None, find_faults=self.faults.copy)
         edge: Any = SimpleNamespace(
             store=self.store,
-            peers=self.peers if has_cluster else None,
+            peers=self.peers if has_peer_port else None,
             settings=self.settings,
             engine=SimpleNamespace(control=self._set_control),
             clock=cluster.clock,
@@ -354,6 +360,14 @@ class Node:
         self.feature = ObjectFeature(edge, control, leaves_on_shutdown=leaves_on_shutdown)
         self.services = contextlib.AsyncExitStack()
         self.tasks: list[asyncio.Task[None]] = []
+
+    def fail_reads(self) -> None:
+        """Respond to all further requests for objects with 500, as a failed handler does."""
+
+        async def fail(exchange: ClientExchange) -> None:
+            exchange.send_bytes(500, Headers(), b"", outcome=0)
+
+        self.handle = fail
 
     def _register(self, _name: str, handle: Callable[[ClientExchange], Awaitable[None]]) -> None:
         self.handle = handle

@@ -53,7 +53,9 @@ async def test_holder_and_missing_object_need_no_peer(cluster: MemoryCluster) ->
     assert cluster.requests == []
 
 
-@pytest.mark.parametrize("fault", ["stopped", "blocked", "starting", "evicted", "corrupt"])
+@pytest.mark.parametrize(
+    "fault", ["stopped", "blocked", "starting", "evicted", "corrupt", "failing"]
+)
 async def test_read_falls_back_to_the_next_holder(cluster: MemoryCluster, fault: str) -> None:
     await cluster[1].upload(b"body")
     match fault:
@@ -67,6 +69,8 @@ async def test_read_falls_back_to_the_next_holder(cluster: MemoryCluster, fault:
             cluster[1].store.evict(KEY)
         case "corrupt":
             cluster[1].store.transfers.is_corrupt = True
+        case "failing":
+            cluster[1].fail_reads()
     response = await cluster[3].get()
     assert (response.status, response.body) == (200, b"body")
 
@@ -113,6 +117,31 @@ async def test_holder_that_is_still_scanning_its_disk_does_not_report_its_copy_a
     cluster[1].store.evict(KEY)
     cluster[2].store.evict(KEY)
     assert (await cluster[reader].get()).status == status
+
+
+async def test_scanning_node_reports_a_key_without_a_record_as_missing_to_its_peer(
+    cluster: MemoryCluster,
+) -> None:
+    cluster[1].store.is_scanning = True
+    await cluster.restart(1)
+    response = await cluster[2].peers.request(1, "object", PATH)
+    assert response is not None
+    with response:
+        assert response.status == 404
+
+
+async def test_reads_of_clients_and_peers_count_for_the_eviction_policy(
+    cluster: MemoryCluster,
+) -> None:
+    def count_accesses() -> int:
+        (count,) = (stored.pinned.usage()["access_count"] for stored in cluster[1].store.scan())
+        return count
+
+    await cluster[1].upload(b"body")
+    initial_count = count_accesses()
+    await cluster[1].get()
+    await cluster[3].get()
+    assert count_accesses() == initial_count + 2
 
 
 async def test_node_that_has_lost_contact_serves_its_copies_but_no_404(

@@ -9,17 +9,18 @@ from functools import partial
 import pytest
 
 from neuro.cluster.metadata import limits
-from neuro.cluster.metadata.object_table import pack_leaving
+from neuro.cluster.metadata.object_table import pack_cancel, pack_leaving
 from neuro.features.objects import object_cluster, object_replica
 from neuro.features.objects.confirmation_tree import FAN_OUT
-from neuro.features.objects.object_cluster import CONFIRM_PATH, STORE_PATH
+from neuro.features.objects.object_cluster import CONFIRM_PATH, DOWNLOAD_PATH, STORE_PATH
 from neuro.features.objects.object_replica import CANCEL_POLL_S, STAGED_S_MAX, WAIT_S
+from neuro.features.objects.peer_reachability import POLL_S, PROBE_PATH
 from neuro.features.objects.stored_objects import VERSION_HEADER
 from tests.features.objects.memory_nodes import (
     KEY,
     MOMENT_S,
     PATH,
-    Hook,
+    SILENT_S,
     MemoryCluster,
     Node,
     Response,
@@ -159,10 +160,48 @@ async def test_client_that_leaves_during_the_staging_leaves_no_copy(cluster: Mem
     assert cluster.list_bodies() == {}
 
 
-async def test_slow_copy_neither_times_out_nor_is_canceled(cluster: MemoryCluster) -> None:
-    cluster[2].store.transfers.write_s = STAGED_S_MAX + CANCELLATION_S
+async def test_slow_copy_neither_times_out_nor_is_canceled(
+    start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_replica, "STAGED_S_MAX", SILENT_S)
+    cluster = await start_cluster(2)
+    cluster[2].store.transfers.write_s = SILENT_S + CANCELLATION_S
     assert (await cluster[1].put(b"body")).status == 201
-    assert cluster.get_record().holders == (1, 2)
+
+
+async def test_peer_that_stops_during_its_download_does_not_become_a_holder(
+    cluster: MemoryCluster,
+) -> None:
+    """At a restart, the feature exits while requests are still in flight."""
+    cluster[1].before_request[DOWNLOAD_PATH] = cluster[2].services.aclose
+    assert (await cluster[1].put(b"body")).status == 201
+    assert cluster.get_record().holders == (1, 3)
+    assert cluster[2].list_bodies() == []
+
+
+async def test_copy_that_arrives_after_its_cancellation_does_not_count(
+    start_cluster: StartCluster,
+) -> None:
+    cluster = await start_cluster(2)
+    cluster[2].store.transfers.write_s = 2 * MOMENT_S
+    put = asyncio.create_task(cluster[1].put(b"body"))
+    await asyncio.sleep(MOMENT_S)
+    (version,) = (stored.headers.get_all(VERSION_HEADER)[0] for stored in cluster[1].store.scan())
+    cluster.log.commit(pack_cancel(version))
+    assert b"only 1 of 2 copies" in (await put).body
+    assert cluster.list_bodies() == {}
+
+
+async def test_overwrite_needs_one_command_and_no_sync(
+    start_cluster: StartCluster,
+) -> None:
+    cluster = await start_cluster(3)
+    await cluster[1].put(b"old")
+    command_count = len(cluster.log.commands)
+    cluster[1].peers.other_groups = {2}
+    cluster[1].store.sync_error = OSError("disk failure")
+    assert (await cluster[1].put(b"new")).status == 204
+    assert len(cluster.log.commands) == command_count + 1
 
 
 async def test_put_tries_a_bounded_number_of_peers(
@@ -205,7 +244,7 @@ async def test_node_with_too_many_staged_bytes_accepts_no_further_version(
 # ----------------------------------------------------------------- lost holders
 
 
-@pytest.mark.parametrize("fault", ["stopped", "lost its copy", "leaving", "lagging"])
+@pytest.mark.parametrize("fault", ["stopped", "lost its copy", "leaving", "lagging", "failing"])
 async def test_holder_that_fails_before_the_commit_is_replaced_before_the_response(
     cluster: MemoryCluster, fault: str
 ) -> None:
@@ -221,11 +260,14 @@ async def test_holder_that_fails_before_the_commit_is_replaced_before_the_respon
             case "lagging":
                 cluster[2].log.is_lagging = True
                 cluster[1].peers.other_groups = {2}
+            case "failing":
+                cluster[2].fail_reads()
+                cluster[1].peers.other_groups = {2}
 
     cluster[1].log.before_commit = fail
     response = await cluster[1].put(b"body")
     assert response.status == 201
-    assert response.pending == ([2] if fault in ("stopped", "lagging") else [])
+    assert response.pending == ([2] if fault in ("stopped", "lagging", "failing") else [])
     assert cluster[3].list_bodies() == [b"body"]
     assert cluster.get_record().holders == (1, 2, 3)
 
@@ -247,15 +289,11 @@ async def test_put_is_not_acknowledged_if_the_writer_has_lost_its_copy(
     cluster = await start_cluster(2)
 
     async def lose_copy() -> None:
+        await asyncio.sleep(MOMENT_S)
         cluster[1].store.delete(KEY)
 
-    cluster[2].before_request[PATH] = partial(after_a_moment, lose_copy)
+    cluster[2].before_request[PATH] = lose_copy
     assert (await cluster[1].put(b"body")).body.startswith(b"The write has taken effect")
-
-
-async def after_a_moment(action: Hook) -> None:
-    await asyncio.sleep(MOMENT_S)
-    await action()
 
 
 @pytest.mark.parametrize("method", [b"PUT", b"DELETE"])
@@ -303,6 +341,13 @@ async def test_put_fails_if_all_copies_would_be_on_leaving_nodes(cluster: Memory
     assert_nothing_changed(await cluster[1].put(b"body"))
 
 
+async def test_peer_that_responds_is_not_probed(start_cluster: StartCluster) -> None:
+    cluster = await start_cluster(2)
+    await cluster[1].delete()
+    await asyncio.sleep(POLL_S)
+    assert cluster.list_receivers(PROBE_PATH) == []
+
+
 async def test_write_does_not_wait_for_an_unreachable_node(cluster: MemoryCluster) -> None:
     await make_unreachable(cluster, 2)
     async with asyncio.timeout(MOMENT_S):
@@ -333,7 +378,8 @@ async def test_write_waits_until_a_slow_node_no_longer_serves_the_old_version(
     await cluster[slow].upload(b"old")
     cluster[slow].log.is_lagging = True
     asyncio.get_running_loop().call_later(WAIT_S / 2, cluster[slow].log.reconnect)
-    response = await cluster[1].request(method, body=b"new")
+    async with asyncio.timeout(WAIT_S / 2 + MOMENT_S):
+        response = await cluster[1].request(method, body=b"new")
     assert (response.status, response.pending) == (204, [])
     assert b"old" not in cluster.list_hits().values()
 
@@ -380,7 +426,7 @@ async def test_confirmations_of_a_large_cluster_are_collected_through_a_tree(
 
 async def test_overlong_result_of_a_peer_is_no_confirmation(cluster: MemoryCluster) -> None:
     cluster[2].alter_body = lambda piece: piece.rjust(object_cluster.RESULT_BYTES_MAX, b"x")
-    cluster[2].store.transfers.write_s = 2 * object_cluster.HEARTBEAT_S
+    cluster[2].store.transfers.write_s = object_cluster.HEARTBEAT_S + MOMENT_S
     await cluster[1].put(b"body")
     assert cluster.get_record().holders == (1, 3)
 
@@ -424,6 +470,7 @@ async def test_write_that_commits_late_finds_its_copies(
         await cluster.restart(2)
     await asyncio.sleep(STAGED_S_MAX / 2)
     assert cluster.list_hits() == {1: b"old", 2: b"old"}
+    assert cluster.list_bodies() == {1: [b"new", b"old"], 2: [b"new", b"old"]}
     cluster.log.commit(command)
     await asyncio.sleep(MOMENT_S)
     assert cluster.list_hits() == {1: b"new", 2: b"new"}

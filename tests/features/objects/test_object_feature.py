@@ -35,8 +35,11 @@ def set_role(node: Node, role: str) -> None:
     node.control.status = SimpleNamespace(list_roles=lambda: {node.log.node: role})
 
 
-async def test_node_without_a_cluster_reports_nothing(start_cluster: StartCluster) -> None:
-    node = (await start_cluster(1, has_cluster=False, leaves_on_shutdown=True))[1]
+@pytest.mark.parametrize("part", ["has_cluster", "has_peer_port"])
+async def test_node_without_a_control_plane_or_a_peer_port_reports_nothing(
+    start_cluster: StartCluster, part: str
+) -> None:
+    node = (await start_cluster(1, leaves_on_shutdown=True, **{part: False}))[1]
     await node.feature.leave()
     assert node.controls == {Control.SET_STANDALONE: 1}
     assert (node.read_metrics(), node.feature.find_warnings(), list_alerts(node)) == ({}, [], [])

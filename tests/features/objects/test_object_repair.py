@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from neuro.cluster.metadata.object_table import pack_drop_holder, pack_leaving
+from neuro.edge.peers.settings import Handling
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.features.objects import object_repair
 from neuro.features.objects.object_cluster import DOWNLOAD_PATH
@@ -83,6 +84,7 @@ async def test_only_copy_is_taken_from_a_leaving_node_by_one_that_stays(
     await asyncio.sleep(TICK_S)
     assert cluster.list_hits() == {1: b"body", second: b"body"}
     assert cluster.log.table.leaving == {1, first}
+    assert count_underreplicated(cluster) == [0, 0, 0]
 
 
 async def test_copy_on_a_lost_disk_is_restored(start_cluster: StartCluster) -> None:
@@ -145,6 +147,45 @@ async def test_correct_table_causes_no_commands_or_requests(cluster: MemoryClust
     cluster.requests.clear()
     await asyncio.sleep(2 * TICK_S)
     assert (len(cluster.log.commands), cluster.requests) == (command_count, [])
+
+
+async def test_object_with_spare_copies_gets_no_further_one(start_cluster: StartCluster) -> None:
+    cluster = await start_cluster(4, copies=1)
+    await cluster[1].upload(b"body")
+    cluster[2].peers.handling = Handling.COPY
+    await cluster[2].get()
+    await asyncio.sleep(TICK_S)
+    assert cluster.get_record().holders == (1, 2)
+
+
+@pytest.mark.parametrize("reason", ["too few members", "holder is down"])
+async def test_shortage_that_no_node_can_repair_does_not_shorten_the_pause(
+    start_cluster: StartCluster, reason: str
+) -> None:
+    cluster = await start_cluster(2, copies=3)
+    await cluster[1].upload(b"body")
+    if reason == "holder is down":
+        await cluster.stop(2)
+    await asyncio.sleep(TICK_S)
+    cluster[1].store.evict(KEY)
+    await asyncio.sleep(UNSETTLED_PAUSE_S)
+    assert cluster.get_record().holders == (1, 2)
+
+
+async def test_running_holders_do_not_count_as_lost_during_a_long_comparison(
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_repair, "KEYS_PER_STEP", 1)
+    await cluster.start(4)
+    await cluster[4].upload(b"moved")
+    await cluster[1].upload(b"complete", path=b"/cache/other")
+    cluster.log.commit(pack_leaving(4, is_leaving=True))
+    cluster.requests.clear()
+    chosen = cluster[rank_nodes(KEY, [2, 3])[0]]
+    chosen.store.transfers.write_s = DOWN_S_MIN + MOMENT_S
+    await asyncio.sleep(LOST_S)
+    assert chosen.read_hit() == b"moved"
+    assert cluster.list_receivers(DOWNLOAD_PATH) == [1]
 
 
 async def test_failed_copy_is_soon_tried_again(
@@ -221,7 +262,8 @@ async def test_rebuilt_node_removes_its_mark_only_after_it_has_corrected_its_ent
     await upload_and_compare(cluster)
     cluster.log.commit(pack_leaving(2, is_leaving=True))
     cluster[2].store.delete(KEY)
-    node = await cluster.restart(2)
+    node = await cluster.restart(2, is_connected=False)
+    node.log.reconnect()
     node.log.reject_proposal(after=accepted_count)
     await asyncio.sleep(POLL_S)
     assert cluster.log.table.leaving == {2}

@@ -8,7 +8,12 @@ from functools import partial
 import pytest
 
 from neuro.cluster.metadata import limits
-from neuro.cluster.metadata.object_table import pack_cancel, pack_imported
+from neuro.cluster.metadata.object_table import (
+    Preconditions,
+    pack_cancel,
+    pack_imported,
+    pack_write,
+)
 from neuro.engine.abi_constants import Control
 from neuro.engine.http.headers import Headers
 from neuro.errors import ObjectCorrupt
@@ -42,7 +47,8 @@ async def test_restarted_node_serves_nothing_until_it_has_reached_the_cluster(
     node = await cluster.start(2, is_connected=False)
     node.log.apply_commands()  # As from its own disk.
     assert (await node.get()).status == 503
-    assert (await node.put(b"body")).status == 503
+    refused = await node.put(b"body")
+    assert (refused.status, refused.has_requested_body) == (503, False)
     assert (node.read_hit(), node.controls[Control.SET_STANDALONE]) == (None, 0)
     asyncio.get_running_loop().call_later(WAIT_S / 2, node.log.reconnect)
     async with asyncio.timeout(WAIT_S / 2 + MOMENT_S):
@@ -125,6 +131,25 @@ async def test_node_that_has_missed_forgotten_writes_compares_all_copies(
     assert cluster[2].read_hit(OTHER_KEY) == b"unchanged"
 
 
+async def test_hits_stay_disabled_if_another_gap_occurs_during_the_comparison(
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await cluster[1].upload(b"first")
+    await cluster[1].upload(b"second", path=OTHER_PATH)
+    node = cluster[2]
+    node.store.has_deleted.clear()
+    monkeypatch.setattr(limits, "DECISION_COUNT_MAX", 0)
+    cluster.log.commit(pack_write(KEY, b"1", None, Preconditions(), 0))
+    async with asyncio.timeout(MOMENT_S):
+        await node.store.has_deleted.wait()
+    cluster.log.commit(pack_write(OTHER_KEY, b"2", None, Preconditions(), 0))
+    for _ in range(5):
+        await asyncio.sleep(0)
+        assert node.read_hit(OTHER_KEY) is None
+    await asyncio.sleep(MOMENT_S)
+    assert node.list_bodies() == []
+
+
 async def test_log_with_another_identity_is_not_mistaken_for_the_old_one(
     cluster: MemoryCluster,
 ) -> None:
@@ -139,8 +164,9 @@ async def test_log_with_another_identity_is_not_mistaken_for_the_old_one(
 # ----------------------------------------------------------------- staged versions
 
 
+@pytest.mark.parametrize("has_gap", [False, True])
 async def test_staged_version_is_served_until_there_is_space_to_move_it(
-    cluster: MemoryCluster,
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch, has_gap: bool
 ) -> None:
     async def fill_cache() -> None:
         cluster[2].store.is_full = True
@@ -148,6 +174,10 @@ async def test_staged_version_is_served_until_there_is_space_to_move_it(
     cluster[1].log.before_commit = fill_cache
     await cluster[1].upload(b"body")
     await cluster.stop(1)
+    if has_gap:
+        monkeypatch.setattr(limits, "DECISION_COUNT_MAX", 0)
+        cluster.log.commit(pack_cancel(b"version"))
+        await asyncio.sleep(MOMENT_S)
     assert cluster[2].read_hit() is None
     assert (await cluster[2].get()).body == (await cluster[3].get()).body == b"body"
     cluster[2].store.is_full = False
@@ -220,6 +250,7 @@ async def test_node_without_peers_does_not_use_the_log(start_cluster: StartClust
     assert (await node.put(b"body")).status == 201
     assert node.read_hit() == (await node.get()).body == b"body"
     node = await cluster.restart(1, is_connected=False)
+    node.log.apply_commands()
     assert (node.read_hit(), (await node.get()).body) == (b"body", b"body")
     assert (await node.delete()).status == 503
     asyncio.get_running_loop().call_later(WAIT_S / 2, node.log.reconnect)
