@@ -454,9 +454,10 @@ class Node:
         return sorted(stored.pinned.read() for stored in self.store.scan())
 
     def read_metrics(self) -> dict[str, Any]:
-        return {
-            name: value for _, row in self.feature.read_metrics() for name, value in row.items()
-        }
+        metrics: dict[str, Any] = {}
+        for _, values in self.feature.read_metrics():
+            metrics.update(values or {})
+        return metrics
 
 
 class MemoryCluster:

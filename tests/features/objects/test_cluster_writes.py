@@ -156,8 +156,16 @@ async def test_client_that_leaves_during_the_staging_leaves_no_copy(cluster: Mem
     response = cluster[1].begin(cluster[1].handle, b"PUT", PATH, [], b"body")
     await asyncio.sleep(MOMENT_S)
     response.close()
-    await asyncio.sleep(2)
+    await asyncio.sleep(MOMENT_S)
+    assert cluster[2].store.stats()["objects_filling"] == 0
     assert cluster.list_bodies() == {}
+
+
+async def test_put_waits_for_a_peer_that_is_about_to_catch_up(start_cluster: StartCluster) -> None:
+    cluster = await start_cluster(2)
+    peer = await cluster.restart(2, is_connected=False)
+    asyncio.get_running_loop().call_later(WAIT_S / 2, peer.log.reconnect)
+    assert (await cluster[1].put(b"body")).status == 201
 
 
 async def test_slow_copy_neither_times_out_nor_is_canceled(

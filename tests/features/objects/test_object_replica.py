@@ -82,8 +82,10 @@ async def test_copy_that_was_deleted_during_a_downtime_does_not_return(
     await cluster.stop(2)
     await cluster[1].delete()
     cluster.stores[2].is_scanning = True
-    node = await cluster.start(2)
-    assert (await node.get()).status == 404
+    node = await cluster.start(2, is_connected=False)
+    asyncio.get_running_loop().call_later(MOMENT_S, node.log.reconnect)
+    async with asyncio.timeout(2 * MOMENT_S):
+        assert (await node.get()).status == 404
     node.store.is_scanning = False
     await asyncio.sleep(RETRIED_S)
     assert node.list_bodies() == []

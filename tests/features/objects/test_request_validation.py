@@ -153,7 +153,8 @@ async def test_object_is_absent_from_the_second_in_which_it_expires(
     cluster.clock.advance_ms(59_000)
     assert (await cluster[1].get()).status == 200
     cluster.clock.advance_ms(1_000)
-    assert (await cluster[1].delete()).status == 404
+    assert (await cluster[1].get()).status == 404
+    assert cluster[1].list_bodies() == []
 
 
 # ----------------------------------------------------------------- responses
