@@ -178,10 +178,11 @@ async def test_running_holders_do_not_count_as_lost_during_a_long_comparison(
     monkeypatch.setattr(object_repair, "KEYS_PER_STEP", 1)
     await cluster.start(4)
     await cluster[4].upload(b"moved")
+    chosen = cluster[rank_nodes(KEY, [2, 3])[0]]
+    cluster[1].peers.other_groups = {chosen.log.node}
     await cluster[1].upload(b"complete", path=b"/cache/other")
     cluster.log.commit(pack_leaving(4, is_leaving=True))
     cluster.requests.clear()
-    chosen = cluster[rank_nodes(KEY, [2, 3])[0]]
     chosen.store.transfers.write_s = DOWN_S_MIN + MOMENT_S
     await asyncio.sleep(LOST_S)
     assert chosen.read_hit() == b"moved"

@@ -283,6 +283,7 @@ async def test_node_adds_its_objects_to_the_table_when_it_gets_a_peer(
 ) -> None:
     cluster = await start_cluster(1)
     headers = (await cluster[1].put(b"body", b"Cache-Control: max-age=60")).headers
+    await asyncio.sleep(2 * RETRIED_S)
     await cluster.start(2)
     await asyncio.sleep(RETRIED_S)
     version, etag = headers.get(VERSION_HEADER), headers.get(b"etag")
