@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from tests.mutation.probes import Probes
 
-TESTS_S_MAX = 3.0
+TESTS_S_MAX = 10.0
 """A mutant runs its quickest tests until their durations add up to this. Slower ones do not count."""
 SLOWDOWN_MAX = 10
 HANG_S = 10.0
