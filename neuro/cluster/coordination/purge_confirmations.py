@@ -41,7 +41,9 @@ class PurgeConfirmations(Service):
     def __init__(
         self, log: ReplicatedLog, calls: MemberCalls, get_position: Callable[[], int]
     ) -> None:
-        self._log, self._calls, self._get_position = log, calls, get_position
+        self._log = log
+        self._calls = calls
+        self._get_position = get_position
         self._waits: set[_Wait] = set()
         self._callers: dict[int, asyncio.Task[None]] = {}
         self._advanced = Changes()
@@ -53,7 +55,8 @@ class PurgeConfirmations(Service):
 
     async def collect(self, sequence: int, timeout_s: float) -> set[int]:
         """Wait until all live nodes have applied a purge. Return those that did so in time."""
-        self._waits.add(wait := _Wait(sequence))
+        wait = _Wait(sequence)
+        self._waits.add(wait)
         try:
             self._record(self._log.node, self._get_position(), [wait])
             self._update_pending(wait)
@@ -75,10 +78,13 @@ class PurgeConfirmations(Service):
                 wait.finished.notify()
 
     def _update_pending(self, wait: _Wait) -> None:
+        """Wait for the live nodes that have not confirmed, and start a caller for each peer."""
         own = self._log.node
-        wait.pending = {own, *self._log.machine.registry.leases} - wait.applied
-        for node in wait.pending - self._callers.keys() - {own}:
-            self._callers[node] = asyncio.create_task(self._call(node))
+        live = {own, *self._log.machine.registry.leases}
+        wait.pending = live - wait.applied
+        for node in wait.pending - {own}:
+            if node not in self._callers:
+                self._callers[node] = asyncio.create_task(self._call(node))
 
     @staticmethod
     def _record(node: int, position: int, waits: Iterable[_Wait]) -> None:
@@ -90,25 +96,39 @@ class PurgeConfirmations(Service):
                     wait.finished.notify()
 
     async def _call(self, node: int) -> None:
+        """Request confirmations from a member until no purge waits for it."""
         retry_s = RETRY_S_MIN
         try:
-            while sequences := [wait.sequence for wait in self._waits if node in wait.pending]:
+            while sequences := self._list_unconfirmed(node):
                 first, last = min(sequences), max(sequences)
                 reply = await self._calls.call(node, _PROCEDURE, first, last, wait_s=REPLY_WAIT_S)
                 retry_s = min(2 * retry_s, RETRY_S_MAX) if reply is None else RETRY_S_MIN
-                match reply:
-                    case [int(position), _] if position >= first and reply == self._name(position):
-                        self._record(node, position, self._waits)
-                    case _:
-                        await asyncio.sleep(retry_s)
+                position = self._parse_position(reply)
+                if position is not None and position >= first:
+                    self._record(node, position, self._waits)
+                else:
+                    await asyncio.sleep(retry_s)
         finally:
             del self._callers[node]
+
+    def _list_unconfirmed(self, node: int) -> list[int]:
+        """Return the sequence numbers of the purges that wait for a member."""
+        return [wait.sequence for wait in self._waits if node in wait.pending]
+
+    def _parse_position(self, reply: object) -> int | None:
+        """Return the position in a reply, or None unless it names a purge of this node's log."""
+        match reply:
+            case [int(position), _] if reply == self._identify(position):
+                return position
+            case _:
+                return None
 
     async def _confirm(self, first: int, last: int) -> object:
         """Wait for the purge `first`, and name the newest applied one up to `last`."""
         await self._advanced.wait_until(lambda: self._get_position() >= first, REPLY_WAIT_S)
-        return self._name(min(self._get_position(), last))
+        newest = min(self._get_position(), last)
+        return self._identify(newest)
 
-    def _name(self, sequence: int) -> list[object]:
+    def _identify(self, sequence: int) -> list[object]:
         """Identify a purge by more than its number, which a restored log reuses."""
         return [sequence, self._log.machine.purges.digest(sequence)]

@@ -66,7 +66,8 @@ class ClusterPurgeLog(Service):
         self.position = 0
         self.is_current = False
         self.has_left = False
-        self._log_identity = self._identity = log.identity
+        self._log_identity = log.identity
+        self._identity = log.identity  # Differs from the log's after a rewind.
         self._seen_sequence = 0
         self._seen_table = log.machine.purges
         self._on_purges: Signal[[]] = Signal()
@@ -111,13 +112,16 @@ class ClusterPurgeLog(Service):
 
     async def append_batched(self, purge: Purge) -> None:
         """Commit a purge of URLs through the node with the oldest lease, or else directly."""
-        node, message = self._log.machine.registry.oldest, purge.to_bytes()
+        node = self._log.machine.registry.oldest
+        message = purge.to_bytes()
         if node == self._log.node:
             await self._append_to_batch(message)
             return
+        wait_s = self._settings.purge_attempt_ms / 1_000
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(wait_s := self._settings.purge_attempt_ms / 1_000):
-                if await self._calls.call(node, _PROCEDURE, message, wait_s=wait_s):
+            async with asyncio.timeout(wait_s):
+                sequence = await self._calls.call(node, _PROCEDURE, message, wait_s=wait_s)
+                if sequence:
                     return
         await self.append(purge)
 
@@ -131,9 +135,9 @@ class ClusterPurgeLog(Service):
         return await self.append(purge)
 
     async def _wait_for_batch(self) -> None:
-        now_s = asyncio.get_running_loop().time
-        await asyncio.sleep(self._batch_due_s - now_s())
-        self._batch_due_s = now_s() + BATCH_INTERVAL_S
+        loop = asyncio.get_running_loop()
+        await asyncio.sleep(self._batch_due_s - loop.time())
+        self._batch_due_s = loop.time() + BATCH_INTERVAL_S
 
     def replay(self, after: int) -> Replay:
         """Return the next `REPLAY_MAX` purges with a sequence number above `after`, in order.
@@ -164,10 +168,14 @@ class ClusterPurgeLog(Service):
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
         """Wait until all live nodes have applied a purge or time runs out; return the progress."""
         applied = await self.confirmations.collect(sequence, timeout_s)
-        own, members = self._log.node, {self._log.node, *self._log.cache_nodes}
+        own = self._log.node
+        members = {own, *self._log.cache_nodes}
         live = members & {own, *self._log.machine.registry.leases}
-        groups = live & applied, live - applied, members - live
-        return PurgeProgress(*(tuple(sorted(nodes)) for nodes in groups))
+        return PurgeProgress(
+            applied=tuple(sorted(live & applied)),
+            pending=tuple(sorted(live - applied)),
+            down=tuple(sorted(members - live)),
+        )
 
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever the purge log changes; return an unsubscribe function."""
@@ -179,21 +187,24 @@ class ClusterPurgeLog(Service):
 
     def on_applied(self) -> None:
         """Notify waiters and listeners after the local replica has applied commands."""
-        old, self._seen_table = self._seen_table, self._log.machine.purges
-        identity, last = self._identity, self.last_sequence
+        old_identity = self._identity
+        old_table = self._seen_table
+        table = self._log.machine.purges  # A snapshot replaces the table.
+        self._seen_table = table
         if self._log.identity != self._log_identity:
             self._set_identity(self._log.identity)
-        elif old is not self._seen_table and not self._seen_table.continues(old):
+        elif table is not old_table and not table.continues(old_table):
             self._reset_positions()
-        if identity != self._identity or last != self._seen_sequence:
-            self._seen_sequence = last
+        if self._identity != old_identity or table.last_sequence != self._seen_sequence:
+            self._seen_sequence = table.last_sequence
             self._on_purges()
 
     # ------------------------------------------------------------- helpers
 
     def _set_identity(self, identity: bytes) -> None:
         """Switch to a different log, in which the old position is meaningless."""
-        self._log_identity = self._identity = identity
+        self._log_identity = identity
+        self._identity = identity
         self.position = 0
 
     def _reset_positions(self) -> None:
@@ -207,7 +218,8 @@ class ClusterPurgeLog(Service):
 
     async def _become_current(self) -> None:
         await self._log.wait_current()
-        if {*self._log.cache_nodes} - {self._log.node}:
+        peers = set(self._log.cache_nodes) - {self._log.node}
+        if peers:
             await self._member.wait_for_lease()  # Until then, purges do not wait for this node.
         self.on_applied()  # Makes the identity final before `is_current` is set.
         if self.position > self.last_sequence:

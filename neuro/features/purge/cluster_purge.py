@@ -159,22 +159,13 @@ class ClusterPurges(Service):
         while True:
             await self._has_updates.wait()
             self._has_updates.clear()
+            # Read this first: a current replica already contains all earlier purges.
+            is_current = self._shared.is_current
             try:
-                # Read this first: a current replica already contains all earlier purges.
-                is_current = self._shared.is_current
-                target = self._shared.last_sequence
-                while await self._apply_next(is_current=is_current) and self._position < target:
-                    # Until the scan ends, every purge is a rule, and each batch encodes all rules.
-                    await self._purger.wait_for_recovery_scan()
+                await self._apply_known_purges(is_current=is_current)
             except OSError as error:
-                _log.error("cannot write cluster purges to disk", extra={"reason": str(error)})
-                async with self._moved:
-                    self._failure = error
-                    self._moved.notify_all()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_S):
-                        await self._has_updates.wait()
-                self._has_updates.set()
+                await self._report_failure(error)
+                await self._wait_before_retry()
                 continue
             if self._shared.has_left:
                 await self._hide_forever()
@@ -182,6 +173,29 @@ class ClusterPurges(Service):
                 self.is_catching_up = False
                 self._purger.show()
                 _log.info("purge catch-up finished", extra={"position": self._position})
+
+    async def _apply_known_purges(self, *, is_current: bool) -> None:
+        """Apply at least the purges that the local replica has now."""
+        target = self._shared.last_sequence
+        while True:
+            has_applied = await self._apply_next(is_current=is_current)
+            if not has_applied or self._position >= target:
+                return
+            # Until the scan ends, every purge is a rule, and each batch encodes all rules.
+            await self._purger.wait_for_recovery_scan()
+
+    async def _report_failure(self, error: OSError) -> None:
+        """Log a disk error, and fail the calls of `submit` that are waiting."""
+        _log.error("cannot write cluster purges to disk", extra={"reason": str(error)})
+        async with self._moved:
+            self._failure = error
+            self._moved.notify_all()
+
+    async def _wait_before_retry(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_S):
+                await self._has_updates.wait()
+        self._has_updates.set()
 
     async def _hide_forever(self) -> None:
         """Hide all cached objects repeatedly until the node stops, since it gets no purges."""

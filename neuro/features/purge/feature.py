@@ -61,7 +61,9 @@ class PurgeFeature(Feature):
         listener: PurgeListener,
         has_cache: bool,
     ) -> None:
-        self._edge, self._control, self._has_cache = edge, control, has_cache
+        self._edge = edge
+        self._control = control
+        self._has_cache = has_cache
         self._log = _open_purge_log(config)
         self.history = PurgeHistory(edge.engine, listener)
         self.purger = Purger(
@@ -82,7 +84,8 @@ class PurgeFeature(Feature):
             self._join(config, control)
 
     def _join(self, config: Config, control: Control) -> None:
-        edge, log = self._edge, control.plane.purges
+        edge = self._edge
+        log = control.plane.purges
         self._shared = self.purger.use_cluster_log(
             log,
             lambda: control.has_had_peers,

@@ -73,7 +73,8 @@ class PurgeLagMonitor:
     async def run(self) -> None:
         """Check the lag periodically until canceled."""
         while self._lag_max_s:
-            self.check(now_s := asyncio.get_running_loop().time())
+            now_s = asyncio.get_running_loop().time()
+            self.check(now_s)
             left_s = self._current_at_s + self._lag_max_s - now_s
             await sleep_until_tick(SLOW_POLL_S if left_s > 2 * SLOW_POLL_S else POLL_S)
 
@@ -83,15 +84,21 @@ class PurgeLagMonitor:
             self._current_at_s = now_s
         self._record_progress()
         lag_s = now_s - self._current_at_s
-        was_lagging, self.is_lagging = self.is_lagging, 0 < self._lag_max_s <= lag_s
-        if self.is_lagging and (not was_lagging or now_s - self._round_began_s >= self._lag_max_s):
-            self._round_began_s = now_s
-            self._slab.begin_revalidation_round()
-        if self.is_lagging and not was_lagging:
+        was_lagging = self.is_lagging
+        self.is_lagging = 0 < self._lag_max_s <= lag_s
+        if not self.is_lagging:
+            if was_lagging:
+                self._slab.end_revalidation_rounds()
+                _log.info("purge lag recovered")
+        elif not was_lagging:
+            self._begin_round(now_s)
             _log.warning("purge lag exceeded, revalidating", extra={"lag_s": round(lag_s, 1)})
-        elif was_lagging and not self.is_lagging:
-            self._slab.end_revalidation_rounds()
-            _log.info("purge lag recovered")
+        elif now_s - self._round_began_s >= self._lag_max_s:
+            self._begin_round(now_s)
+
+    def _begin_round(self, now_s: float) -> None:
+        self._round_began_s = now_s
+        self._slab.begin_revalidation_round()
 
     def _record_progress(self) -> None:
         newest = (self._log.synced_at_s, self._log.last_sequence)

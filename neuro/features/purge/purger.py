@@ -468,7 +468,8 @@ class Purger(Service):
 
     async def _sweep_unswept(self) -> float:
         """Sweep the cache for the purges that are in effect, and return the CPU seconds it took."""
-        swept, count = list(self._unswept), len(self._waiting)
+        swept = list(self._unswept)
+        count = len(self._waiting)
 
         def sweep() -> tuple[Swept, float]:
             started_s = time.thread_time()

@@ -32,8 +32,9 @@ class Sender(NamedTuple):
 
     def describe(self) -> str:
         """Return the subject of an alert."""
-        site = self.site and f" of site `{self.site}`"
-        return f"a purge{site} from {self.address}{' on the admin API' * self.is_admin_api}"
+        site = f" of site `{self.site}`" if self.site else ""
+        port = " on the admin API" if self.is_admin_api else ""
+        return f"a purge{site} from {self.address}{port}"
 
 
 class _Rejection(NamedTuple):
@@ -51,7 +52,8 @@ class RejectedPurges:
 
     def record(self, sender: Sender, status: int, fix: str, *, is_known: bool) -> None:
         """Record a rejection. `fix` must not contain any text from an unknown sender."""
-        key, now_ms = (sender, status), self._clock.monotonic_ms()
+        key = (sender, status)
+        now_ms = self._clock.monotonic_ms()
         if is_known:
             self._known[key] = _Rejection(now_ms, fix)
             if len(self._known) > SENDERS_MAX:

@@ -65,7 +65,9 @@ def parse_selectors(
     urls = [spelling for url in urls for spelling in list_url_spellings(url)]
     prefixes = [spelling for url in prefixes for spelling in list_url_spellings(url)]
     hosts = [encode_typed_url(f"http://{host}").removeprefix("http://") for host in hosts]
-    lists = {"url": urls, "prefix": prefixes, "host": hosts, "tag": tags, "all": [""] * is_all}
+    lists = {"url": urls, "prefix": prefixes, "host": hosts, "tag": tags}
+    if is_all:
+        lists["all"] = [""]
     count = sum(map(len, lists.values()))
     if not 0 < count <= SELECTORS_MAX:
         raise PurgeInvalid(
@@ -115,7 +117,8 @@ def parse_method(
     """
     what = (headers.combined(PURGE_KIND) or b"").decode("latin-1").lower()
     selectors: tuple[Selector, ...]
-    if not what and (names := [name for name in tag_headers if name in headers]):
+    names = [name for name in tag_headers if name in headers]
+    if not what and names:
         selectors = tuple(each for name in names for each in _read_tag_list(name, headers))
     elif not what and is_ban:
         expected = " or ".join(f"`{name.decode()}`" for name in tag_headers)
