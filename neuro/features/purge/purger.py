@@ -268,7 +268,7 @@ class Purger(Service):
         purge = replace(purge, at_s=min(purge.at_s, self._clock.wall_s()))
         # From here, earlier requests cannot store anything, and old bodies cannot be restored.
         self._history.begin(purge)
-        entry = LoggedPurge(purge, self._store.slab.generation() or 1)
+        entry = LoggedPurge(purge, self._get_generation())
         job = PurgeJob(entry, asyncio.get_running_loop().create_future(), shared)
         self._queue.append(job)
         self._wakes_logger.set()
@@ -291,7 +291,7 @@ class Purger(Service):
     def hide(self) -> None:
         """Stop serving all objects stored so far, including restored ones, until `show`."""
         everything = Purge(0, 0, False, "", (Selector(SelectorKind.ALL, b""),))
-        self._hidden = [LoggedPurge(everything, self._store.slab.generation() or 1)]
+        self._hidden = [LoggedPurge(everything, self._get_generation())]
         self._enforce()
 
     def show(self) -> None:
@@ -305,9 +305,7 @@ class Purger(Service):
         Each call replaces the selectors of the previous one, and an empty list ends the hiding.
         """
         purge = Purge(0, 0, False, "", tuple(selectors))
-        self._hidden_matching = (
-            [LoggedPurge(purge, self._store.slab.generation() or 1)] if selectors else []
-        )
+        self._hidden_matching = [LoggedPurge(purge, self._get_generation())] if selectors else []
         self._enforce()
 
     async def purge_locally(
@@ -337,10 +335,14 @@ class Purger(Service):
         """
         self._check(selectors)
         purge = Purge(0, self._clock.wall_s(), is_soft, "", tuple(map(self._normalize, selectors)))
-        rules = pack_rules([(purge, self._store.slab.generation() or 1)])
+        rules = pack_rules([(purge, self._get_generation())])
         sweep = partial(self._sweep, rules, is_dry_run=True, is_by_key=_names_only_urls(purge))
         count, size, sample = await finish_in_thread(sweep)
         return PurgeReport(0, is_soft, True, count, size, tuple(sample))
+
+    def _get_generation(self) -> int:
+        """Return the generation of the newest fill, but never `GENERATION_ANY`."""
+        return self._store.slab.generation() or 1
 
     @staticmethod
     def _check(selectors: Sequence[Selector]) -> None:
@@ -524,7 +526,7 @@ class Purger(Service):
             if self._log.last_sequence:  # The file is empty, and its generations start again.
                 self._log.forget(self._log.last_sequence)
             return []
-        now = self._store.slab.generation() or 1
+        now = self._get_generation()
         return [
             replace(entry, generation=now) if entry.generation == GENERATION_ANY else entry
             for entry in self._log.replay(0)
