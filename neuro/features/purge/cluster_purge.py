@@ -242,7 +242,8 @@ class ClusterPurges(Service):
         async with self._moved:
             self._failure = None
             self._position = purges[-1].sequence
-            self._shared.mark_applied(self._position)
+            if self._shared.identity == self._identity:  # It may have changed during the write.
+                self._shared.mark_applied(self._position)
             self._moved.notify_all()
         while len(self._jobs) > JOBS_KEPT:
             del self._jobs[next(iter(self._jobs))]

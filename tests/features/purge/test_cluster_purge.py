@@ -369,6 +369,19 @@ async def test_running_node_applies_the_reused_numbers_of_another_log(nodes: Nod
     assert second.list_served() == "acd"
 
 
+async def test_write_for_a_replaced_log_confirms_no_purge_of_the_new_log(nodes: Nodes) -> None:
+    first, second = await start_pair(nodes)
+    release = second.disk.hold()
+    nodes.cluster.commit(make_purge("a"))
+    await settle()
+    replace_log(nodes)
+    release.set()
+    await settle()
+    second.store()
+    second.disk.hold()
+    assert (await first.purge(url("b"))).progress == PurgeProgress((1,), (2,), ())
+
+
 async def test_node_records_no_log_before_its_replica_is_current(nodes: Nodes) -> None:
     node = nodes.create()
     await node.start(is_connected=False)
