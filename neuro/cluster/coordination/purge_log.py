@@ -158,6 +158,17 @@ class ClusterPurgeLog(Service):
                 is_complete = False
         return Replay(tuple(found), is_complete)
 
+    def resume_at(self, position: int) -> None:
+        """Continue at the position that an earlier process has recorded for this `identity`.
+
+        A log that ends before that position has lost purges, and gets a new identity. Until the
+        replica is current, this check is left to `_become_current`.
+        """
+        if self.is_current and position > self.last_sequence:
+            self._reset_positions()
+        else:
+            self.mark_applied(position)
+
     def mark_applied(self, sequence: int) -> None:
         """Record that this node's cache has applied all purges up to `sequence`."""
         if sequence > self.position:

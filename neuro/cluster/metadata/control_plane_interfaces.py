@@ -204,6 +204,10 @@ class SharedPurgeLog(Protocol):
         """Return the next few hundred locally known purges with a sequence number above `after`."""
         ...
 
+    def resume_at(self, position: int) -> None:
+        """Continue at a recorded position. If the log has lost it, `identity` changes instead."""
+        ...
+
     def mark_applied(self, sequence: int) -> None:
         """Record that this node has durably applied all purges up to `sequence`."""
         ...

@@ -210,12 +210,11 @@ class ClusterPurges(Service):
 
     def _load_position(self) -> None:
         """Load this node's position when the log's identity becomes known or changes."""
-        identity = self._shared.identity
-        if identity != self._identity:
-            self._identity = identity
+        while self._identity != self._shared.identity:
+            self._identity = self._shared.identity
             self._position = self._recorded_position
             self._jobs.clear()
-            self._shared.mark_applied(self._position)
+            self._shared.resume_at(self._position)  # This may change the identity again.
 
     async def _apply_next(self, *, is_current: bool) -> bool:
         """Apply the next batch of purges, and return whether there was one."""

@@ -249,19 +249,36 @@ async def test_node_without_peers_is_current_without_a_lease(cluster: PurgeClust
         assert only.purges.is_current
 
 
+@pytest.mark.parametrize("is_current", [False, True])
 @pytest.mark.parametrize(("position", "is_rewound"), [(0, False), (1, False), (2, True)])
 async def test_log_that_ends_before_the_recorded_position_gets_a_new_identity(
-    cluster: PurgeCluster, position: int, is_rewound: bool
+    cluster: PurgeCluster, position: int, is_rewound: bool, is_current: bool
 ) -> None:
     cluster.commit(make_purge("a"))
     only = cluster.add(1)
     async with only.purges:
         only.receive()
-        only.purges.mark_applied(position)
+        if is_current:
+            only.connect()
+            await settle()
+        only.purges.resume_at(position)
         only.connect()
         await settle()
     assert (only.purges.identity != IDENTITY) is is_rewound
     assert only.purges.position == (0 if is_rewound else position)
+
+
+async def test_replica_that_is_still_loading_does_not_count_as_rewound(
+    cluster: PurgeCluster,
+) -> None:
+    only = cluster.add(1)
+    async with only.purges:
+        only.receive()
+        only.purges.resume_at(1)
+        cluster.commit(make_purge("a"))
+        only.connect()
+        await settle()
+    assert (only.purges.identity, only.purges.position) == (IDENTITY, 1)
 
 
 async def test_listeners_are_notified_of_the_removal(cluster: PurgeCluster) -> None:

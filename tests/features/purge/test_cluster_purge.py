@@ -358,6 +358,26 @@ async def test_first_purge_of_another_log_purges_everything_before_the_replica_i
     assert second.list_served() == ""
 
 
+@pytest.mark.parametrize("is_current_at_start", [False, True])
+async def test_log_that_was_restored_from_an_older_backup_purges_everything(
+    nodes: Nodes, is_current_at_start: bool
+) -> None:
+    first, second = await start_pair(nodes)
+    await first.purge(url("a"))
+    await first.stop()
+    await second.stop()
+    nodes.cluster.messages.clear()
+    await second.start(is_connected=is_current_at_start)
+    second.member.receive()
+    await settle()
+    second.member.connect()
+    await settle()
+    assert second.list_served() == ""
+    second.store()
+    await second.purge(url("b"))
+    assert second.list_served() == "acd"
+
+
 async def test_running_node_applies_the_reused_numbers_of_another_log(nodes: Nodes) -> None:
     first, second = await start_pair(nodes)
     await first.purge(url("a"))
