@@ -80,7 +80,7 @@ class PurgeLagMonitor:
 
     def check(self, now_s: float) -> None:
         """Begin or end revalidation rounds according to the lag at `now_s`."""
-        if not self._lag_max_s or not self._has_peers():
+        if not self._has_peers():
             self._current_at_s = now_s
         self._record_progress()
         lag_s = now_s - self._current_at_s

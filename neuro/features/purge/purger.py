@@ -418,7 +418,7 @@ class Purger(Service):
 
     async def _wait_for_purges(self) -> None:
         """Wait for queued purges, retrying a failed disk so that the node becomes ready again."""
-        while self.is_disk_failing and not self._wakes_logger.is_set():
+        while self.is_disk_failing:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DISK_RETRY_S):
                     await self._wakes_logger.wait()

@@ -138,7 +138,7 @@ def parse_method(
     elif what == SelectorKind.URL:  # The way to name a URL that contains a literal `*`.
         selectors = (parse_selector(what, url),)
     else:
-        selectors = (_parse_pattern(what, "" if what == SelectorKind.ALL else url),)
+        selectors = (_parse_pattern(what, url),)
     return PurgeRequest(selectors, _is_on(headers, SOFT), _is_on(headers, DRY_RUN))
 
 
