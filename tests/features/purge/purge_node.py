@@ -53,6 +53,8 @@ class Disk:
         """The content of the journal that would survive a power failure."""
         self.write_count = 0
         """Attempts to make the journal durable."""
+        self.job_count = 0
+        """Blocking calls, each of which would need a thread."""
         self._holds: deque[asyncio.Event | None] = deque()
 
     def hold(self, *, after: int = 0) -> asyncio.Event:
@@ -65,6 +67,7 @@ class Disk:
         self.error = OSError(errno.EIO, "Input/output error")
 
     async def run(self, call: Callable[[], _T]) -> _T:
+        self.job_count += 1
         release = self._holds.popleft() if self._holds else None
         await asyncio.sleep(0)
         if release is not None:

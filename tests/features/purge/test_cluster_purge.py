@@ -19,8 +19,9 @@ from neuro.engine.cache.purge_rule import Purge, SelectorKind
 from neuro.features.purge import cluster_purge
 from neuro.features.purge.cluster_purge import APPLIED_WAIT_S, FIRST_PEER_POLL_S, RETRY_S
 from neuro.features.purge.feature import CATCH_UP_WAIT_S
-from neuro.features.purge.lag_monitor import POLL_S, SLOW_POLL_S
+from neuro.features.purge.lag_monitor import POLL_S, SLOW_POLL_S, PurgeLagMonitor
 from neuro.features.purge.purger import ATTACH_POLL_S, CHECKPOINT_INTERVAL_S, PurgeBusy
+from neuro.util.service import run_tasks
 from tests.cluster.coordination.purge_cluster import (
     IDENTITY,
     OTHER_IDENTITY,
@@ -495,6 +496,25 @@ async def test_purge_reaches_a_node_that_joins_during_the_write(nodes: Nodes) ->
     assert (report.progress, joined.list_served()) == (PurgeProgress((1, 2), (), ()), "bcd")
 
 
+async def test_placeholder_is_not_repeated_if_a_node_joins_during_its_commit(nodes: Nodes) -> None:
+    (first,) = await nodes.start(1)
+    first.member.disconnect()
+    purging = await first.begin_purge(url("a"))
+    await nodes.start(1)
+    first.member.connect()
+    assert (await purging).sequence == 2
+
+
+async def test_single_node_that_stops_before_the_write_refuses_the_purge(nodes: Nodes) -> None:
+    (only,) = await nodes.start(1)
+    only.disk.hold()
+    nodes.cluster.commit(make_purge("a"))  # Its write delays the placeholder.
+    purging = await only.begin_purge(url("b"))
+    await only.stop()
+    with pytest.raises(PurgeBusy):
+        await purging
+
+
 async def test_purge_is_uncertain_if_it_cannot_reach_a_node_that_has_just_joined(
     nodes: Nodes,
 ) -> None:
@@ -539,6 +559,21 @@ async def test_node_that_misses_purges_revalidates_once_per_interval_until_it_re
     await asyncio.sleep(2 * SLOW_POLL_S)
     assert not node.feature.is_lagging()
     assert caplog.messages == ["purge lag exceeded, revalidating", "purge lag recovered"]
+
+
+async def test_lag_is_checked_rarely_while_it_is_far_from_the_limit(nodes: Nodes) -> None:
+    (member,) = await nodes.cluster.start(1)
+    checked_at_s: list[float] = []
+
+    def has_peers() -> bool:
+        checked_at_s.append(now_s())
+        return True
+
+    slab = nodes.create().slab
+    monitor = PurgeLagMonitor(member.purges, slab, has_peers, lag_max_s=LAG_MAX_S, now_s=now_s())
+    async with run_tasks(monitor.run):
+        await asyncio.sleep(3 * SLOW_POLL_S)
+    assert checked_at_s[2] - checked_at_s[1] == pytest.approx(SLOW_POLL_S)
 
 
 async def test_node_without_a_cluster_reports_no_progress(standalone: Node) -> None:

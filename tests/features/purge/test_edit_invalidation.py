@@ -30,7 +30,7 @@ async def test_announced_path_is_purged_once(nodes: Nodes, has_quorum: bool) -> 
     if not has_quorum:
         first.member.disconnect()
     await announce(first, b"http://other.test/")
-    await announce(first, b"/, /a")
+    await announce(first, b"/, http://site.test/a")
     assert (first.list_served(), len(first.feature.history.recent)) == ("bcd", 1)
     assert second.list_served() == ("bcd" if has_quorum else "abcd")
 
@@ -52,7 +52,8 @@ async def test_edit_without_a_quorum_is_applied_once_here_and_later_everywhere(
     assert [purge.is_soft for purge in first.feature.history.recent] == [True]
     first.member.connect()
     await asyncio.sleep(8 * RETRY_S)
-    assert second.feature.history.recent[-1].find_edited_site() == "site"
+    replicated = second.feature.history.recent[-1]
+    assert (replicated.find_edited_site(), replicated.is_soft) == ("site", True)
 
 
 async def test_edit_during_a_purge_waits_for_the_next_purge(standalone: Node) -> None:
@@ -63,3 +64,10 @@ async def test_edit_during_a_purge_waits_for_the_next_purge(standalone: Node) ->
     await standalone.feature.invalidate_pages(SITE)
     await earlier
     assert len(standalone.list_logged()) == 2
+
+
+async def test_stopped_node_does_not_delay_the_response_to_an_edit(standalone: Node) -> None:
+    await standalone.stop()
+    await standalone.feature.invalidate_pages(SITE)
+    await announce(standalone, b"/a")
+    assert not standalone.feature.history.recent

@@ -48,6 +48,10 @@ async def edge() -> AsyncIterator[AssembledEdge]:
             make_site("plain.test", ORIGIN),
             make_site("shop.test", ORIGIN, "bucket"),
             make_site("other.test", "192.0.2.3", "ghost"),
+            replace(  # It fetches through a host that is not its origin, such as a shield.
+                make_site("shielded.test", "192.0.2.3", "ghost"),
+                origins=OriginSettings(f"http://{ORIGIN}:1"),
+            ),
             make_site("local.test", "[::1]", "ghost"),
         ),
         trusted_proxies=(ip_network(PROXY),),
@@ -126,12 +130,13 @@ async def test_origin_purges_only_urls_of_its_own_site_with_a_content_recipe(
         ("plain.test", "url", 401),
         ("shop.test", "url", 401),
         ("other.test", "url", 401),
+        ("shielded.test", "url", 401),
     ]
     for host, kind, status in cases:
         headers = (FROM_ORIGIN, f"NeuroCache-Purge: {kind}", "Cache-Tag: http://own.test/")
         assert (await send(edge, PROXY, host, *headers)).status == status, (host, kind)
     assert list_purged(edge) == [b"http://own.test/a", b"own.test", b"http://own.test/a"]
-    assert list_alert_levels(edge) == ["warning", "warning", "warning", "notice"]
+    assert list_alert_levels(edge) == ["warning"] * 3 + ["notice"] * 2
 
 
 async def test_origin_on_loopback_is_denied_in_both_address_families(edge: AssembledEdge) -> None:

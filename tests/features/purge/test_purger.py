@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import errno
 import itertools
 import logging
 import time
@@ -129,6 +131,12 @@ async def test_concurrent_purges_share_one_write(standalone: Node) -> None:
     reports = await asyncio.gather(*map(standalone.purge, purges))
     assert [(each.sequence, each.objects) for each in reports] == [(1, 1), (2, 2), (3, 2)]
     assert (standalone.list_served(), standalone.disk.write_count) == ("d", write_count + 1)
+
+
+async def test_purge_of_a_url_needs_one_thread_job_and_an_idle_node_none(standalone: Node) -> None:
+    await standalone.purge(url("a"))
+    await asyncio.sleep(2 * DISK_RETRY_S)
+    assert standalone.disk.job_count == 1
 
 
 async def test_canceled_request_does_not_cancel_its_purge(standalone: Node) -> None:
@@ -448,3 +456,20 @@ async def test_full_journal_is_reported_as_a_disk_error(
     monkeypatch.setattr(purge_journal, "FILE_BYTES_MAX", 0)
     with pytest.raises(OSError, match="journal is full"):
         await standalone.purge(url("a"))
+
+
+async def test_node_starts_on_a_read_only_file_system(nodes: Nodes) -> None:
+    node = nodes.create(is_member=False)
+    node.disk.error = OSError(errno.EROFS, "Read-only file system")
+    await node.start()
+    with pytest.raises(OSError, match="Read-only"):
+        await node.purge(url("a"))
+
+
+async def test_journal_record_of_an_unknown_kind_purges_everything(standalone: Node) -> None:
+    await standalone.stop()
+    path = standalone.directory / log.PURGE_LOG_NAME
+    with contextlib.closing(purge_journal.PurgeJournal.open(path)) as journal:
+        journal.append(purge_journal.KIND_MAX, bytes(24))  # As long as a cluster position.
+    await standalone.start()
+    assert standalone.list_served() == ""

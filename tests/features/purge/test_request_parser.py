@@ -55,7 +55,9 @@ def test_invalid_header_is_rejected(headers: dict[str, str], message: str) -> No
 
 @pytest.mark.parametrize("suffix", ["*", ".*", "(.*)$"])
 def test_final_wildcard_selects_a_prefix(suffix: str) -> None:
-    assert parse_selectors([URL + suffix]) == (parse_selector("prefix", URL),)
+    expected = (parse_selector("prefix", URL),)
+    assert parse_selectors([URL + suffix]) == expected
+    assert parse({"NeuroCache-Purge": "prefix"}, url=URL + suffix).selectors == expected
 
 
 def test_any_other_wildcard_is_rejected() -> None:
