@@ -21,6 +21,7 @@ from neuro.engine.storage import ObjectStore, purge_journal
 from neuro.features.purge import purger
 from neuro.features.purge.feature import PurgeFeature
 from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.features.purge.purger import Purger, PurgeReport
 from neuro.native import SOFT_PURGED, TAGGED, TIME_NEVER, Slab, purge_enforce
 from tests.cluster.coordination.purge_cluster import Member, PurgeCluster, settle
 from tests.support.lifecycle import enter_service, exit_service
@@ -102,7 +103,7 @@ def install_disks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(purge_journal, "sync_directory", lambda path: None)
 
 
-class ScriptedSlab(Slab):
+class ScriptedSlab(Slab):  # type: ignore[misc]  # Only its stub is final.
     """A slab in memory that outlives restarts, with the recovery status that the test sets."""
 
     previous = "none"
@@ -246,13 +247,13 @@ class Node:
     # -- Purges and objects.
 
     @property
-    def purger(self) -> purger.Purger:
+    def purger(self) -> Purger:
         return self.feature.purger
 
-    async def purge(self, *selectors: Selector, is_soft: bool = False) -> purger.PurgeReport:
+    async def purge(self, *selectors: Selector, is_soft: bool = False) -> PurgeReport:
         return await self.purger.purge(selectors, is_soft=is_soft, actor="test")
 
-    async def begin_purge(self, *selectors: Selector) -> asyncio.Task[purger.PurgeReport]:
+    async def begin_purge(self, *selectors: Selector) -> asyncio.Task[PurgeReport]:
         task = asyncio.create_task(self.purge(*selectors))
         await settle()
         return task
