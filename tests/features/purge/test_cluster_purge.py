@@ -160,6 +160,14 @@ async def test_audit_log_has_the_number_of_the_purge_in_the_cluster(
     assert [vars(record)["sequence"] for record in caplog.records] == [1, 1]
 
 
+async def test_purges_of_one_write_record_the_position_of_the_last(nodes: Nodes) -> None:
+    first, _ = await start_pair(nodes)
+    first.disk.hold(after=1)
+    nodes.cluster.commit(*map(make_purge, "abc"))
+    await settle()
+    assert read_position(first) == 3
+
+
 async def test_local_purge_does_not_change_the_recorded_position(nodes: Nodes) -> None:
     first, second = await start_pair(nodes)
     release = first.disk.hold()
