@@ -78,8 +78,9 @@ class CertificateRenewer:
                 details = {"reason": error.message, "fix": getattr(error, "hint", "")}
                 _log.warning("member certificate renewal failed", extra=details)
                 pause_s = min(2 * pause_s, RETRY_S_MAX)
+            wait_s = ROTATION_RETRY_S if self._find_new_ca() else pause_s
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ROTATION_RETRY_S if self._find_new_ca() else pause_s):
+                async with asyncio.timeout(wait_s):
                     await self._keys.has_changed.wait()
 
     def _find_new_ca(self) -> bytes | None:
@@ -91,7 +92,8 @@ class CertificateRenewer:
         return None
 
     async def _follow_rotation(self) -> None:
-        if (ca_hash := self._find_new_ca()) is None:
+        ca_hash = self._find_new_ca()
+        if ca_hash is None:
             return
         # This member's own endpoint is first, because another member may be down and time out.
         first = (self._find_endpoint(self._driver.node.id), self._keys.source)
@@ -100,7 +102,8 @@ class CertificateRenewer:
 
     async def _register_if_unlisted(self) -> None:
         """List the key of a member that was added manually, or before the cluster had a list."""
-        key_list, node = self._keys.current, self._driver.node
+        key_list = self._keys.current
+        node = self._driver.node
         if key_list is None or key_list.find_node(node.id) or node.is_removed:
             return
         first = (self._find_endpoint(node.id), self._keys.source)
@@ -117,18 +120,21 @@ class CertificateRenewer:
 
         This member comes last and only if none responded, as it cannot detect its own wrong clock.
         """
-        own, configuration = self._driver.node.id, self._driver.node.configuration
+        own = self._driver.node.id
+        configuration = self._driver.node.configuration
         others = sorted({*(configuration.members() or self._driver.seeds)} - {own})
         failure: JoinError = NoResponse("no member is known")
         last = self._find_endpoint(own)
-        for endpoint in dict.fromkeys((*first, *map(self._find_endpoint, others), last)):
+        endpoints = (*first, *map(self._find_endpoint, others), last)
+        for endpoint in dict.fromkeys(endpoints):
             is_rejected = not isinstance(failure, NoResponse)
             if not endpoint or (endpoint == last and is_rejected):
                 continue
             try:
                 await attempt(endpoint)
             except JoinError as error:
-                failure = failure if is_rejected else error
+                if not is_rejected:
+                    failure = error
             else:
                 return
         raise failure
@@ -153,8 +159,9 @@ async def renew_at(endpoint: str, files: TlsFiles, new_ca_hash: bytes | None = N
         response.check_clock()
     new = x509.load_pem_x509_certificate(response.fields["certificate"].encode())
     is_rotated = hash_ca(response.ca_certificate) != hash_ca(old_ca)
+    is_extended = response.ca_certificate.not_valid_after_utc > old_ca.not_valid_after_utc
     # The file that makes a renewal due is written last, so a crash in between repeats it.
-    if not is_rotated and response.ca_certificate.not_valid_after_utc > old_ca.not_valid_after_utc:
+    if not is_rotated and is_extended:
         further = x509.load_pem_x509_certificates(files.ca.read_bytes())[1:]
         replace_certificates(files.ca, response.ca_certificate, *further)
     replace_certificates(files.certificate, new)

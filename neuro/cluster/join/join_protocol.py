@@ -111,7 +111,8 @@ class JoinResponse:
     def check_clock(self) -> None:
         """Raise `JoinError` if the clock skew is too large for certificates to validate."""
         if abs(self.ahead_s) >= CLOCK_SKEW_S_MAX - _MINUTE_S:
-            span = format_duration_ms(round(abs(self.ahead_s) / _MINUTE_S) * _MINUTE_S * 1_000)
+            minutes = round(abs(self.ahead_s) / _MINUTE_S)
+            span = format_duration_ms(minutes * _MINUTE_S * 1_000)
             side = "ahead of" if self.ahead_s > 0 else "behind"
             raise JoinError(
                 f"this host's clock is {span} {side} the cluster's",
@@ -139,7 +140,8 @@ async def read_request(client: socket.socket) -> bytes:
     Raises:
         OSError: The client disconnected or timed out.
     """
-    loop, line = asyncio.get_running_loop(), bytearray()
+    loop = asyncio.get_running_loop()
+    line = bytearray()
     async with asyncio.timeout(REQUEST_TIMEOUT_S):
         while not line.endswith(b"\n"):
             more = await loop.sock_recv(client, REQUEST_BYTES_MAX)
@@ -216,8 +218,10 @@ async def send_request(endpoint: Address, request: bytes, ca_hash: bytes) -> Joi
         raise NoResponse(message, hint=hint)
     fields, ca_certificate, chain = found
     signer = hash_ca(ca_certificate)
-    if signer != ca_hash and not (descends_from(chain, ca_hash) and chain[-1].ca_hash == signer):
-        raise ForeignCluster(message, hint=hint, ca_hash=signer)
+    if signer != ca_hash:
+        is_successor = descends_from(chain, ca_hash) and chain[-1].ca_hash == signer
+        if not is_successor:
+            raise ForeignCluster(message, hint=hint, ca_hash=signer)
     if "error" in fields:
         raise JoinError(fields["error"], hint=fields["hint"])
     return JoinResponse(fields, ca_certificate, int(time.time()) - fields["now_s"], own_host)

@@ -82,9 +82,8 @@ class JoinServer:
         self._trust = trust
         self._options = options
         self._guard_change = guard_change
-        self._logged_reasons: dict[
-            int, str
-        ] = {}  # Last logged reason why each node is not a member yet.
+        # The last logged reason why each node is not a member yet.
+        self._logged_reasons: dict[int, str] = {}
 
     # ------------------------------------------------------------- operators
 
@@ -95,7 +94,8 @@ class JoinServer:
             The address at which to join (`endpoint`), the hash of the CA's public key (`ca_hash`)
             and the token's Unix expiry time (`expires_at_s`).
         """
-        name, ttl_s = message.get("token_id"), parse_number(message, "ttl_s", TTL_S)
+        name = message.get("token_id")
+        ttl_s = parse_number(message, "ttl_s", TTL_S)
         if not isinstance(name, str) or len(name) != _NAME_LENGTH or not name.isascii():
             raise InvalidRequest(
                 f"invalid `token_id`: expected an Ed25519 public key as {_NAME_LENGTH} "
@@ -160,9 +160,9 @@ class JoinServer:
         if op == "removed":
             is_removed = request.fields.get("node") in self._configuration.removed
             return {"removed": is_removed and not self._driver.node.is_change_pending}
-        name, key, now_s = request.token_id, request.key_name, int(time.time())
+        now_s = int(time.time())
         # Check the local replica first, so a request without a valid token causes no Raft traffic.
-        found = self._read().find(name, key, self._configuration, now_s)
+        found = self._read().find(request.token_id, request.key_name, self._configuration, now_s)
         if op == "inspect":
             return {"observed_host": host}
         if op != "redeem":
@@ -170,21 +170,33 @@ class JoinServer:
                 f"this member does not support the join operation {op!r:.40}",
                 hint="upgrade that member",
             )
-        address = self._read_address(request)
-        taken = await self._change(
-            lambda all_: all_.redeem(name, key, address, self._configuration, now_s)
-        )
+        taken = await self._redeem(request, now_s)
         if not found.key:
             details = {"member": taken.node, "address": taken.address, "from": host}
             _log.warning("join token redeemed", extra=details)
+        return self._describe_admission(state, request, taken)
+
+    async def _redeem(self, request: JoinRequest, now_s: int) -> TokenRecord:
+        address = self._read_address(request)
+        return await self._change(
+            lambda all_: all_.redeem(
+                request.token_id, request.key_name, address, self._configuration, now_s
+            )
+        )
+
+    def _describe_admission(
+        self, state: CaState, request: JoinRequest, taken: TokenRecord
+    ) -> dict[str, Any]:
+        """Return the response to a redeemed token, with a newly signed certificate."""
         certificate = self._sign(state, taken.node, request, taken.address)
         members = {node: self._driver.address_of(node) for node in self._configuration.members()}
         members.pop(taken.replaces, None)
+        members[taken.node] = taken.address
         return {
             "node": taken.node,
             "replaces": taken.replaces,
             "certificate": encode_pem(certificate),
-            "members": sorted({**members, taken.node: taken.address}.items()),
+            "members": sorted(members.items()),
             "options": dict(self._options),
         }
 
@@ -192,7 +204,8 @@ class JoinServer:
         """Validate and return the Raft and client addresses that the joining host advertises."""
         own = split_member_address(self._driver.address_of(self._driver.node.id))[0]
         try:
-            raft, client = (parse_address(str(request.fields.get(n))) for n in ("raft", "client"))
+            raft = parse_address(str(request.fields.get("raft")))
+            client = parse_address(str(request.fields.get("client")))
         except UnitError as error:
             raise JoinError(
                 error.message, hint="set this host's address with `--address HOST`"
@@ -228,10 +241,12 @@ class JoinServer:
             raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT)
         urn, key = describe_certificate(der)
         listed = state.key_list.keys.get(urn) if state.key_list else None
-        if listed not in (None, key) or not await self._ca.add_key(urn, key):
-            hint = f"neurocache ctl members replace {node}"
-            raise JoinError(f"the cluster lists another key for node {node}", hint=hint)
-        return {}
+        if listed in (None, key):
+            is_listed = await self._ca.add_key(urn, key)
+            if is_listed:
+                return {}
+        hint = f"neurocache ctl members replace {node}"
+        raise JoinError(f"the cluster lists another key for node {node}", hint=hint)
 
     def _read_member(self, request: JoinRequest) -> tuple[bytes, x509.Certificate, int]:
         """Return the request's unverified certificate, as DER and parsed, and its member ID.
@@ -241,7 +256,8 @@ class JoinServer:
         """
         with contextlib.suppress(ValueError, x509.InvalidVersion, CertificateError):
             der = base64.b64decode(str(request.fields.get("certificate")))
-            certificate, node = x509.load_der_x509_certificate(der), read_identity(der).node
+            certificate = x509.load_der_x509_certificate(der)
+            node = read_identity(der).node
             if node in self._configuration.members() and certificate.public_key() == request.key:
                 return der, certificate, node
         raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT)
@@ -256,7 +272,8 @@ class JoinServer:
 
     async def run_admission_loop(self) -> None:
         """While leader, apply the membership changes for redeemed tokens. Runs until canceled."""
-        node, is_busy = self._driver.node, False
+        node = self._driver.node
+        is_busy = False
         watcher = Watcher(self._driver.member_changes, POLL_S)
         while True:
             await watcher.wait(is_busy=is_busy)
@@ -266,8 +283,10 @@ class JoinServer:
                     await self.update_keys()
                 except NeuroCacheError:  # The next tick or leader retries.
                     is_busy = True
-                tokens, now_s = self._read().known.values(), int(time.time())
-                is_busy |= any(plan_changes(each, self._configuration, now_s) for each in tokens)
+                tokens = self._read().known.values()
+                now_s = int(time.time())
+                if any(plan_changes(each, self._configuration, now_s) for each in tokens):
+                    is_busy = True
                 await asyncio.gather(*map(self._admit, tokens))
                 await self._delete_expired()
 

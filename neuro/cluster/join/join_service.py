@@ -107,14 +107,20 @@ class JoinService(Service):
         host = unmap_ipv4(client.getpeername()[0])
         line = await read_request(client)
         await queue.wait_for_turn(host)
-        request, response = decode_request(line), b""
-        if request is not None and request.fields.get("op") == PUSH_OP:
-            response = ACKNOWLEDGMENT if self._keys.receive(request) else b""
-        elif request is not None:
-            response = await self.issuer.join_server.respond(line, request, host)
+        response = await self._respond(line, host)
         if response:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await asyncio.get_running_loop().sock_sendall(client, response)
+
+    async def _respond(self, line: bytes, host: str) -> bytes:
+        """Return the response to a request line, or empty bytes if it gets none."""
+        request = decode_request(line)
+        if request is None:
+            return b""
+        if request.fields.get("op") == PUSH_OP:
+            is_accepted = self._keys.receive(request)
+            return ACKNOWLEDGMENT if is_accepted else b""
+        return await self.issuer.join_server.respond(line, request, host)
 
     def _on_table_change(self, ca: ManagedCa) -> None:
         self._driver.member_changes.notify()  # The join tokens may have changed.
@@ -139,7 +145,7 @@ class JoinService(Service):
             await watcher.wait()
 
     async def _import_ca(self, ca: ManagedCa) -> None:
-        while (state := ca.find()) is None or state.key_list is None:
+        while ca.find_key_list() is None:
             try:
                 await ca.import_ca()
             except (ReplicaError, RaftError) as error:

@@ -54,7 +54,8 @@ class JoinToken:
     @classmethod
     def from_registration(cls, secret: bytes, reply: Mapping[str, Any]) -> JoinToken:
         """Build the token for `secret` from the reply to the `join_token_create` API operation."""
-        endpoint, ca_hash = parse_address(reply["endpoint"]), bytes.fromhex(reply["ca_hash"])
+        endpoint = parse_address(reply["endpoint"])
+        ca_hash = bytes.fromhex(reply["ca_hash"])
         return cls(endpoint, ca_hash, secret, reply["expires_at_s"])
 
     def to_text(self) -> str:
@@ -70,14 +71,18 @@ class JoinToken:
         Raises:
             JoinError: The token is malformed. The message does not include it.
         """
-        found, hash_at = _TOKEN_PATTERN.fullmatch(text.strip()), _END_BYTES + _SECRET_BYTES
+        found = _TOKEN_PATTERN.fullmatch(text.strip())
+        hash_at = _END_BYTES + _SECRET_BYTES
+        endpoint_at = hash_at + CA_HASH_BYTES
         with contextlib.suppress(ValueError):
             decoded = base64.urlsafe_b64decode(f"{found[1]}==" if found else "")
             raw = decoded[:-_CHECK_BYTES]
-            endpoint = parse_address(raw[hash_at + CA_HASH_BYTES :].decode("ascii"))
+            endpoint = parse_address(raw[endpoint_at:].decode("ascii"))
             if decoded[-_CHECK_BYTES:] == _checksum(raw):
-                ca_hash, secret = raw[hash_at : hash_at + CA_HASH_BYTES], raw[_END_BYTES:hash_at]
-                return cls(endpoint, ca_hash, secret, int.from_bytes(raw[:_END_BYTES]))
+                expires_at_s = int.from_bytes(raw[:_END_BYTES])
+                secret = raw[_END_BYTES:hash_at]
+                ca_hash = raw[hash_at:endpoint_at]
+                return cls(endpoint, ca_hash, secret, expires_at_s)
         raise JoinError(
             "invalid or incomplete join token",
             hint=f"copy it again: it is one word that starts with {PREFIX}",

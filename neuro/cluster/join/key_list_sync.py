@@ -95,10 +95,7 @@ class KeyListSync:
             return False
         sender = ListedKey(hash_public_key(request.key), ClientRole.ADMIN.value)
         if own is None or pushed.serial > own.serial:
-            node = self._driver.node
-            is_known = own is None or sender in map(own.find_node, node.configuration.members())
-            is_isolated = not node.leader and time.monotonic() - self._had_leader_s > ISOLATED_S
-            if not (is_known or is_isolated) or not pushed.is_endorsed_by(ca_hash):
+            if not self._may_push(sender) or not pushed.is_endorsed_by(ca_hash):
                 return False
             self.install(pushed)
         if self.current is not None and sender in self.current.keys.values():
@@ -106,9 +103,18 @@ class KeyListSync:
                 self.source = str(parse_address(str(request.fields.get("from"))))
         return True
 
+    def _may_push(self, sender: ListedKey) -> bool:
+        """Whether this member accepts a newer list from the holder of this key."""
+        own = self.current
+        node = self._driver.node
+        if own is None or sender in map(own.find_node, node.configuration.members()):
+            return True
+        return not node.leader and time.monotonic() - self._had_leader_s > ISOLATED_S
+
     async def run_leader_watch(self) -> None:
         """Record when this member last had a leader, until canceled."""
-        node, watcher = self._driver.node, Watcher(self._driver.member_changes, POLL_S)
+        node = self._driver.node
+        watcher = Watcher(self._driver.member_changes, POLL_S)
         while True:
             had_leader = bool(node.leader)
             await watcher.wait()
@@ -137,7 +143,8 @@ class KeyListSync:
         async with asyncio.TaskGroup() as group:
             while True:
                 await watcher.wait(is_busy=bool(pushes))
-                node, key_list = self._driver.node, self.current
+                node = self._driver.node
+                key_list = self.current
                 pushes = {peer: task for peer, task in pushes.items() if not task.done()}
                 if key_list is None or node.is_removed:
                     continue
@@ -148,10 +155,8 @@ class KeyListSync:
                         pushes[peer] = group.create_task(self._push(peer, key_list))
 
     async def _push(self, peer: int, key_list: KeyList) -> None:
-        own, endpoint = (
-            split_member_address(self._driver.address_of(node))[1]
-            for node in (self._driver.node.id, peer)
-        )
+        own = self._find_endpoint(self._driver.node.id)
+        endpoint = self._find_endpoint(peer)
         fields = {"op": PUSH_OP, "list": key_list.encoded.decode(), "from": own}
         with contextlib.suppress(JoinError, CertificateError, UnitError):
             request = encode_request(fields, read_key(self._files.key), None)
@@ -160,3 +165,6 @@ class KeyListSync:
                 self._acknowledged[peer] = key_list.serial
                 return
         await asyncio.sleep(RETRY_S)
+
+    def _find_endpoint(self, node: int) -> str:
+        return split_member_address(self._driver.address_of(node))[1]

@@ -81,6 +81,11 @@ class ManagedCa:
         data = self._table.find(CA_ENTRY)[1]
         return _decode(data, datetime.now(UTC).year) if data else None
 
+    def find_key_list(self) -> KeyList | None:
+        """Return the key list in the local replica, or None if no member has created one."""
+        state = self.find()
+        return state.key_list if state is not None else None
+
     def require(self) -> CaState:
         """Return the CA in the local replica, or raise `InvalidRequest` if there is none."""
         state = self.find()
@@ -101,7 +106,8 @@ class ManagedCa:
         if self.find() is None and (self._directory / "ca.key").exists():
             imported = CaState(*ca.read_ca(self._directory), None)
             await self._table.create(CA_ENTRY, imported.to_bytes())
-        if (state := self.find()) is not None and state.key_list is None:
+        state = self.find()
+        if state is not None and state.key_list is None:
             created = await self._change(lambda key_list: key_list)
             if created.removed and not created.is_enforced:
                 fields = {"members": created.removed, "fix": "neurocache ctl ca rotate"}
@@ -113,7 +119,8 @@ class ManagedCa:
         Raises:
             CertificateError, OSError: The file cannot be read or written.
         """
-        file, state = self._directory / "ca.key", self.find()
+        file = self._directory / "ca.key"
+        state = self.find()
         if state is None or state.key_list is None or state.key_list != get_key_list(self._trust):
             return
         if not file.exists() or ca.read_key(file).public_key() == state.key.public_key():
@@ -145,19 +152,23 @@ class ManagedCa:
             keys = {u: key for u, key in old.keys.items() if u in kept or _is_client(u)}
             return replace(old, keys=joining | keys)
 
-        state, own = self.find(), get_key_list(self._trust)
-        if state is None or (stored := state.key_list) is None:
+        stored = self.find_key_list()
+        if stored is None:
             return
         # After `force-new`, this member may have received a list that its log lacks.
-        if update(stored) != stored or (own is not None and own.serial > stored.serial):
+        own = get_key_list(self._trust)
+        is_log_behind = own is not None and own.serial > stored.serial
+        if update(stored) != stored or is_log_behind:
             await self._change(update)
 
     # ------------------------------------------------------------- rotation
 
     def is_rotation_due(self) -> bool:
         """Whether a removed member holds the current CA key."""
-        state, removed = self.find(), self._driver.node.configuration.removed
-        return bool(state and state.key_list and set(removed) - set(state.key_list.removed))
+        key_list = self.find_key_list()
+        if key_list is None:
+            return False
+        return not set(self._driver.node.configuration.removed).issubset(key_list.removed)
 
     def list_unprepared_members(self) -> list[int]:
         """Return the members that a rotation would lock out, because their key is not listed."""
@@ -190,17 +201,16 @@ class ManagedCa:
     async def issue_client(self, message: Message, _timeout_ms: int) -> Message:
         """Sign and list a client's public key, replacing any key of the same name."""
         try:
-            role, key = (
-                ClientRole(str(message.get("role"))),
-                parse_key_name(message.get("public_key")),
-            )
+            role = ClientRole(str(message.get("role")))
+            key = parse_key_name(message.get("public_key"))
         except (ValueError, TypeError) as error:
             raise InvalidRequest(f"invalid `role` or `public_key`: {error}") from error
         identity = make_client_identity(str(message.get("name")))
 
         def add(old: KeyList) -> KeyList:
             keys = {**old.keys, identity.urn: ListedKey(hash_public_key(key), role.value)}
-            if sum(map(_is_client, keys)) > CLIENT_COUNT_MAX:
+            clients = [urn for urn in keys if _is_client(urn)]
+            if len(clients) > CLIENT_COUNT_MAX:
                 raise InvalidRequest(
                     f"too many client certificates: the limit is {CLIENT_COUNT_MAX}; revoke one "
                     "with `neurocache ctl ca revoke --client NAME`"
@@ -238,7 +248,8 @@ class ManagedCa:
         """Apply `change` to the key list with compare-and-swap, retrying on conflict."""
         while True:
             await self._driver.read_barrier()
-            revision, state = self._table.find(CA_ENTRY)[0], self.require()
+            revision = self._table.find(CA_ENTRY)[0]
+            state = self.require()
             before = state.key_list or self._make_first_list(state.certificate)
             after = change(before)
             own = get_key_list(self._trust)
@@ -251,7 +262,8 @@ class ManagedCa:
                 after = after.with_next_ca(state.key, key.public_key())
             after = replace(after, serial=serial + 1)
             data = CaState(certificate, key, after).to_bytes()
-            if await self._table.swap(CA_ENTRY, data, revision):
+            is_stored = await self._table.swap(CA_ENTRY, data, revision)
+            if is_stored:
                 return after
 
     def _make_first_list(self, certificate: x509.Certificate) -> KeyList:

@@ -58,7 +58,9 @@ class RemovalCheck:
             await watcher.wait(is_busy=not node.leader)
 
     async def _check_at(self, peer: int) -> None:
-        driver, node, key_list = self._driver, self._driver.node, get_key_list(self._trust)
+        driver = self._driver
+        node = self._driver.node
+        key_list = get_key_list(self._trust)
         endpoint = split_member_address(driver.address_of(peer))[1]
         with contextlib.suppress(JoinError, CertificateError, UnitError, TimeoutError):
             ca_hash = key_list.ca_hash if key_list else hash_ca(read_certificate(self._files.ca))

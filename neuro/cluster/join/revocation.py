@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from neuro.cluster.join.join_service import Issuer
+    from neuro.cluster.pki.key_list import KeyList
     from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.kvstore.driver.raft_driver import Driver
     from neuro.kvstore.mtls.trust_store import TrustStore
@@ -50,11 +51,12 @@ def is_accepted_node(driver: Driver[Any], node: int, *, is_managed: bool) -> boo
 
 async def disconnect_removed_members(driver: Driver[Any], trust: TrustStore) -> None:
     """Close the connections of removed members. A removal may take two configurations."""
-    watcher, configuration = Watcher(driver.member_changes, POLL_S), driver.node.configuration
+    watcher = Watcher(driver.member_changes, POLL_S)
+    configuration = driver.node.configuration
     while True:
         await watcher.wait()
-        before, configuration = configuration, driver.node.configuration
-        if configuration != before:
+        if driver.node.configuration != configuration:
+            configuration = driver.node.configuration
             trust.recheck_connections()
 
 
@@ -74,10 +76,11 @@ class SecretRotation:
 
     async def run(self) -> None:
         """Rotate whenever it is due, until canceled."""
-        watcher, is_busy = Watcher(self._driver.member_changes, POLL_S), False
+        watcher = Watcher(self._driver.member_changes, POLL_S)
+        is_busy = False
         while True:
             await watcher.wait(is_busy=is_busy or self._driver.node.is_change_pending)
-            is_due = self._issuer is not None and self._issuer.ca.is_rotation_due()
+            is_due = self._is_ca_rotation_due()
             is_leader = self._driver.node.leader == self._driver.node.id
             is_busy = is_leader and (is_due or self._make_generation() != self._read_generation())
             if is_busy:
@@ -98,12 +101,13 @@ class SecretRotation:
         """Handle the `secret_names` operation: name the secrets that every member holds."""
         await self._driver.read_barrier()
         table = self._table
-        state = self._issuer.ca.find() if self._issuer is not None else None
+        key_list = self._find_key_list()
+        certificates = {name.rpartition("/")[2] for name in table.items("certificate/")}
         return {
-            "certificates": sorted({n.rpartition("/")[2] for n in table.items("certificate/")}),
+            "certificates": sorted(certificates),
             "acme_account": bool(table.items("account/")),
             "files": await asyncio.to_thread(_list_secret_files, table.items("config/part/")),
-            "clients": list_clients(state.key_list) if state and state.key_list else [],
+            "clients": list_clients(key_list) if key_list else [],
         }
 
     async def _rotate(self, *, is_requested: bool) -> list[int]:
@@ -116,8 +120,9 @@ class SecretRotation:
             if node.is_change_pending:
                 text = "a membership change is in progress; try again shortly"
                 raise ClientError(text, remote_code="change_pending")
-            removed, unprepared = node.configuration.removed, []
-            if self._issuer is not None and (is_requested or self._issuer.ca.is_rotation_due()):
+            removed = node.configuration.removed
+            unprepared: list[int] = []
+            if self._issuer is not None and (is_requested or self._is_ca_rotation_due()):
                 unprepared = await self._rotate_ca(self._issuer, removed)
             if unprepared and is_requested:
                 raise ClientError(
@@ -149,12 +154,19 @@ class SecretRotation:
         return list(json.loads(self._table.find(owners.GENERATION.prefix)[1] or "[0, 0, 0]"))
 
     def _make_generation(self, *, is_requested: bool = False) -> list[int]:
-        state = self._issuer.ca.find() if self._issuer is not None else None
-        return [
-            len(self._driver.node.configuration.removed),
-            state.key_list.rotation_count if state and state.key_list else 0,
-            self._read_generation()[2] + is_requested,
-        ]
+        key_list = self._find_key_list()
+        removal_count = len(self._driver.node.configuration.removed)
+        rotation_count = key_list.rotation_count if key_list else 0
+        request_count = self._read_generation()[2]
+        if is_requested:
+            request_count += 1
+        return [removal_count, rotation_count, request_count]
+
+    def _is_ca_rotation_due(self) -> bool:
+        return self._issuer is not None and self._issuer.ca.is_rotation_due()
+
+    def _find_key_list(self) -> KeyList | None:
+        return self._issuer.ca.find_key_list() if self._issuer is not None else None
 
 
 def _list_secret_files(parts: Mapping[str, bytes]) -> list[str]:

@@ -56,10 +56,10 @@ class TokenRegistry:
             return cls()
         fields = json.loads(data)
         names = TokenRecord.__dataclass_fields__.keys()  # Other builds may store other fields.
-        known = {
-            name: TokenRecord(**{key: each[key] for key in names & each.keys()})
-            for name, each in fields["known"].items()
-        }
+        known = {}
+        for name, stored in fields["known"].items():
+            supported = {key: stored[key] for key in names & stored.keys()}
+            known[name] = TokenRecord(**supported)
         return cls(known, fields["last_node"])
 
     def add(
@@ -110,12 +110,10 @@ class TokenRegistry:
 
     def list_abandoned_ids(self, configuration: Configuration) -> set[int]:
         """Return the node IDs assigned to hosts that never joined and no longer can."""
-        coming = (each.node for each in self.known.values())
-        return set(range(1, self.last_node + 1)) - {
-            *configuration.members(),
-            *configuration.removed,
-            *coming,
-        }
+        assigned = set(range(1, self.last_node + 1))
+        joined = {*configuration.members(), *configuration.removed}
+        joining = {each.node for each in self.known.values()}
+        return assigned - joined - joining
 
     def find(self, name: str, key: str, configuration: Configuration, now_s: int) -> TokenRecord:
         """Return token `name` after checking that the host with public key `key` may use it.
@@ -164,7 +162,8 @@ class TokenRegistry:
         if node > NODE_ID_MAX:
             raise JoinError(f"the cluster has used all {NODE_ID_MAX} node IDs")
         self.last_node = node
-        taken = self.known[name] = replace(found, key=key, node=node, address=address)
+        taken = replace(found, key=key, node=node, address=address)
+        self.known[name] = taken
         return taken
 
 
@@ -173,7 +172,8 @@ def plan_changes(token: TokenRecord, configuration: Configuration, now_s: int) -
 
     A member being replaced stays until the new one can vote, unless they share an address.
     """
-    node, members = token.node, configuration.members()
+    node = token.node
+    members = configuration.members()
     if not node or node in configuration.removed or now_s > token.expires_at_s + KEPT_S:
         return []
     old = token.replaces
@@ -181,16 +181,16 @@ def plan_changes(token: TokenRecord, configuration: Configuration, now_s: int) -
     if node not in members:
         if old in _list_nodes_at(configuration, token.address):
             return leaving
-        return [Change(ChangeKind.ADD_LEARNER, node, not leaving, token.address)]
+        return [Change(ChangeKind.ADD_LEARNER, node, promote=not leaving, address=token.address)]
     if node not in configuration.learners:
         return leaving
     if leaving:
-        return (
-            [Change(ChangeKind.ADD_VOTER, node), *leaving]
-            if configuration.is_voter(old)
-            else leaving
-        )
-    return [] if node in configuration.promotable else [Change(ChangeKind.ADD_LEARNER, node, True)]
+        if configuration.is_voter(old):
+            return [Change(ChangeKind.ADD_VOTER, node), *leaving]
+        return leaving
+    if node in configuration.promotable:
+        return []
+    return [Change(ChangeKind.ADD_LEARNER, node, promote=True)]
 
 
 def _list_nodes_at(configuration: Configuration, address: str) -> list[int]:

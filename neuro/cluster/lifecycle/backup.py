@@ -51,12 +51,16 @@ async def stream_backup(
     await driver.read_barrier()
     index, term = driver.applier.applied_index, driver.node.term
     replicated = {name: value for name, (_, value) in live.metadata.system.items("").items()}
-    entries, state, left_out = local | replicated, ReplicatedState(), 0
-    for name in (name for name in entries if owners.get_owner(name).is_backed_up):
-        command = make_command(
-            Op.SYSTEM, 1, 0, commands.pack_system_value(name, entries[name], ANY_REVISION)
-        )
-        left_out += not state.metadata.apply(index, term, command).is_ok
+    entries = local | replicated
+    state = ReplicatedState()
+    left_out = 0
+    for name, value in entries.items():
+        if not owners.get_owner(name).is_backed_up:
+            continue
+        body = commands.pack_system_value(name, value, ANY_REVISION)
+        result = state.metadata.apply(index, term, make_command(Op.SYSTEM, 1, 0, body))
+        if not result.is_ok:
+            left_out += 1
     state.keys = live.keys
     meta = SnapshotMeta(index, term, Configuration(voters=(1,)))
     chunks = encode_snapshot(meta, _CONTROL, state.snapshot())
@@ -83,7 +87,8 @@ def read_backup(file: Path) -> ReplicatedState:
         data = file.read_bytes()
     except OSError as error:
         raise BackupUnusable(f"cannot read `{file}`: {error.strerror}", hint=hint) from error
-    reader, state = SnapshotReader(str(file), lambda at, n: data[at : at + n]), ReplicatedState()
+    reader = SnapshotReader(str(file), lambda at, n: data[at : at + n])
+    state = ReplicatedState()
     try:
         is_backup = reader.read_head().control == _CONTROL
         if is_backup:

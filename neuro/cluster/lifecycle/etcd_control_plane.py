@@ -91,7 +91,8 @@ class EtcdControlPlane(Service):
             StartError: An address or a certificate is unusable.
             ConfigError: The password file contains no password.
         """
-        cluster, node = self._config.cluster, self._config.node.id
+        cluster = self._config.cluster
+        node = self._config.node.id
         settings = ControlPlaneSettings(purge_lag_max_ms=cluster.purge_lag_max_ms)
         history_s = self._config.etcd.history_ms / _MS_PER_S
         async with contextlib.AsyncExitStack() as stack:
@@ -112,7 +113,8 @@ class EtcdControlPlane(Service):
 
     async def _open_transport(self, stack: contextlib.AsyncExitStack) -> MemberTransport:
         """Listen on the cluster port, where the other members send their calls."""
-        cluster, node = self._config.cluster, self._config.node
+        cluster = self._config.cluster
+        node = self._config.node
         settings = TransportSettings(
             Member(cluster.name, node.id, incarnation=time.time_ns()),
             cluster.raft_bind,
@@ -135,20 +137,21 @@ class EtcdControlPlane(Service):
 
     async def _load_certificates(self, stack: contextlib.AsyncExitStack) -> ssl.SSLContext | None:
         """Load the node's certificates, and return the TLS context of the KV port."""
-        files, context = find_tls_files(self._config), None
-        if files is not None:
-            try:
-                context = make_server_context(files)
-                tls = self.content_tls = ContentTls.make(files)
-            except CertificateError as error:
-                raise StartError(
-                    error.message,
-                    hint="issue the node's certificate with `neurocache ctl ca issue`",
-                ) from error
-            watch = watch_certificates(
-                files, (context, tls.client), [tls.trust.reload, self._reload_transport]
-            )
-            self._certificates.append(await stack.enter_async_context(watch))
+        files = find_tls_files(self._config)
+        if files is None:
+            return None
+        try:
+            context = make_server_context(files)
+            tls = self.content_tls = ContentTls.make(files)
+        except CertificateError as error:
+            raise StartError(
+                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
+            ) from error
+        watch = watch_certificates(
+            files, (context, tls.client), [tls.trust.reload, self._reload_transport]
+        )
+        await stack.enter_async_context(watch)
+        self._certificates.append(watch)
         return context
 
     async def _serve_kv_clients(
@@ -156,7 +159,8 @@ class EtcdControlPlane(Service):
     ) -> None:
         # With its own client, a failed KV request does not mark the log's connection as unhealthy.
         client = stack.enter_context(contextlib.closing(EtcdClient(access)))
-        config, bind = self._config, self._config.cluster.client_bind
+        config = self._config
+        bind = self._config.cluster.client_bind
         trust = self.content_tls.trust if self.content_tls else None
         api = self.kv_api = EtcdKvProxy(
             client, config.cluster.name, config.node.id, bind=bind, tls=context, trust=trust
@@ -174,7 +178,8 @@ class EtcdControlPlane(Service):
         return [*self.find_faults(), *down, *self.plane.objects.list_problems()]
 
     async def _make_access(self, stack: contextlib.AsyncExitStack) -> EtcdAccess:
-        config, context = self._config.etcd, None
+        config = self._config.etcd
+        context = None
         if config.tls_ca_file is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             load = partial(_load_etcd_files, context, config)
@@ -188,7 +193,8 @@ class EtcdControlPlane(Service):
                 ) from error
             files = (config.tls_ca_file, config.tls_certificate_file, config.tls_key_file)
             watch = CertificateWatch([file for file in files if file is not None], [load])
-            self._certificates.append(await stack.enter_async_context(watch))
+            await stack.enter_async_context(watch)
+            self._certificates.append(watch)
         password = None
         if config.password_file is not None:
             password = read_secret(config.password_file, bytes_min=1)
@@ -211,7 +217,9 @@ class EtcdControlPlane(Service):
 
     def describe(self) -> ControlPlane:
         """Return the state of the etcd connection, for the status document and metrics."""
-        client, log, maintenance = self._client, self._log, self._maintenance
+        client = self._client
+        log = self._log
+        maintenance = self._maintenance
         if client is None or log is None or maintenance is None:
             return {"kind": "etcd"}
         return {

@@ -39,7 +39,8 @@ class MembershipAdmin:
         Raises:
             ClusterChangeRejected: The transfer failed, or its outcome is unknown.
         """
-        return {"leader": (await self._change(by, "transfer", target=node))["leader"]}
+        reply = await self._change(by, "transfer", target=node)
+        return {"leader": reply["leader"]}
 
     async def remove(self, node: int, *, by: str) -> MemberList:
         """Remove a member permanently, logging `by` as the requester. Its ID is never reused.
@@ -94,7 +95,8 @@ class MembershipAdmin:
 
     async def drain(self, *, is_drained: bool, by: str) -> None:
         """Drain this node by failing `/readyz` and giving up leadership, or end the drain."""
-        was_drained, self.is_drained = self.is_drained, is_drained
+        was_drained = self.is_drained
+        self.is_drained = is_drained
         if is_drained and not was_drained:
             _log.warning("node drained", extra={"by": by})
         elif not is_drained:
@@ -143,7 +145,8 @@ class MembershipAdmin:
             async with control.open_client(TIMEOUT_MS) as client:
                 response = await client.call(op, **arguments)
         except ClientError as error:
-            reason, is_certain = error.remote_code or error.code, error.is_certain
+            reason = error.remote_code or error.code
+            is_certain = error.is_certain
             raise ClusterChangeRejected(
                 error.message, reason=reason, is_certain=is_certain
             ) from error

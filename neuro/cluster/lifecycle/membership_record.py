@@ -38,10 +38,10 @@ class MembershipRecord:
         The original initial members may bootstrap again if the cluster has no other member: none
         of them votes until all have an empty log (see `VoteGate`).
         """
-        is_unchanged = self.bootstrap_id == initial.bootstrap_id and self.peers.keys() <= set(
-            initial.voters
-        )
-        return not self.peers or is_unchanged
+        if not self.peers:
+            return True
+        has_only_initial_members = set(self.peers).issubset(initial.voters)
+        return self.bootstrap_id == initial.bootstrap_id and has_only_initial_members
 
     def save(self, data_dir: Path) -> None:
         """Replace the record atomically and durably.
@@ -53,8 +53,9 @@ class MembershipRecord:
             "cluster_id": self.cluster_id,
             "node": self.node,
             "bootstrap_id": self.bootstrap_id,
+            "peers": self.peers,
         }
-        replace_file(data_dir / FILE_NAME, json.dumps(fields | {"peers": self.peers}).encode())
+        replace_file(data_dir / FILE_NAME, json.dumps(fields).encode())
 
 
 def load_membership_record(data_dir: Path) -> MembershipRecord | None:

@@ -17,7 +17,7 @@ from neuro.cluster.backends.raft import RaftLog
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from neuro.cluster.coordination.upload_moves import guard_removals
-from neuro.cluster.join.join_service import JoinService
+from neuro.cluster.join.join_service import Issuer, JoinService
 from neuro.cluster.join.revocation import (
     SecretRotation,
     disconnect_removed_members,
@@ -70,7 +70,9 @@ if TYPE_CHECKING:
     from neuro.cluster.pki.peer_tls_contexts import CertificateWatch
     from neuro.config import Config
     from neuro.kvstore.log.filesystem_interface import Disk
+    from neuro.kvstore.log.member_identity_file import Identity
     from neuro.kvstore.mtls.certificates import TlsFiles
+    from neuro.kvstore.server.extensions import Extensions
     from neuro.kvstore.state_machine import CommandResult
     from neuro.kvstore.transport import MemberTransport
     from neuro.raft import NodeId
@@ -129,7 +131,8 @@ class RaftControlPlane(Service):
             if not driver.vote_gate.is_voteless:
                 self._check_bootstrap(driver.node.configuration, directory)
             await reject_clone(driver, transport)
-            self.raft_address, self.company = transport.address, transport.company
+            self.raft_address = transport.address
+            self.company = transport.company
             recorder = MembershipRecorder(driver, data_dir)
             await stack.enter_async_context(
                 run_tasks(recorder.run, partial(stop_if_cloned, driver, transport))
@@ -149,13 +152,18 @@ class RaftControlPlane(Service):
 
         None of them suspends while it starts, so no client is served before all are ready.
         """
-        config, state, tls = self._config.cluster, self._state, self.content_tls
-        enter, extensions = stack.enter_async_context, make_extensions()
+        config = self._config.cluster
+        state = self._state
+        tls = self.content_tls
+        enter = stack.enter_async_context
+        extensions = make_extensions()
         settings = ControlPlaneSettings(purge_lag_max_ms=config.purge_lag_max_ms)
         log = await enter(RaftLog(driver, state, lease_ttl_ms=settings.lease_ttl_ms))
         plane = ClusterControlPlane(log, transport, self._content_address, settings=settings)
         self.plane = plane
-        table, trust, bind = plane.system, tls.trust if tls else None, config.client_bind
+        table = plane.system
+        trust = tls.trust if tls else None
+        bind = config.client_bind
         extensions.guard_change = partial(guard_removals, plane)
         extensions.find_problems = plane.objects.list_problems
         api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
@@ -167,19 +175,7 @@ class RaftControlPlane(Service):
         driver.client_port = api.address[1]
         driver.read_regions = lambda: {n: each.region for n, each in plane.read_reports().items()}
         self.status = StoreStatus(driver, state.keys, transport, api, self._clock)
-        issuer = None
-        if tls is not None and context is not None:
-            await enter(run_tasks(partial(disconnect_removed_members, driver, tls.trust)))
-            others = [tls.trust.reload, transport.channel_factory.reload]
-            fix = MANAGED_RENEW_HINT if config.managed_ca else RENEW_HINT
-            self._certificates = watch_certificates(tls.files, (context, tls.client), others, fix)
-            if config.managed_ca:
-                reload = self._certificates.reload_if_changed
-                joins = JoinService(
-                    tls.files, tls.trust, driver, transport, table, config, extensions, reload
-                )
-                issuer = (await enter(joins)).issuer
-            await enter(self._certificates)
+        issuer = await self._enter_tls_services(stack, driver, transport, context, extensions)
         await enter(run_tasks(partial(self._watch_start, driver, self.status)))
         await enter(run_tasks(partial(self._watch_failure, driver)))
         await enter(TickProposer(driver, state.keys, self._clock))
@@ -190,11 +186,42 @@ class RaftControlPlane(Service):
         data_dir = self._config.node.data_dir
         extensions.streams["backup"] = partial(stream_backup, driver, state, data_dir)
 
+    async def _enter_tls_services(
+        self,
+        stack: contextlib.AsyncExitStack,
+        driver: Driver[CommandResult],
+        transport: MemberTransport,
+        context: ssl.SSLContext | None,
+        extensions: Extensions,
+    ) -> Issuer | None:
+        """Enter the services that need certificates. Return the issuer of a managed CA, if any."""
+        tls = self.content_tls
+        if tls is None or context is None:
+            return None
+        config = self._config.cluster
+        enter = stack.enter_async_context
+        await enter(run_tasks(partial(disconnect_removed_members, driver, tls.trust)))
+        others = [tls.trust.reload, transport.channel_factory.reload]
+        fix = MANAGED_RENEW_HINT if config.managed_ca else RENEW_HINT
+        self._certificates = watch_certificates(tls.files, (context, tls.client), others, fix)
+        issuer = None
+        if config.managed_ca:
+            reload = self._certificates.reload_if_changed
+            table = self.plane.system
+            joins = JoinService(
+                tls.files, tls.trust, driver, transport, table, config, extensions, reload
+            )
+            await enter(joins)
+            issuer = joins.issuer
+        await enter(self._certificates)
+        return issuer
+
     async def _open_member(
         self, stack: contextlib.AsyncExitStack, directory: Path
     ) -> tuple[ssl.SSLContext | None, MemberTransport, Driver[CommandResult]]:
         """Start the Raft member. Return the client API's TLS context, the transport and driver."""
-        tls, is_managed = find_tls_files(self._config), self._config.cluster.managed_ca
+        tls = find_tls_files(self._config)
+        is_managed = self._config.cluster.managed_ca
         try:
             context = make_server_context(tls) if tls is not None else None
             key_list = load_key_list(tls) if tls and is_managed else None
@@ -271,15 +298,14 @@ class RaftControlPlane(Service):
 
     def _decide_rejoin(self, disk: Disk) -> None:
         """Join instead of bootstrapping if the log is lost and other members may still run."""
-        identity, initial_members = load_identity(disk), self._initial_members()
-        has_log = (
-            identity and identity.is_complete and (identity.vote_floor or not identity.is_voteless)
-        )
-        if has_log or initial_members is None:
+        identity = load_identity(disk)
+        initial_members = self._initial_members()
+        if _has_log(identity) or initial_members is None:
             return
         peers = find_peers_to_rejoin(self._config, initial_members)
         if peers is not None:
-            self._is_joining, self._former_peers = True, peers
+            self._is_joining = True
+            self._former_peers = peers
             fix = (
                 "if no other member is left, restore a backup "
                 "(docs/guides/cluster/backup-and-recovery.md)"
@@ -347,7 +373,8 @@ class RaftControlPlane(Service):
 
         Other differences from `--peers` are allowed, because the log records the membership.
         """
-        node, cluster = self._config.node.id, self._config.cluster
+        node = self._config.node.id
+        cluster = self._config.cluster
         non_members = {peer.node for peer in cluster.peers or ()} - {node, *configuration.removed}
         if not non_members or configuration.members() != (node,):
             return
@@ -371,10 +398,10 @@ class RaftControlPlane(Service):
         own = [peer for peer in config.cluster.peers or () if peer.node == config.node.id]
         identity = load_identity(disk)
         # The driver increments the incarnation on open. The lock prevents any other change.
-        is_known = identity is not None and identity.is_complete
-        incarnation = 1 + (
-            identity.incarnation if identity is not None and is_known else self._first_incarnation
-        )
+        if identity is not None and identity.is_complete:
+            incarnation = identity.incarnation + 1
+        else:
+            incarnation = self._first_incarnation + 1
         return TransportSettings(
             Member(config.cluster.name, config.node.id, incarnation),
             config.cluster.raft_bind,
@@ -406,6 +433,13 @@ class RaftControlPlane(Service):
         _log.error("raft member failed", extra=fields, exc_info=driver.failure)
 
 
+def _has_log(identity: Identity | None) -> bool:
+    """Whether a data directory has a log with which its member has been allowed to vote."""
+    if identity is None or not identity.is_complete:
+        return False
+    return identity.vote_floor > 0 or not identity.is_voteless
+
+
 def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str:
     if isinstance(error, WrongMember):
         flags = []
@@ -430,7 +464,8 @@ def format_own_address(config: Config) -> str:
     for peer in config.cluster.peers or ():
         if peer.node == config.node.id:
             return _address_of(peer)
-    raft, client = config.cluster.raft_bind, config.cluster.client_bind
+    raft = config.cluster.raft_bind
+    client = config.cluster.client_bind
     return format_member_address(str(raft), str(client)) if raft.port and client.port else ""
 
 

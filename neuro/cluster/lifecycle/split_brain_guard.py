@@ -59,7 +59,8 @@ def find_peers_to_rejoin(config: Config, initial: Configuration) -> dict[NodeId,
         ) from error
     if record is None or (record.cluster_id, record.node) != (config.cluster.name, config.node.id):
         # `neurocache up` writes a record before the first start, so this is a later start.
-        cluster, tls = config.cluster, find_tls_files(config)
+        cluster = config.cluster
+        tls = find_tls_files(config)
         has_key_list = tls is not None and get_key_list_path(tls).exists()
         return {} if cluster.managed_ca and has_key_list else None
     return None if record.allows_bootstrap(initial) else record.peers
@@ -137,7 +138,8 @@ class MembershipRecorder:
             self._is_outdated.set()
 
     async def _save(self, configuration: Configuration) -> None:
-        driver, self._recorded = self._driver, configuration
+        driver = self._driver
+        self._recorded = configuration
         identity = driver.storage.identity
         others = (node for node in configuration.members() if node != identity.node)
         peers = {node: driver.address_of(node) for node in others}

@@ -98,7 +98,8 @@ class StoreStatus:
 
     def find_unready_reasons(self) -> Sequence[str]:
         """Return status codes for why KV clients should use another member; empty if ready."""
-        driver, reasons = self._driver, []
+        driver = self._driver
+        reasons: list[str] = []
         if driver.is_over:
             return ["store_ended"]
         if not driver.node.leader:
@@ -115,7 +116,9 @@ class StoreStatus:
 
     def describe(self) -> Store:
         """Return the `store` section of the status document, with durations in seconds."""
-        status, machine, pending = self._driver.status(), self._machine, self._driver.pending
+        status = self._driver.status()
+        machine = self._machine
+        pending = self._driver.pending
         snapshot = status.snapshot
         age_s = None
         if snapshot is not None and snapshot.taken_ms:
@@ -191,12 +194,14 @@ class StoreStatus:
 
     def _describe_members(self, status: ReplicaStatus) -> list[Member]:
         """Return one row per member. Replication progress is known only on the leader."""
-        node, configuration = self._driver.node, status.configuration
+        node = self._driver.node
+        configuration = status.configuration
         positions = {position.node: position for position in status.peers}
         links = {link.node: link for link in self._transport.peers()}
         rows: list[Member] = []
         for member in sorted(configuration.members()):
-            position, link = positions.get(member), links.get(member)
+            position = positions.get(member)
+            link = links.get(member)
             match = position.match_index if position else None
             if member == node.id:
                 match = node.last_index if status.role is Role.LEADER else None

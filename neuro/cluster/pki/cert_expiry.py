@@ -47,11 +47,13 @@ class ExpiryWarner:
         if now_s < self._next_s:
             return
         self._next_s = now_s + _CHECK_INTERVAL_S
-        before, self._warned_s = self._warned_s, {}
+        before = self._warned_s
+        self._warned_s = {}
         for row in describe():
             if not row["expiring_soon"]:
                 continue
-            which = str(row.get("file") or row.get("from")), row["expires_at"]
+            source = str(row.get("file") or row.get("from"))
+            which = (source, row["expires_at"])
             warned_s = before.get(which)
             if warned_s is None or now_s - warned_s >= _WARN_INTERVAL_S:
                 _log.warning("certificate expiring or expired", extra=dict(row))

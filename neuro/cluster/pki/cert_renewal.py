@@ -75,7 +75,26 @@ def renew(ca_dir: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
     Raises:
         CertificateError: No certificate is found, or one is foreign, revoked or inaccessible.
     """
-    issuer, key = read_ca(ca_dir)
+    old_issuer, key = read_ca(ca_dir)
+    chosen = _choose_certificates(ca_dir, old_issuer, files)
+    issuer = _renew_ca_if_due(ca_dir, old_issuer, key)
+    ends = {}
+    if issuer != old_issuer:
+        ends[ca_dir / "ca.pem"] = issuer.not_valid_after_utc
+    for file, old in chosen.items():
+        new = reissue(old, issuer, key, CERTIFICATE_DAYS)
+        # Record the serial number first, or the certificate could not be revoked by name.
+        urn = read_identity(new.public_bytes(Encoding.DER)).urn
+        append_line(ca_dir / ISSUED_NAME, f"{new.serial_number:x} {urn}")
+        replace_certificates(file, new)
+        ends[file] = new.not_valid_after_utc
+    return ends
+
+
+def _choose_certificates(
+    ca_dir: Path, issuer: x509.Certificate, files: Sequence[Path]
+) -> dict[Path, x509.Certificate]:
+    """Read the certificates to renew, and check that each may be renewed."""
     revoked = read_revoked(ca_dir / REVOKED_NAME)
     chosen = {file: read_certificate(file) for file in files or _find_issued(ca_dir)}
     if not files:
@@ -89,7 +108,13 @@ def renew(ca_dir: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
             raise CertificateError(f"`{file}` was not issued by this CA", path=str(file))
         if old.serial_number in revoked:
             raise CertificateError(f"`{file}` is revoked: issue a new certificate", path=str(file))
-    ends = {}
+    return chosen
+
+
+def _renew_ca_if_due(
+    ca_dir: Path, issuer: x509.Certificate, key: ec.EllipticCurvePrivateKey
+) -> x509.Certificate:
+    """Renew the CA if it would expire before a new certificate. Return its current certificate."""
     is_root = issuer.subject == issuer.issuer  # Only its own issuer can renew an intermediate.
     if not is_root and issuer.not_valid_after_utc < datetime.now(UTC):
         raise CertificateError(
@@ -100,15 +125,7 @@ def renew(ca_dir: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
         others = x509.load_pem_x509_certificates(file.read_bytes())[1:]
         issuer = reissue(issuer, issuer, key, CA_DAYS)
         replace_certificates(file, issuer, *others)
-        ends[file] = issuer.not_valid_after_utc
-    for file, old in chosen.items():
-        new = reissue(old, issuer, key, CERTIFICATE_DAYS)
-        # Record the serial number first, or the certificate could not be revoked by name.
-        urn = read_identity(new.public_bytes(Encoding.DER)).urn
-        append_line(ca_dir / ISSUED_NAME, f"{new.serial_number:x} {urn}")
-        replace_certificates(file, new)
-        ends[file] = new.not_valid_after_utc
-    return ends
+    return issuer
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:

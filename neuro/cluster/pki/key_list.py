@@ -132,9 +132,11 @@ class KeyList:
         """
         urn, key = describe_certificate(der)
         listed = self.keys.get(urn)
-        if listed != key and (listed is not None or self.is_enforced):
+        if listed is None and not self.is_enforced:
+            return False
+        if listed != key:
             raise CertificateError(f"the cluster does not list this key for `{urn}`")
-        return listed is not None
+        return True
 
     def find_node(self, node: int) -> ListedKey | None:
         """Return the listed key of a node ID, if any."""
@@ -188,7 +190,8 @@ def describe_certificate(der: bytes) -> tuple[str, ListedKey]:
     Raises:
         CertificateError: The certificate has no valid identity or role.
     """
-    urn, key = read_identity(der).urn, x509.load_der_x509_certificate(der).public_key()
+    urn = read_identity(der).urn
+    key = x509.load_der_x509_certificate(der).public_key()
     return urn, ListedKey(hash_public_key(key), read_role(der).value)
 
 

@@ -127,7 +127,10 @@ class CertificateWatch(Service):
     def reload_if_changed(self) -> None:
         """Reload the files now if they have changed, without waiting for the next poll."""
         stamp = self._stamp()
-        if stamp and stamp != self._seen and self._reload():
+        if not stamp or stamp == self._seen:
+            return
+        is_reloaded = self._reload()
+        if is_reloaded:
             self._seen = stamp
             self._validity_periods = read_validity_periods(self._files)
 
