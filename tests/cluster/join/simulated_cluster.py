@@ -18,7 +18,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -163,8 +163,8 @@ class Member:
         write_certificates(self.files.ca, cluster.first_ca[0])
         write_certificates(self.files.certificate, signed)
         write(self.files.key, ca.encode_key(self.key))
-        self.driver: Any = _Driver(cluster, node)
-        self.transport: Any = FakeTransport()
+        self.driver = cast("Any", _Driver(cluster, node))
+        self.transport = cast("Any", FakeTransport())
         self.table: ClusterTable = self.driver.table
         self.trust = TrustStore(self.files)
         self.loaded = signed
@@ -226,7 +226,7 @@ class SimulatedCluster:
 
     def __init__(self, directory: Path) -> None:
         self.stack = contextlib.AsyncExitStack()
-        self.first_ca = ca.make_ca("test")
+        self.first_ca: tuple[x509.Certificate, Key] = ca.make_ca("test")
         self.configuration = make_configuration(1, 2, 3)
         self.leader = 1
         self.has_quorum = True

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from neuro.cluster.join.join_protocol import NoResponse
 from neuro.cluster.join.join_server import POLL_S, TOKENS_ENTRY
 from neuro.cluster.join.join_token import JoinError, derive_token_id, generate_secret, hash_ca
+from neuro.cluster.join.managed_ca import CA_ENTRY, CaState
 from neuro.cluster.join.token_registry import KEPT_S, TTL_S, TTL_S_MAX
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import describe_certificate, make_node_urn
@@ -36,6 +37,7 @@ from tests.cluster.join.simulated_cluster import (
 
 pytestmark = pytest.mark.virtual_time
 
+LONG_HOST = f"[fe80::1%{'a' * 250}]"
 ADD_NODE_4 = [Change(ChangeKind.ADD_LEARNER, 4, True, make_address(9))]
 
 
@@ -217,10 +219,6 @@ async def test_member_without_a_ca_does_not_respond(cluster: SimulatedCluster) -
         await cluster.second.send(make_key(), op="inspect")
 
 
-def make_long_host(address_length: int) -> str:
-    return ("a" * 50 + ".") * 4 + "b" * (address_length - 4 * 51 - len(":7001"))
-
-
 @pytest.mark.parametrize(
     ("raft", "client"),
     [
@@ -230,7 +228,7 @@ def make_long_host(address_length: int) -> str:
         ("10.0.0.9:0", "10.0.0.9:7002"),
         ("10.0.0.9:7001", "10.0.0.9:0"),
         ("no address", "10.0.0.9:7002"),
-        pytest.param(f"{make_long_host(261)}:7001", f"{make_long_host(261)}:7002", id="long"),
+        pytest.param(f"{LONG_HOST}:7001", f"{LONG_HOST}:7002", id="long"),
     ],
 )
 async def test_unreachable_address_is_rejected_and_leaves_the_token_unused(
@@ -310,6 +308,12 @@ async def test_holder_of_the_ca_key_cannot_take_over_a_listed_id(cluster: Simula
     with pytest.raises(JoinError, match="lists another key for node 2"):
         await present(cluster.first, "register", forged, key)
     assert cluster.quorum_request_count == request_count
+
+
+async def test_first_registration_creates_the_list(cluster: SimulatedCluster) -> None:
+    cluster.commit(CA_ENTRY, CaState(*cluster.first_ca, None).to_bytes())
+    await present(cluster.first, "register", cluster.second.certificate, cluster.second.key)
+    assert cluster.key_list.find_node(2) == describe_key(cluster.second.key)
 
 
 async def test_lagging_member_does_not_register_a_second_key(cluster: SimulatedCluster) -> None:

@@ -207,6 +207,12 @@ async def test_key_file_follows_rotations_and_the_operators_copy_is_kept(
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
+async def test_key_file_is_not_replaced_by_a_ca_without_a_list(cluster: SimulatedCluster) -> None:
+    cluster.commit(CA_ENTRY, CaState(*ca.make_ca("other"), None).to_bytes())
+    cluster.first.ca.update_key_file()
+    assert ca.read_ca(cluster.first.files.ca.parent)[0] == cluster.first_ca[0]
+
+
 async def test_other_members_write_no_key_file(cluster: SimulatedCluster) -> None:
     await cluster.first.ca.import_ca()
     await cluster.first.ca.rotate(())

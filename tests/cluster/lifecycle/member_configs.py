@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import dataclass, field
 from pathlib import Path
+from types import ModuleType
+
+import pytest
 
 from neuro.cluster.pki import ca
 from neuro.config import Config, load_config
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
+from neuro.kvstore.transport import MemberTransport, TransportSettings, make_transport
 from neuro.util.units import parse_address
 from tests.config.flags import make_flags
 
@@ -44,3 +49,26 @@ async def is_served(address: str, files: TlsFiles) -> bool:
         writer.write(len(query).to_bytes(4) + query)
         return bool(await reader.read(1))
     return False
+
+
+@dataclass
+class TransportRecord:
+    """What a control plane has given to the transport of its cluster port."""
+
+    settings: TransportSettings
+    key_lists: list[object] = field(default_factory=list)
+
+
+def record_transports(monkeypatch: pytest.MonkeyPatch, module: ModuleType) -> list[TransportRecord]:
+    """Return a list that gets a record for each transport that `module` creates."""
+
+    def make_recorded(settings: TransportSettings) -> MemberTransport:
+        record = TransportRecord(settings)
+        records.append(record)
+        transport = make_transport(settings)
+        monkeypatch.setattr(transport.channel_factory, "accept_keys", record.key_lists.append)
+        return transport
+
+    records: list[TransportRecord] = []
+    monkeypatch.setattr(module, "make_transport", make_recorded)
+    return records

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import ssl
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +15,11 @@ from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.lifecycle import etcd_control_plane
 from neuro.cluster.lifecycle.etcd_control_plane import EtcdControlPlane
 from neuro.cluster.pki import ca
+from neuro.cluster.pki.cert_renewal import renew
+from neuro.cluster.pki.peer_tls_contexts import CertificateWatch, watch_certificates
 from neuro.cluster.pki.revocation_list import revoke_file
 from neuro.errors import StartError
+from neuro.kvstore.mtls.certificates import make_client_context
 from tests.cluster.lifecycle.member_configs import (
     is_served,
     issue_files,
@@ -61,6 +67,27 @@ async def test_kv_port_rejects_a_revoked_certificate(tmp_path: Path) -> None:
         assert watched == [str(files.ca), str(files.certificate)]
         assert await is_served(plane.client_address, files)
         assert not await is_served(plane.client_address, revoked)
+
+
+async def test_cluster_port_presents_a_renewed_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def make_watch(*arguments: Any) -> CertificateWatch:
+        watches.append(watch_certificates(*arguments))
+        return watches[-1]
+
+    watches: list[CertificateWatch] = []
+    monkeypatch.setattr(etcd_control_plane, "watch_certificates", make_watch)
+    files = issue_files(tmp_path / "tls")
+    port = reserve_port()
+    flags = {"raft_bind": f"127.0.0.1:{port}", "cluster__transport": "tcp"}
+    async with make_plane(tmp_path, **flags, **make_tls_flags(files)):
+        renew(tmp_path / "tls")
+        watches[0].reload_if_changed()
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=make_client_context(files))
+        with contextlib.closing(writer):
+            presented = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+    assert presented == ssl.PEM_cert_to_DER_cert(files.certificate.read_text())
 
 
 async def test_etcd_client_gets_the_ca_and_the_password(

@@ -164,7 +164,7 @@ async def test_drain_gives_up_leadership_and_only_its_end_cancels_a_move(
     control: FakeRaftControl,
 ) -> None:
     admin = make_admin(control)
-    control.plane.table.leaving = {1}
+    control.plane.table.leaving = frozenset({1})
     await admin.drain(is_drained=True, by="alice")
     assert (admin.is_drained, control.is_leader, control.plane.committed) == (True, False, [])
     control.is_leader = True

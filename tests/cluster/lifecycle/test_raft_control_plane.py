@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from neuro.cluster.lifecycle import raft_control_plane
 from neuro.cluster.lifecycle.membership_record import MembershipRecord, load_membership_record
 from neuro.cluster.lifecycle.raft_control_plane import (
     DIRECTORY_NAME,
@@ -40,6 +41,7 @@ from tests.cluster.lifecycle.member_configs import (
     issue_files,
     make_config,
     make_tls_flags,
+    record_transports,
 )
 from tests.support.ports import reserve_ports
 from tests.support.waiting import wait_for
@@ -106,8 +108,9 @@ def test_logged_address_is_the_own_entry_of_the_peers_or_a_fixed_bind_address(
     def format_address(**flags: str) -> str:
         return format_own_address(make_config(tmp_path, **flags))
 
-    peers = "2=127.0.0.1:21/22,1=127.0.0.1:11/12"
-    assert format_address(peers=peers, raft_bind="127.0.0.1:5") == "127.0.0.1:11 127.0.0.1:12"
+    peers = "1=127.0.0.1:11/12,2=127.0.0.1:21/22"
+    listed = format_address(id="2", peers=peers, raft_bind="127.0.0.1:5")
+    assert listed == "127.0.0.1:21 127.0.0.1:22"
     assert format_address(raft_bind="127.0.0.1:5") == ""
     assert format_address(client_bind="127.0.0.1:6") == ""
     both = format_address(raft_bind="127.0.0.1:5", client_bind="127.0.0.1:6")
@@ -146,6 +149,7 @@ async def test_leader_that_resigns_waits_for_its_successor(tmp_path: Path) -> No
             if describe(leader)["leader"] != describe(leader)["node"]:
                 break
         assert describe(leader)["leader"] in (0, successor)
+    await start_and_stop(tmp_path / "1", peers=peers)  # Its `--peers` are still acceptable.
 
 
 async def test_node_that_lost_its_log_rejoins_with_a_higher_incarnation(
@@ -188,13 +192,31 @@ async def test_record_decides_only_for_a_member_that_has_never_voted(
     assert bool(list_events(caplog, REJOINING)) is is_rejoining
 
 
-async def test_interrupted_first_start_does_not_count_as_a_log(tmp_path: Path) -> None:
+async def test_interrupted_first_start_does_not_count_as_a_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    transports = record_transports(monkeypatch, raft_control_plane)
     name = make_config(tmp_path).cluster.name
     with contextlib.closing(RealDisk(tmp_path / DIRECTORY_NAME)) as disk:
         save_identity(disk, new_identity(name, 1, is_voteless=False))
     record_peer(tmp_path)
     async with make_plane(tmp_path) as plane:
         assert plane.list_members() == ()
+        assert transports[0].settings.member.incarnation == describe(plane)["incarnation"]
+
+
+@pytest.mark.parametrize("join", ["false", "true"])
+async def test_transport_announces_the_own_address_and_the_stored_incarnation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, join: str
+) -> None:
+    transports = record_transports(monkeypatch, raft_control_plane)
+    peers = make_peers(1, 2)
+    await start_and_stop(tmp_path, id="2", peers=peers, join=join)
+    async with make_plane(tmp_path, id="2", peers=peers, join=join) as plane:
+        settings = transports[-1].settings
+        assert settings.member.incarnation == describe(plane)["incarnation"]
+    assert f"2={settings.advertise}/" in peers
+    assert settings.waits_for_peers is (join == "false")
 
 
 async def test_joining_node_does_not_consult_the_record(tmp_path: Path) -> None:
@@ -214,8 +236,9 @@ async def test_locked_and_damaged_directories_are_reported_with_their_own_fix(
 
 
 async def test_saved_key_list_is_enforced_from_the_start_but_only_with_a_managed_ca(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    transports = record_transports(monkeypatch, raft_control_plane)
     files = issue_files(tmp_path / "tls")
     certificate, key = ca.read_ca(tmp_path / "tls")
     saved = replace(KeyList.start(certificate), serial=7).sign(key)
@@ -230,6 +253,7 @@ async def test_saved_key_list_is_enforced_from_the_start_but_only_with_a_managed
     async with make_plane(tmp_path, cluster__managed_ca="true", **make_tls_flags(files)) as plane:
         assert plane.content_tls is not None
         assert get_key_list(plane.content_tls.trust) == saved
+        assert [each.key_lists for each in transports] == [[], [saved]]
         assert {row["fix"] for row in plane.describe_certificates()} == {MANAGED_RENEW_HINT}
         async with plane.open_client(TIMEOUT_MS) as kv:
             assert (await kv.call("join_token_revoke"))["revoked"] == 0

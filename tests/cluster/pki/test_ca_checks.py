@@ -91,6 +91,16 @@ def test_reissued_certificate_refers_to_the_key_identifier_of_its_new_issuer() -
     assert named.key_identifier == expected.digest
 
 
+def test_one_refused_file_prevents_the_renewal_of_all_named_files(tmp_path: Path) -> None:
+    ca.init_ca(tmp_path)
+    good, bad = (ca.issue_node(tmp_path, node).certificate for node in (1, 2))
+    revoke_file(tmp_path, bad)
+    before = good.read_bytes()
+    with pytest.raises(CertificateError, match="is revoked: issue a new certificate"):
+        renew(tmp_path, [good, bad])
+    assert good.read_bytes() == before
+
+
 def test_certificate_of_another_ca_cannot_be_revoked(tmp_path: Path) -> None:
     for name in ("own", "other"):
         ca.init_ca(tmp_path / name)
