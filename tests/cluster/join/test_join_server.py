@@ -470,6 +470,7 @@ async def test_host_that_never_listens_loses_its_token_and_its_key(
     await cluster.run(cluster.first.server.run_admission_loop)
     cluster.now_s += TTL_S + KEPT_S
     await pass_polls()
+    assert cluster.tokens.known
     assert cluster.key_list.find_node(4) is not None
     cluster.now_s += 1
     cluster.listen(make_endpoint(9))

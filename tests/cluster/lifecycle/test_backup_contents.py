@@ -15,6 +15,7 @@ from neuro.cluster.metadata.system_table import ANY_REVISION
 from neuro.cluster.system.local_table import LocalTable
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.log.snapshot_format import encode_snapshot
+from neuro.kvstore.state_machine import Op, make_payload
 from neuro.raft import Configuration, SnapshotMeta
 
 
@@ -22,6 +23,7 @@ async def take_backup(directory: Path, entries: dict[str, bytes]) -> tuple[dict[
     """Back up a member that applies `entries` only when it catches up. Return summary and file."""
 
     async def catch_up() -> None:
+        live.keys.apply(1, 1, make_payload(Op.PUT, "key", b"value", 0))
         for name, value in entries.items():
             live.metadata.system.put(1, name, value, ANY_REVISION)
 
@@ -42,13 +44,14 @@ def read_entries(file: Path) -> dict[str, bytes]:
     return {name: value for name, (_, value) in read_backup(file).metadata.system.items("").items()}
 
 
-async def test_backup_has_revisions_and_certificates_but_nothing_that_opens_the_cluster(
+async def test_backup_has_keys_revisions_and_certificates_but_no_cluster_secret(
     tmp_path: Path,
 ) -> None:
     kept = dict.fromkeys(("config/state", "account/a", "certificate/a"), b"kept")
     private = dict.fromkeys(("join/ca", "join/tokens", "tickets", "member/1"), b"private")
     summary, file = await take_backup(tmp_path, kept | private)
     assert read_entries(file) == kept
+    assert read_backup(file).keys.key_count == summary["keys"] == 1
     assert (summary["has_config"], summary["certificates"], summary["excluded"]) == (True, 1, 0)
 
 

@@ -135,7 +135,7 @@ async def test_single_node_becomes_ready_and_remembers_a_removed_peer(tmp_path: 
         assert (plane.has_peers, plane.has_had_peers) == (False, True)
 
 
-async def test_leader_that_resigns_waits_for_its_successor(tmp_path: Path) -> None:
+async def test_leader_that_resigns_gives_up_leadership_and_can_restart(tmp_path: Path) -> None:
     peers = make_peers(1, 2)
     first, second = (make_plane(tmp_path / node, id=node, peers=peers) for node in "12")
     async with second, first:
