@@ -124,13 +124,16 @@ class KeyListSync:
     async def run_save_loop(self) -> None:
         """Save each new list for the next start. A failing disk does not delay its enforcement."""
         path = get_key_list_path(self._files)
+
+        def save() -> None:
+            if self.current is not None:
+                replace_file(path, self.current.encoded)
+
         while True:
             await self._is_unsaved.wait()
             self._is_unsaved.clear()
             try:
-                await finish_in_thread(
-                    lambda: replace_file(path, self.current.encoded) if self.current else None
-                )
+                await finish_in_thread(save)
             except OSError as error:
                 _log.warning("saving accepted keys failed", extra={"reason": str(error)})
                 await asyncio.sleep(10 * RETRY_S)

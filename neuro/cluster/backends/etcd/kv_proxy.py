@@ -30,6 +30,7 @@ from neuro.kvstore.state_machine import CommandResult, Record
 
 if TYPE_CHECKING:
     import ssl
+    from collections.abc import Iterable
 
     from neuro.cluster.backends.etcd.client import EtcdClient
     from neuro.kvstore.mtls.trust_store import TrustStore
@@ -109,7 +110,7 @@ class EtcdKvProxy(ApiServer):
         revision = parse_number(message, "revision")
         request = self._select(prefix, is_prefix=True)
         if after and after >= prefix:
-            request |= self._select(after + "\0")
+            request |= self._select(after + "\0")  # Start at the first possible key after it.
         request |= {"revision": str(revision), "keys_only": keys_only}
         limit = parse_limit(message)
         if not keys_only:
@@ -119,15 +120,20 @@ class EtcdKvProxy(ApiServer):
         except EtcdRejected:  # Some versions reject a response above 4 MiB.
             response = await self._client.call_kv("range", request | {"limit": 1})
         found = response.get("kvs", ())
+        items = self._describe_page(found, with_value=not keys_only)
+        has_more = bool(response.get("more")) or len(items) < len(found)
+        return {"revision": revision or _read_revision(response), "items": items, "more": has_more}
+
+    def _describe_page(self, found: Iterable[Message], *, with_value: bool) -> list[Message]:
+        """Describe the first of etcd's items, until their values reach `VALUE_BYTES_MAX`."""
         items = []
         size_bytes = 0
         for kv in found:
-            items.append(self._describe(kv, with_value=not keys_only))
+            items.append(self._describe(kv, with_value=with_value))
             size_bytes += len(kv.get("value", ""))
             if size_bytes >= VALUE_BYTES_MAX:
                 break
-        has_more = bool(response.get("more")) or len(items) < len(found)
-        return {"revision": revision or _read_revision(response), "items": items, "more": has_more}
+        return items
 
     async def _put(self, message: Message, *compares: Message) -> Message:
         key = self._select(parse_key(message))
