@@ -195,7 +195,8 @@ class PageViewCounter:
             The page, or None if the response is not one, and the response's birth time, or 0 if it
             has left the cache.
         """
-        if not handle or (pinned := self._slab.pin(handle)) is None:
+        pinned = self._slab.pin(handle) if handle else None
+        if pinned is None:
             return self._pages.get(key_hash), 0
         try:
             key = pinned.key

@@ -277,7 +277,8 @@ class OwnerRelay(Service):
         self._requests.clear()
 
     def _pass_hits(self, handle: int, size_bytes: int) -> None:
-        if not handle or (pinned := self._slab.pin(handle)) is None:
+        pinned = self._slab.pin(handle) if handle else None
+        if pinned is None:
             return
         key = pinned.key
         pinned.release()

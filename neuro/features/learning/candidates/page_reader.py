@@ -205,7 +205,8 @@ class PageReader:
             self._drop_links(key)
 
     def _find_key(self, handle: int) -> bytes:
-        if not handle or (pinned := self._slab.pin(handle)) is None:
+        pinned = self._slab.pin(handle) if handle else None
+        if pinned is None:
             return b""
         key = pinned.key
         pinned.release()

@@ -142,7 +142,9 @@ def _draw_polls(random: Generator, count: int) -> tuple[NDArray[np.int64], NDArr
     periods = random.lognormal(0, random.uniform(0, 1) ** 2, object_count) / rounds
     objects: NDArray[np.int64] = np.arange(count) % object_count
     phases = random.random(object_count)
-    return objects, (np.arange(count) // object_count + phases[objects]) * periods[objects]
+    round_numbers: NDArray[np.int64] = np.arange(count) // object_count
+    times = (round_numbers + phases[objects]) * periods[objects]
+    return objects, times
 
 
 def _add_repeats(

@@ -129,11 +129,15 @@ class _Rate:
         return (self.changes + weight) / (self.watched_s + weight / prior)
 
     def record(self, age_s: float, remembered: int, *, is_changed: bool) -> None:
-        self.changes += is_changed
-        self.watched_s += age_s / 2 if is_changed else age_s
+        if is_changed:
+            self.changes += 1
+            self.watched_s += age_s / 2
+        else:
+            self.watched_s += age_s
         self.revalidations += 1
         if self.revalidations >= remembered:
-            self.changes, self.watched_s = self.changes / 2, self.watched_s / 2
+            self.changes /= 2
+            self.watched_s /= 2
             self.revalidations //= 2
 
 
@@ -164,7 +168,8 @@ class _EditLimit:
             return True
         if self.tokens < 1:
             return False
-        self.tokens, self.taken_s = self.tokens - 1, now_s
+        self.tokens -= 1
+        self.taken_s = now_s
         self.backoff = min(_BACKOFF_MAX, self.backoff + 1) if self.tokens < 1 else 1
         return True
 
@@ -212,7 +217,8 @@ class StalenessBudget:
         # Per kind, the rates of objects never revalidated, never changed, and changed.
         self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
         self._suspicions = [_Suspicion() for _ in KINDS]
-        self._purges, self._writes = _EditLimit(), _EditLimit()
+        self._purges = _EditLimit()
+        self._writes = _EditLimit()
         self._last_tag_purge = node.last_tag_purge
         self._level = 0.0
         self._recent_income = 0.0
@@ -377,10 +383,14 @@ class StalenessBudget:
             is_purge: Purges have their own limit, because any client can send write requests.
         """
         self._apply_tag_purge()
-        if url_hash is not None and (own := self._node.histories.get(url_hash)) is not None:
-            own.changes += 1
-            self._node.histories[url_hash] = own
-        if (self._purges if is_purge else self._writes).take(now_s):
+        if url_hash is not None:
+            own = self._node.histories.get(url_hash)
+            if own is not None:
+                own.changes += 1
+                self._node.histories[url_hash] = own
+        limit = self._purges if is_purge else self._writes
+        is_admitted = limit.take(now_s)
+        if is_admitted:
             for suspicion in (self._suspicions[PAGE], self._suspicions[DATA]):
                 suspicion.since_s = suspicion.raised_s = now_s
                 suspicion.weight = max(suspicion.weight, _SUSPICION)
@@ -444,7 +454,10 @@ class StalenessBudget:
         return max(1.0, self._capacity / level) / self.risk_max
 
     def _find_kind(self, cached: CachedCopy, own: _Rate | None) -> _Rate:
-        return self._kinds[cached.kind][0 if own is None else 1 + (own.changes > 0)]
+        never_revalidated, never_changed, changed = self._kinds[cached.kind]
+        if own is None:
+            return never_revalidated
+        return changed if own.changes > 0 else never_changed
 
     def _find_risk(self, cached: CachedCopy, now_s: float) -> float:
         if cached.risk is not None:
@@ -464,12 +477,15 @@ class StalenessBudget:
         suspicion = self._suspicions[cached.kind]
         is_suspected = suspicion.weight > 0 and cached.born_s <= suspicion.since_s
         if not is_changed:
-            suspicion.weight -= is_suspected and checked_s >= suspicion.raised_s
+            if is_suspected and checked_s >= suspicion.raised_s:
+                suspicion.weight -= 1
         elif self._find_risk(cached, now_s) < _UNLIKELY:
             if is_suspected:
                 self._purges.backoff = self._writes.backoff = 1
-            suspicion.since_s = suspicion.since_s if is_suspected else now_s
+            else:
+                suspicion.since_s = now_s
             suspicion.raised_s = max(suspicion.raised_s, checked_s)
             suspicion.weight += _SUSPICION
             if suspicion.weight >= _DEPLOY:
-                suspicion.deployed_s, suspicion.weight = now_s, 0
+                suspicion.deployed_s = now_s
+                suspicion.weight = 0

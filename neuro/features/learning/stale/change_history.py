@@ -73,7 +73,8 @@ def url_pattern(target: bytes) -> bytes:
 
 def describe_object(cached: CachedCopy) -> list[float]:
     """Return the 5 features of an object itself: size, kind, and whether it has a query."""
-    kind, size = cached.kind, log(max(1, cached.size_bytes) / 1e4) / 3
+    kind = cached.kind
+    size = log(max(1, cached.size_bytes) / 1e4) / 3
     return [size, kind == PAGE, kind == CODE, kind == MEDIA, b"?" in cached.pattern]
 
 
@@ -108,8 +109,10 @@ class ChangeHistory:
 
     def describe(self, cached: CachedCopy, now_s: float) -> tuple[list[float], float]:
         """Return the features of an expired object, and the prior log odds that it is unchanged."""
-        born_s, ttl_s = cached.born_s, max(1.0, cached.expires_s - cached.born_s)
-        age_s, rate = max(1.0, now_s - born_s), _PRIOR_CHANGES / ttl_s
+        born_s = cached.born_s
+        ttl_s = max(1.0, cached.expires_s - born_s)
+        age_s = max(1.0, now_s - born_s)
+        rate = _PRIOR_CHANGES / ttl_s
         features = [log(age_s / ttl_s / _TYPICAL_AGE_TTLS) / 2, *describe_object(cached)]
         for counts in (
             self._kinds[cached.kind],
@@ -131,20 +134,25 @@ class ChangeHistory:
 
     def record(self, cached: CachedCopy, now_s: float, prior: float, *, is_changed: bool) -> None:
         """Count a revalidation. `prior` is from `describe`, before its result was known."""
-        tables, pattern_hash = self._tables, hash((self, cached.pattern))
+        tables = self._tables
+        pattern_hash = hash((self, cached.pattern))
         of_pattern = tables.patterns.get(pattern_hash) or _Counts()
         of_object = tables.objects.get(cached.url_hash) or _Counts()
+        age_s = now_s - cached.born_s
+        sample = 1.0 if is_changed else 0.0
         for counts in (self._kinds[cached.kind], of_pattern, of_object):
             if is_changed:
                 counts.changes += 1
                 counts.changed_s = now_s
                 if prior > _UNLIKELY_PRIOR:
                     counts.unlikely_change_s = now_s
-            counts.watched_s += (now_s - cached.born_s) / (1 + is_changed)
+            counts.watched_s += age_s / 2 if is_changed else age_s
             counts.revalidations += 1
             window = min(_RECENT, counts.revalidations)
-            counts.recent_share += (is_changed - counts.recent_share) / window
+            counts.recent_share += (sample - counts.recent_share) / window
             if counts.revalidations >= _REMEMBERED:
-                counts.changes, counts.watched_s = counts.changes / 2, counts.watched_s / 2
+                counts.changes /= 2
+                counts.watched_s /= 2
                 counts.revalidations //= 2
-        tables.patterns[pattern_hash], tables.objects[cached.url_hash] = of_pattern, of_object
+        tables.patterns[pattern_hash] = of_pattern
+        tables.objects[cached.url_hash] = of_object

@@ -344,7 +344,8 @@ class StaleRegistry:
             listener(fetched)
 
     def _remove_other_variants(self, handle: int) -> None:
-        if handle and (pinned := self.slab.pin(handle)):
+        pinned = self.slab.pin(handle) if handle else None
+        if pinned is not None:
             remove_other_variants(self.slab, pinned.key)
             pinned.release()
 
@@ -473,6 +474,10 @@ class SiteStaleness:
             self._learn(budget, report)
         elif (pending := self._find_pending(report.key, report.born_s)) is not None:
             pending.is_withheld = True
+        self._retain(budget, report)
+
+    def _retain(self, budget: StalenessBudget, report: FetchReport) -> None:
+        """Prepare the response that a fetch has stored for being served stale."""
         pinned = self._registry.slab.pin(report.handle) if report.handle else None
         if pinned is None:
             return

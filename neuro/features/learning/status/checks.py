@@ -76,6 +76,6 @@ def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
     for duration in ("origin_s", "budget_s"):
         total[duration] = first[duration] + second[duration]
     for time in ("edited_at", "edit_delay_s"):
-        known = [value for each in both if (value := each[time]) is not None]
+        known = [value for value in (first[time], second[time]) if value is not None]
         total[time] = max(known, default=None)
     return total
