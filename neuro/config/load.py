@@ -90,6 +90,7 @@ _CTL_VARIABLES = (
 # inherits the variables that were set for `make build`.
 _DEVELOPMENT_VARIABLES = (
     "NEUROCACHE_CACHE_DIR",
+    "NEUROCACHE_DEADLINE_SCALE",
     "NEUROCACHE_DISABLE_POOLS",
     "NEUROCACHE_FREEZE_SITE",
     "NEUROCACHE_LICENSES",

@@ -21,6 +21,7 @@ from neuro.engine.request_spans import record_span
 from neuro.errors import UpstreamBusy, UpstreamOpen
 from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.spans import get_recorder
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.native import FetchEvent, RequestEvent
 
 _log = logging.getLogger("neuro.edge")
-STALE_REPLY_MS: Final = 250
+STALE_REPLY_MS: Final = scale_deadline(250)
 """How long a request waits for the staleness budget, which normally decides within 1 ms."""
 
 

@@ -5,7 +5,7 @@ Source: dissertation section 9.3 (election timeouts), 10.2 (pipelining and batch
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from neuro.util.invariants import check
 
@@ -58,3 +58,14 @@ class Options:
         check(self.inflight_bytes_max > 0, "something may be in flight")
         check(self.voter_count_max > 0, "voter limit is positive")
         check(self.entry_bytes_max <= self.uncommitted_bytes_max, "one entry fits the tail")
+
+    def scale_timeouts(self, factor: int) -> Options:
+        """Return these options with each timeout multiplied by `factor`, and the same intervals."""
+        return replace(
+            self,
+            election_timeout_ms_min=factor * self.election_timeout_ms_min,
+            election_timeout_ms_max=factor * self.election_timeout_ms_max,
+            voter_silent_ms_max=factor * self.voter_silent_ms_max,
+            snapshot_timeout_ms=factor * self.snapshot_timeout_ms,
+            disk_stall_ms_max=factor * self.disk_stall_ms_max,
+        )

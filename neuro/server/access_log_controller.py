@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.errors import StartError
 from neuro.telemetry.access_log_tail import AccessTap, parse_filter, stream_events
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running
 
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
 
 RETRY_S: Final = 1.0
-OPEN_TIMEOUT_S = 10.0
+OPEN_TIMEOUT_S = scale_deadline(10.0)
 """How long a start or a reload waits for the file."""
 TAIL_INTERVAL_S: Final = 0.1
 WARN_INTERVAL_S: Final = 10.0

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 from neuro.edge.peers.cache_warming import PeerCopier
 from neuro.edge.peers.object_directory_announcer import Announcer
 from neuro.edge.peers.warmup_scheduler import WarmupGate
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import keep_running
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.server")
 
-CLUSTER_TIMEOUT_S: Final = 15.0
+CLUSTER_TIMEOUT_S: Final = scale_deadline(15.0)
 """How long startup waits for an unreachable cluster. Covers several elections, and the startup of
 nodes that start at the same time.
 """

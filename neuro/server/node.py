@@ -55,6 +55,7 @@ from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
 from neuro.util.clock import SystemClock
+from neuro.util.deadlines import scale_deadline
 from neuro.util.listener import describe_bind_error
 from neuro.util.service import Commit, Service, run_tasks
 from neuro.util.tasks import wait_until
@@ -80,7 +81,7 @@ HANDOVER_GRACE_S = 0.5
 """How long requests in flight keep the cache at a restart, while new connections wait."""
 HANDOVER_COPY_BYTES_MAX = 1 << 30
 """Most cached data to copy for downloads in flight at a restart, while new connections wait."""
-RESTORE_WAIT_S = 1.0
+RESTORE_WAIT_S = scale_deadline(1.0)
 """How long connections wait for the recovery scan of the cache, so that they get hits."""
 
 

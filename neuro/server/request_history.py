@@ -29,6 +29,7 @@ from neuro.telemetry.access_records import (
 from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.request_history_store import MINUTE_S, HistoryStore, Sample, Selection
 from neuro.telemetry.schemas.counters import OUTCOMES
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX: Final = 64 << 20
 """Size of the history on disk, which holds about 250,000 samples."""
 WRITE_INTERVAL_S: Final = 5
-_WRITE_TIMEOUT_S: Final = 3.0
+_WRITE_TIMEOUT_S: Final = scale_deadline(3.0)
 """Bounds how long a stalled disk delays a shutdown or a restart."""
 _DURATION: Final = struct.Struct("=III")  # NC_HISTORY_DURATIONS of zig/include/neurocache.h
 _MISS_OUTCOMES: Final = ("miss", "revalidated", "bypass")

@@ -35,6 +35,7 @@ from neuro.errors import SlabError, SlabFull, StartError
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.supervisor.channel import Channel, Kind
 from neuro.util.atomic_files import check_free_space, replace_file
+from neuro.util.deadlines import scale_deadline
 from neuro.util.fd_limits import (
     ORIGIN_DIVISOR,
     PREFERRED_FDS,
@@ -63,7 +64,7 @@ RESTORE_AGAIN_US = 5_000_000
 """Interval of restore progress logs. The first is logged after `RESTORE_FIRST_US`."""
 PROGRESS_INTERVAL_S = 5.0
 """How often a worker reports that it is still opening the cache."""
-UNLOCK_WAIT_S = 3.0
+UNLOCK_WAIT_S = scale_deadline(3.0)
 """How long the worker of a killed node may take to exit, and to free its lock and ports."""
 _log = logging.getLogger("neuro.server")
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.testbed.errors import LocalClusterError
+from neuro.util import deadlines
 from neuro.util.linux_process import (
     TEMPLATE_NAME,
     WORKER_NAME,
@@ -145,9 +146,8 @@ def spawn(
 
 def program_environment() -> dict[str, str]:
     """Return the environment for a child process, without node settings or PyInstaller's paths."""
-    preserved = (
-        "NEUROCACHE_CACHE_DIR",
-    )  # The single binary's unpack directory is not a node setting.
+    # The single binary's unpack directory and the scale of the deadlines are not node settings.
+    preserved = ("NEUROCACHE_CACHE_DIR", deadlines.VARIABLE)
     found = {
         name: text
         for name, text in os.environ.items()

@@ -22,6 +22,7 @@ from neuro.cli.option_value_parsers import duration_ms, whole_number
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import ConfigError
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from neuro.features.rollout.status import Pushed, RevisionRow, Revisions, RevisionText
@@ -29,9 +30,9 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.1
 SUBMIT_TIMEOUT_MS: Final = 360_000
 """A site edit waits up to 5 minutes for other rollouts, and then the node validates it."""
-STALL_S: Final = 90.0
+STALL_S: Final = scale_deadline(90.0)
 """Longer than any timeout of a rollout. After that, the cluster has probably lost quorum."""
-REPORT_WAIT_S: Final = 10.0
+REPORT_WAIT_S: Final = scale_deadline(10.0)
 """How long to wait for a live node that has sent no report."""
 REMOVALS_SHOWN_MAX: Final = 10
 _JSON: Final = ("json", "jsonl")

@@ -21,6 +21,7 @@ from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
 from neuro.kvstore.client_protocol.errors import ClientError, ClusterUnreachable
+from neuro.util.deadlines import scale_deadline
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 MEMBER: Final = ("node", "role", "leader", "raft_address", "client_address", "version")
 POLL_S: Final = 0.5
 REPORT_INTERVAL_S: Final = 5.0
-SILENT_S: Final = 3.0
+SILENT_S: Final = scale_deadline(3.0)
 """A running member responds to the leader several times per second."""
 TRANSIENT: Final = frozenset(
     {

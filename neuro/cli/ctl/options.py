@@ -13,11 +13,12 @@ from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.target_node import DEFAULT_ADMIN, find_admin_address
 from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.typer_extensions import Shared
+from neuro.util.deadlines import scale_deadline
 from neuro.util.node_ids import NODE_ID_MAX, derive_port
 from neuro.util.units import Address
 
 ADMIN_PORT_BASE: Final = 9_000
-DEFAULT_TIMEOUT_MS: Final = duration("5s")
+DEFAULT_TIMEOUT_MS: Final = scale_deadline(duration("5s"))
 CONNECTION: Final = "Connection"
 
 AdminOption = Annotated[

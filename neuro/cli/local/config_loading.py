@@ -20,13 +20,14 @@ from neuro.config.file_import import describe_file_error
 from neuro.config.option_declaration import HIDDEN
 from neuro.config.overrides import SITE_FLAG
 from neuro.errors import AdminError, ConfigError
+from neuro.util.deadlines import scale_deadline
 from neuro.util.local_node_discovery import find_local_node
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 
-TIMEOUT_MS: Final = 3_000
+TIMEOUT_MS: Final = scale_deadline(3_000)
 """Timeout for requests to a node on this host."""
 ACCEPT_SERVE_OPTIONS: Final = {"allow_extra_args": True, "ignore_unknown_options": True}
 """Context settings of a command that passes its remaining arguments to `read_flags`."""

@@ -30,6 +30,7 @@ from neuro.config import OPTIONS
 from neuro.config.sites.site_loader import SITES_KEY
 from neuro.config.toml_table import hide_error_details
 from neuro.errors import AdminError, ConfigError
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from neuro.config import LoadedConfig
 
 _COLORS: Final = {"info": "2", "ok": "32", "warn": "33", "fail": "31"}
-_TIMEOUT_MS: Final = 5_000
+_TIMEOUT_MS: Final = scale_deadline(5_000)
 _ADMIN_PATHS: Final = {"status.json": "/api/v1/status", "metrics.txt": "/metrics"}
 _SYSTEM_FILES: Final = ("/etc/os-release", "/proc/meminfo", "/proc/self/limits", "/proc/loadavg")
 _BACKTRACE_NAME: Final = "backtrace.txt"

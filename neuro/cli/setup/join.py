@@ -37,12 +37,13 @@ from neuro.config.revision import is_shared
 from neuro.edge.peers.round_trips import measure_round_trips
 from neuro.engine.settings import OriginSettings
 from neuro.raft import Options
+from neuro.util.deadlines import scale_deadline
 from neuro.util.units import format_address, parse_address
 
 if TYPE_CHECKING:
     from neuro.cli.node_status import Status
 
-CONTACT_S: Final = 15.0
+CONTACT_S: Final = scale_deadline(15.0)
 """If no leader has contacted the node by then, its ports are probably blocked."""
 JOIN_S: Final = 300.0
 _ORIGINS_CHECKED_MAX: Final = 32

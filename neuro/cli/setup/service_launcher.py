@@ -27,6 +27,7 @@ from neuro.config.sections.dns import is_in_zone
 from neuro.errors import AdminError, StartError
 from neuro.testbed.detached_processes import ProcessId, program_environment, spawn
 from neuro.util.config_paths import SYSTEM_FILE
+from neuro.util.deadlines import scale_deadline
 from neuro.util.own_command import program_command
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ _ACME_REQUIREMENTS: Final = """\
 _PACKAGED: Final = "/usr/bin/neurocache"
 _HIDDEN: Final = ("root", "home", "tmp")
 """Top-level directories that the unit hides from the node."""
-_TIMEOUT_MS: Final = 3_000
+_TIMEOUT_MS: Final = scale_deadline(3_000)
 _LOG_TAIL_BYTES: Final = 2_000
 
 

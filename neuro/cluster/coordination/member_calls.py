@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.transport import TransportError
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.cluster.backends.replicated_log import ReplicatedLog
     from neuro.kvstore.transport import MemberTransport
 
-TIMEOUT_S: Final = 5.0
+TIMEOUT_S: Final = scale_deadline(5.0)
 """Time for connecting and for the round trip of a call."""
 _log = logging.getLogger("neuro.cluster")
 

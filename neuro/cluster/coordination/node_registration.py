@@ -17,6 +17,7 @@ from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
 from neuro.errors import NeuroCacheError
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.cluster")
 
-_LEAVE_TIMEOUT_S = 0.5
+_LEAVE_TIMEOUT_S = scale_deadline(0.5)
 PENDING_MAX: Final = 131_072
 """Maximum queued announcements: about 20 MB, or 1 to 2 minutes of fills without a quorum."""
 COUNTED_KEYS_MAX: Final = 8_192
@@ -302,7 +303,7 @@ def pack_counts(counts: Iterable[tuple[bytes, int]]) -> bytes:
 class ControlPlaneSettings:
     """Intervals, batch sizes and timeouts of a node's control plane."""
 
-    lease_ttl_ms: int = 10_000
+    lease_ttl_ms: int = scale_deadline(10_000)
     """How long peers keep requesting objects from a dead node, at the cost of one peer timeout
     each.
     """
@@ -314,9 +315,9 @@ class ControlPlaneSettings:
     counts_max: int = 1_024
     """Access counts per report: 20 KB per node every 10 s, since popularity changes slowly."""
     retry_s: float = 0.25
-    propose_ms: int = 3_000
-    purge_attempt_ms: int = 1_000
-    purge_timeout_s: float = 4.0
+    propose_ms: int = scale_deadline(3_000)
+    purge_attempt_ms: int = scale_deadline(1_000)
+    purge_timeout_s: float = scale_deadline(4.0)
     """Retry period of a purge or an object write: twice the longest election timeout."""
     purge_lag_max_ms: int = 0
     """`cluster.purge_lag_max`. Lease renewals measure the lag, so a short limit needs more."""

@@ -38,6 +38,7 @@ from neuro.cluster.join.join_token import (
     hash_ca,
 )
 from neuro.cluster.pki.key_list import CaLink, descends_from
+from neuro.util.deadlines import scale_deadline
 from neuro.util.units import format_duration_ms
 
 if TYPE_CHECKING:
@@ -49,10 +50,10 @@ MARK: Final = b"K"
 """First byte of a join request. It differs from TLS and frames, so the KV port can be shared."""
 REQUEST_BYTES_MAX: Final = 65_536
 """Request size limit: enough for the longest key list."""
-REQUEST_TIMEOUT_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = scale_deadline(5.0)
 RESPONSE_BYTES_MAX: Final = 65_536
 """Response size limit: enough for 64 member addresses, two certificates and the CA chain."""
-RESPONSE_TIMEOUT_S: Final = 20.0
+RESPONSE_TIMEOUT_S: Final = scale_deadline(20.0)
 CLOCK_SKEW_S_MAX: Final = 3_600
 """Maximum clock skew. Certificates are backdated by a day; a wrong time zone is the usual cause."""
 REQUEST_CONTEXT: Final = b"neurocache join request\0"

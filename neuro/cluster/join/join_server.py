@@ -38,6 +38,7 @@ from neuro.kvstore.mtls.certificates import CertificateError, read_identity
 from neuro.kvstore.mtls.trust_store import has_signed
 from neuro.kvstore.replica.interfaces import format_member_address, split_member_address
 from neuro.kvstore.server.handlers import parse_number
+from neuro.util.deadlines import scale_deadline
 from neuro.util.tasks import Watcher
 from neuro.util.units import parse_address
 
@@ -55,7 +56,7 @@ if TYPE_CHECKING:
 TOKENS_ENTRY: Final = "join/tokens"
 MEMBER_DAYS: Final = 90
 POLL_S: Final = 0.5
-_REACH_S: Final = 2.0
+_REACH_S: Final = scale_deadline(2.0)
 _ADDRESS_LENGTH_MAX: Final = 260
 _NAME_LENGTH: Final = 64
 _NOT_A_MEMBER: Final = "this host is not a member of the cluster"

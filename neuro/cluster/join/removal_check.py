@@ -20,6 +20,7 @@ from neuro.errors import UnitError
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.raft.messages import PreVoteReply
+from neuro.util.deadlines import scale_deadline
 from neuro.util.tasks import Watcher
 from neuro.util.units import parse_address
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from neuro.kvstore.mtls.trust_store import TrustStore
 
 POLL_S: Final = 0.5
-TIMEOUT_S: Final = 3.0
+TIMEOUT_S: Final = scale_deadline(3.0)
 _FIX: Final = (
     "if the cluster was re-created or restored, stop this node, delete its configuration and data, "
     "and join again with a new token"

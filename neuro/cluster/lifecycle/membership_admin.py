@@ -12,6 +12,7 @@ from neuro.cluster.coordination.upload_moves import UploadsMoving, cancel_move, 
 from neuro.cluster.metadata.member_reports import MemberRecord
 from neuro.errors import ClusterChangeRejected, NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from neuro.cluster.lifecycle.etcd_control_plane import EtcdControlPlane
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     Control = RaftControlPlane | EtcdControlPlane
 
-TIMEOUT_MS: Final = 10_000
+TIMEOUT_MS: Final = scale_deadline(10_000)
 """Timeout of one operation, including failover to other members."""
 _log = logging.getLogger("neuro.server")
 

@@ -45,7 +45,7 @@ from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import NeuroCacheError, StartError
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.driver.clock_tick_proposer import TickProposer
-from neuro.kvstore.driver.raft_driver import COMMIT_DELAY_MS, HEARTBEAT_MS, Driver
+from neuro.kvstore.driver.raft_driver import OPTIONS, Driver
 from neuro.kvstore.driver.settings import DriverSettings
 from neuro.kvstore.log.filesystem_interface import DiskFull, RealDisk
 from neuro.kvstore.log.member_identity_file import WrongMember, load_identity, make_bootstrap_id
@@ -56,7 +56,8 @@ from neuro.kvstore.replica.interfaces import format_member_address
 from neuro.kvstore.server.server import ClientApi
 from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.raft import NO_NODE, Configuration, Options
-from neuro.util.clock import SystemClock
+from neuro.util.clock import Clock, SystemClock
+from neuro.util.deadlines import scale_deadline
 from neuro.util.listener import describe_bind_error
 from neuro.util.node_ids import derive_port
 from neuro.util.service import Service, run_tasks
@@ -81,7 +82,7 @@ _log = logging.getLogger("neuro.server")
 DIRECTORY_NAME = "raft"
 _DAMAGE = ("wal_corrupt", "snapshot_corrupt", "identity_wrong")
 CATCH_UP_POLL_S = 0.05
-_TRANSFER_TIMEOUT_S = 1.0
+_TRANSFER_TIMEOUT_S = scale_deadline(1.0)
 """Seconds to wait for a leadership transfer. After that, a normal election takes over."""
 
 
@@ -91,11 +92,19 @@ class RaftControlPlane(Service):
     Peers fetch objects from this node at `content_address`, unless it is empty.
     """
 
-    def __init__(self, config: Config, content_address: str = "") -> None:
+    def __init__(
+        self,
+        config: Config,
+        content_address: str = "",
+        *,
+        clock: Clock | None = None,
+        options: Options = OPTIONS,
+    ) -> None:
         self._config = config
         self._content_address = content_address
         self.content_tls: ContentTls | None = None
-        self._clock = SystemClock()
+        self._clock = clock or SystemClock()
+        self._options = options
         self._state = ReplicatedState()
         # Starts are rarer than clock ticks, so a wiped directory gets a higher incarnation than any
         # before it.
@@ -310,7 +319,7 @@ class RaftControlPlane(Service):
                 bootstrap,
                 self._state,
                 transport,
-                options=Options(heartbeat_ms=HEARTBEAT_MS, commit_delay_ms=COMMIT_DELAY_MS),
+                options=self._options,
                 settings=settings,
                 seeds=seeds,
                 clock=self._clock,

@@ -22,6 +22,7 @@ from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.cluster.metadata.owners import ACME_LOCK, OWNERS, get_owner
 from neuro.cluster.system.table import SystemTable
 from neuro.errors import NeuroCacheError
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.cluster.system.local_table import LocalTable
 
-_WAIT_S: Final = 5.0
+_WAIT_S: Final = scale_deadline(5.0)
 """Seconds that a write waits for the cluster before it fails."""
 _UPLOAD_LOCK_S: Final = 60
 """Seconds to hold the ACME lock during an upload. Thousands of certificates take a few seconds."""

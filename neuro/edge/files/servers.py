@@ -18,6 +18,7 @@ import struct
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.deadlines import scale_deadline
 from neuro.util.sandbox import spawn_worker
 from neuro.util.served_directory import DIRECTORIES_MAX, ServedDirectory
 from neuro.util.service import Service, cancel_tasks
@@ -29,11 +30,11 @@ _log = logging.getLogger("neuro.edge")
 
 PROCESSES_MAX: Final = 3 * DIRECTORIES_MAX
 """Enough for two configurations, and for replaced processes that are finishing downloads."""
-HUNG_S: Final = 10
+HUNG_S: Final = scale_deadline(10)
 """A process that does not respond on its control socket for this long is killed."""
 _PING: Final = b"?"
 _PING_INTERVAL_S: Final = 1
-_START_TIMEOUT_S: Final = 30
+_START_TIMEOUT_S: Final = scale_deadline(30)
 _RETRY_INTERVAL_S: Final = 1
 _BACKLOG: Final = 4_096
 _SUN_PATH_BYTES: Final = 108

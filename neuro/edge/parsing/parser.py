@@ -26,6 +26,7 @@ from neuro.edge.parsing.references import (
     Document,
     References,
 )
+from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running
@@ -43,9 +44,9 @@ QUEUE_BYTES_MAX: Final = 8 << 20
 """Limit on the waiting documents: 32 of the largest, or about 500 compressed pages."""
 JOB_BYTES_MIN: Final = 8 << 10
 """What a smaller document counts toward that limit, which thus also bounds their number."""
-QUEUE_TIMEOUT_S: Final = 10.0
+QUEUE_TIMEOUT_S: Final = scale_deadline(10.0)
 """Bounds the work that remains after a burst of requests."""
-JOB_TIMEOUT_S: Final = 30.0
+JOB_TIMEOUT_S: Final = scale_deadline(30.0)
 """Detects a stopped worker. A running one ends itself after `CPU_S_MAX`."""
 RETRY_S: Final = 60.0
 """Time until a worker that could not start, or a body that ended it, is tried again."""

@@ -21,6 +21,7 @@ from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.errors import UpstreamError
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -37,7 +38,7 @@ BLOCK_RECORDS_MAX: Final = 50
 COPIES_AT_ONCE: Final = 16
 """Concurrent copies: enough to hide intercontinental latency without overloading the peers."""
 POLL_S: Final = 0.25
-STALL_S: Final = 3.0
+STALL_S: Final = scale_deadline(3.0)
 _RECORD: Final = struct.Struct(
     "=40xQ6xB"
 )  # `object` and `outcome` of nc_access in zig/include/neurocache.h.

@@ -18,6 +18,7 @@ from neuro.edge.origins.clock_skew import ClockSkewMonitor
 from neuro.edge.origins.pool import OriginPool
 from neuro.engine.abi_constants import FetchCommand
 from neuro.engine.settings import OriginMember, OriginSettings, UpstreamTimeouts
+from neuro.util.deadlines import scale_deadline
 from neuro.util.fd_limits import cap_connections
 
 if TYPE_CHECKING:
@@ -37,7 +38,10 @@ OPEN_MS: Final = 2_000
 REJECTION_S: Final = 1.0
 """How long a rejection stands. The certificate may belong to a node that is just joining."""
 TIMEOUTS: Final = UpstreamTimeouts(
-    connect_ms=1_000, first_byte_ms=600_000, between_bytes_ms=10_000, idle_ms=50_000
+    connect_ms=scale_deadline(1_000),
+    first_byte_ms=600_000,
+    between_bytes_ms=scale_deadline(10_000),
+    idle_ms=50_000,
 )
 """`SharingRules` limits the wait for response headers. Each heartbeat restarts it."""
 _FILE_LIMIT_DIVISOR: Final = 16

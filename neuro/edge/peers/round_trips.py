@@ -11,12 +11,13 @@ import socket
 import struct
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from neuro.util.deadlines import scale_deadline
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-TIMEOUT_S: Final = 2.0
+TIMEOUT_S: Final = scale_deadline(2.0)
 _TCP_INFO_RTT_US: Final = struct.Struct("=68xI")
 """`tcpi_rtt` in Linux's `struct tcp_info`."""
 _US_PER_S: Final = 1_000_000

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
+from neuro.util.deadlines import scale_deadline
+
 MIB: Final = 1 << 20
 LEARNED_BYTES_MAX: Final = 4 * MIB
 """Value of `learned_bytes_max` with prediction, which learns only from responses that the node has
@@ -34,11 +36,11 @@ class SharingRules:
     """For larger objects that are not copied, the client is redirected to the peer if possible."""
     learned_bytes_max: int = 0
     """Size below which a browser's request copies even a cold object; see `LEARNED_BYTES_MAX`."""
-    directory_timeout_ms: int = 250
+    directory_timeout_ms: int = scale_deadline(250)
     """How long a miss for a listed key waits for this node's own object directory."""
-    connect_timeout_ms: int = 750
+    connect_timeout_ms: int = scale_deadline(750)
     """How long an owner keeps a peer waiting while it cannot connect to the origin."""
-    lookup_timeout_ms: int = 1_000
+    lookup_timeout_ms: int = scale_deadline(1_000)
     """For a cached object. A peer that takes longer is slower than most origins."""
-    silent_timeout_ms: int = 2_500
+    silent_timeout_ms: int = scale_deadline(2_500)
     """Between heartbeats or bytes. After this, the peer is dead, paused or partitioned."""

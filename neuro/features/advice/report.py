@@ -11,12 +11,13 @@ from pydantic import TypeAdapter, ValidationError
 from neuro.features.advice import findings
 from neuro.features.advice.evidence import Evidence, merge_evidence
 from neuro.features.advice.feature import ADVICE_PATH
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from neuro.edge.peers.member_queries import MemberQueries, Replies
     from neuro.features.advice.status import AdviceList
 
-TIMEOUT_S: Final = 2
+TIMEOUT_S: Final = scale_deadline(2)
 """Shorter than the timeout of `doctor`."""
 _FINDINGS_SHOWN: Final = 20
 _REPLY: Final = TypeAdapter(dict[str, Evidence])

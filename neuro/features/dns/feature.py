@@ -36,6 +36,7 @@ from neuro.features.dns.zone.node_health import LIVE, Host, Report
 from neuro.features.dns.zone.responder import Responder, Zone
 from neuro.native import GeoDatabase
 from neuro.telemetry.alerts import Row, make_alerts
+from neuro.util.deadlines import scale_deadline
 from neuro.util.listener import describe_bind_error
 from neuro.util.service import Commit, run_tasks
 
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
 NAME_SERVERS_MAX: Final = 4
 """Nodes with an NS record, lowest IDs first. This many fit in one UDP response."""
 POLL_INTERVAL_S: Final = 0.25
-PUBLISH_TIMEOUT_S: Final = 25.0
+PUBLISH_TIMEOUT_S: Final = scale_deadline(25.0)
 """Timeout for all nodes to serve a challenge response. Covers the lease expiry of a dead node."""
 LEAVE_TIMEOUT_S: Final = 10.0
 """Timeout for the cluster to learn that this node is leaving. Covers several elections. Without a

@@ -14,10 +14,11 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from neuro.features.images.converter import Result
+from neuro.util.deadlines import scale_deadline
 
 JOBS_MAX: Final = 256
 """Limit on queued conversions."""
-QUEUE_TIMEOUT_S: Final = 30.0
+QUEUE_TIMEOUT_S: Final = scale_deadline(30.0)
 """Bounds the work that remains after a burst of requests."""
 
 

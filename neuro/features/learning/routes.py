@@ -36,6 +36,7 @@ from neuro.features.learning.status.prediction import (
 from neuro.features.learning.status.report import LearningReport, NodeLearning
 from neuro.features.learning.training_feature import LEARNING_PATH, PAGE_VIEWS_PATH, TrainingFeature
 from neuro.telemetry.schemas.request_history import HistoryGap
+from neuro.util.deadlines import scale_deadline
 
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000
@@ -47,7 +48,7 @@ _OFF: Final = (
 )
 _ERRORS: Final = {409: "Prediction is disabled"}
 _WARM_PAGES_MAX: Final = 5_000
-_MEMBER_TIMEOUT_S: Final = 2
+_MEMBER_TIMEOUT_S: Final = scale_deadline(2)
 _LEARNING_REPLY: Final = TypeAdapter(NodeLearning)
 _PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
 

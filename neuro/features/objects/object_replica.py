@@ -29,6 +29,7 @@ from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_ru
 from neuro.engine.storage import StoredObject
 from neuro.errors import ObjectCorrupt, SlabFull
 from neuro.features.objects.stored_objects import ObjectUnavailable, read_version
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service
 from neuro.util.tasks import Changes, Watcher, finish_in_thread
 
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from neuro.engine.storage import ObjectStore
     from neuro.native import Engine, Fill, Object
 
-WAIT_S: Final = 2.0
+WAIT_S: Final = scale_deadline(2.0)
 """How long a request waits for this node to catch up. A peer waits a little longer for it."""
 STAGED_S_MAX: Final = 30.0
 """After this time, a staged version whose write has not arrived is canceled through the log."""

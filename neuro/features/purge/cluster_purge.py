@@ -25,6 +25,7 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
 
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-APPLIED_WAIT_S: Final = 2.0
+APPLIED_WAIT_S: Final = scale_deadline(2.0)
 """Maximum wait for other live nodes to apply a purge. On one host they need about 20 ms."""
 JOBS_KEPT: Final = 2_048
 RETRY_S: Final = 1.0

@@ -23,6 +23,7 @@ from neuro.engine.cache.purge_rule import (
 )
 from neuro.errors import NeuroCacheError
 from neuro.features.purge.cluster_purge import APPLIED_WAIT_S
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service
 
 if TYPE_CHECKING:
@@ -33,9 +34,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-CLUSTER_WAIT_S: Final = APPLIED_WAIT_S + 1.0
+CLUSTER_WAIT_S: Final = APPLIED_WAIT_S + scale_deadline(1.0)
 """How long a purge may take in the cluster before it is applied to this node alone."""
-CALL_WAIT_S: Final = 2 * CLUSTER_WAIT_S + 1.0
+CALL_WAIT_S: Final = 2 * CLUSTER_WAIT_S + scale_deadline(1.0)
 """A caller waits for the purge in progress and for its own, but not for a disk that hangs."""
 RETRY_S: Final = 5.0
 PATHS_MAX: Final = 64

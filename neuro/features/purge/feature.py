@@ -17,6 +17,7 @@ from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.features.purge.purger import Purger
 from neuro.features.purge.status import PurgeStats
 from neuro.telemetry.alerts import make_alerts
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import run_tasks
 from neuro.util.tasks import wait_until
 
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.stat_declarations import Stats
 
 
-CATCH_UP_WAIT_S: Final = 5.0
+CATCH_UP_WAIT_S: Final = scale_deadline(5.0)
 """How long a replacement worker lets connections wait for purge catch-up. Enough for an election,
 if there is a quorum.
 """

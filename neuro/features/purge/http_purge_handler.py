@@ -22,6 +22,7 @@ from neuro.engine.synthetic_responses import send_text, text_headers
 from neuro.features.purge.purger import PurgeBusy
 from neuro.features.purge.rejections import TOKEN_FIX, RejectedPurges, Sender
 from neuro.features.purge.request_parser import parse_method
+from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 from neuro.util.units import Address
 
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from neuro.features.purge.purger import Purger
     from neuro.util.clock import Clock
 
-_RESOLVE_TIMEOUT_S: Final = 2.0
+_RESOLVE_TIMEOUT_S: Final = scale_deadline(2.0)
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
 _LOOPBACK_HINT: Final = (
     "An origin on loopback is not trusted by default, because the clients of a proxy on this host "

@@ -39,6 +39,7 @@ from neuro.engine.cache.purge_rule import (
 )
 from neuro.features.purge.cluster_purge import ClusterPurges
 from neuro.features.purge.log import GENERATION_ANY, LoggedPurge, PurgeJob
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import finish_in_thread
 
@@ -61,7 +62,7 @@ QUEUE_WAIT_S: Final = 30.0
 SWEEP_PAUSE_FACTOR: Final = 9
 SWEEP_PAUSE_S_MAX: Final = 5.0
 """A sweep is followed by a pause, so that a stream of purges sweeps for about 10% of the time."""
-SWEEP_WAIT_S: Final = 0.1
+SWEEP_WAIT_S: Final = scale_deadline(0.1)
 """How long a purge response waits for the sweep in order to report the number of objects."""
 CHECKPOINT_INTERVAL_S: Final = 60.0
 """The least time from a purge to its periodic checkpoint. By then, the kernel has written most

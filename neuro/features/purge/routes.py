@@ -14,9 +14,10 @@ from neuro.features.purge.feature import PurgeFeature
 from neuro.features.purge.rejections import TOKEN_FIX, Sender
 from neuro.features.purge.request_parser import BODY_BYTES_MAX, parse_selectors
 from neuro.features.purge.status import PurgeReport
+from neuro.util.deadlines import scale_deadline
 from neuro.util.tasks import wait_until
 
-START_WAIT_S: Final = 3.0
+START_WAIT_S: Final = scale_deadline(3.0)
 """Covers an ordinary restart, and is shorter than the timeout of `ctl`."""
 _DENIED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _ERRORS: Final = {

@@ -32,6 +32,7 @@ from neuro.features.rollout import state_machine
 from neuro.features.rollout.revision_store import pack_revision
 from neuro.features.rollout.state_machine import Entry, State
 from neuro.util.atomic_files import replace_file
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from neuro.features.rollout.node_interfaces import ConfigReloader
     from neuro.features.rollout.revision_store import RevisionStore
 
-SETTLE_WAIT_S: Final = 3.0
+SETTLE_WAIT_S: Final = scale_deadline(3.0)
 """How long a reload waits for its revision. It is shorter than the default timeout of `ctl`."""
 COPIED_BYTES_MAX: Final = state_machine.PACKED_BYTES_MAX // 2
 """Size limit of the referenced files that an import copies for other nodes."""

@@ -33,6 +33,7 @@ from neuro.features.rollout.report_exchange import ReportExchange
 from neuro.features.rollout.revision_store import RevisionStore, write_files
 from neuro.features.rollout.state_machine import Counts, Report
 from neuro.util.atomic_files import replace_file
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -56,7 +57,7 @@ INTERVAL_S: Final = 1.0
 """Interval of the loop during a rollout or after a failure."""
 RETRY_INTERVAL_S: Final = 10.0
 """Delay before retrying an active revision that this node failed to apply."""
-SILENCE_S: Final = 15.0
+SILENCE_S: Final = scale_deadline(15.0)
 """How long a canary node may be cut off from the cluster before it rolls back by itself."""
 ERROR_LENGTH_MAX: Final = 1_000
 OVERRIDES_MAX: Final = 10

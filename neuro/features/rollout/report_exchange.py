@@ -18,6 +18,7 @@ from neuro.features.rollout.state_machine import (
     SiteCanaryCounts,
     SiteResponseCounts,
 )
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import Changes
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 VALIDATION_WAIT_S: Final = 1.0
 """How long a node holds a call while it validates the revision that the caller waits for."""
-COLLECT_S: Final = 1.5
+COLLECT_S: Final = scale_deadline(1.5)
 _PROCEDURE: Final = "rollout-report"
 
 

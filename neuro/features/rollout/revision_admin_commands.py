@@ -32,6 +32,7 @@ from neuro.features.rollout import state_machine
 from neuro.features.rollout.reconciler import Reconciler, ReconcilerDependencies
 from neuro.features.rollout.revision_store import pack_revision
 from neuro.features.rollout.state_machine import Entry, State
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import run_tasks
 from neuro.util.tasks import wait_until
 
@@ -47,11 +48,11 @@ if TYPE_CHECKING:
         RevisionText,
     )
 
-START_WAIT_S: Final = 3.0
+START_WAIT_S: Final = scale_deadline(3.0)
 """How long startup waits for the current revision. Enough for a reachable cluster, so that the node
 does not serve an outdated configuration.
 """
-CURRENT_WAIT_S: Final = 5.0
+CURRENT_WAIT_S: Final = scale_deadline(5.0)
 EDIT_WAIT_S: Final = 300.0
 """How long a site edit waits for other rollouts. The timeouts of clients must be longer."""
 RETRY_INTERVAL_S: Final = 1.0

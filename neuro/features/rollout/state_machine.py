@@ -11,6 +11,8 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from neuro.util.deadlines import scale_deadline
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 
 CHECK: Final = "check"
 CANARY: Final = "canary"
-CHECK_S: Final = 30.0
+CHECK_S: Final = scale_deadline(30.0)
 """Timeout for a live node's validation report. Thousands of new sites take seconds."""
 CANARY_S: Final = 30
 """Default canary duration. 18 s detects a 10% failure rate at 5 requests/s, or 2% at 50."""

@@ -30,6 +30,7 @@ from neuro.features.tls.public_url import find_public_url_problem
 from neuro.features.tls.session_tickets import TicketKeys
 from neuro.features.tls.status import CertificateLoads, Https, TlsFields
 from neuro.telemetry.alerts import Row, make_alerts, make_expiry_alert
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Commit, cancel_tasks, run_tasks
 from neuro.util.unpacked_program import is_unpacked
 
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
 
-CLUSTER_WAIT_S: Final = 5.0
+CLUSTER_WAIT_S: Final = scale_deadline(5.0)
 """Startup wait for the cluster's certificates. Enough for a joining node; bootstrapping a cluster
 may take longer.
 """

@@ -19,12 +19,13 @@ from neuro.kvstore.client_protocol.errors import (
     OutcomeUnknown,
     RequestTimeout,
 )
+from neuro.util.deadlines import scale_deadline
 from neuro.util.units import Address, parse_address
 
 if TYPE_CHECKING:
     from neuro.kvstore.client_protocol.member_status import MemberStatus
 
-TIMEOUT_MS: Final = 5_000
+TIMEOUT_MS: Final = scale_deadline(5_000)
 """Default time limit for a request, including its retries."""
 WATCH_SILENCE_S: Final = 15.0
 """Seconds without an event before a watch fails over: three missed progress events."""

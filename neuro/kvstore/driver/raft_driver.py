@@ -76,6 +76,7 @@ from neuro.raft import (
     Term,
 )
 from neuro.util.clock import Clock, SystemClock
+from neuro.util.deadlines import get_deadline_scale
 from neuro.util.service import Service
 from neuro.util.tasks import Changes
 
@@ -91,6 +92,12 @@ HEARTBEAT_MS = 250
 """Heartbeats are most of the cost of an idle cluster. The transports retransmit lost messages, and
 the election timeout alone determines how soon a failure is detected.
 """
+OPTIONS = Options(heartbeat_ms=HEARTBEAT_MS, commit_delay_ms=COMMIT_DELAY_MS).scale_timeouts(
+    get_deadline_scale()
+)
+"""The Raft options of a node."""
+FIRST_ELECTION_RETRY_MS_MAX = 100
+"""Keeps a long election timeout from delaying the start of a new cluster."""
 SOLE_MEMBER_TICK_MS = 1_000
 """A leader without peers sends no heartbeats, so its timer shares the wake-ups of other tasks."""
 
@@ -201,8 +208,7 @@ class Driver(Service, Generic[ResultT]):
                 bootstrap,
                 machine,
                 transport,
-                options=options
-                or Options(heartbeat_ms=HEARTBEAT_MS, commit_delay_ms=COMMIT_DELAY_MS),
+                options=options or OPTIONS,
                 settings=settings or DriverSettings(),
                 seeds=seeds or {},
                 clock=clock or SystemClock(),
@@ -571,7 +577,11 @@ class Driver(Service, Generic[ResultT]):
         ):
             self.node.campaign(self.now_ms)
             self.wake()
-            pause_ms = min(self.options.heartbeat_ms, self.options.election_timeout_ms_min // 10)
+            pause_ms = min(
+                self.options.heartbeat_ms,
+                self.options.election_timeout_ms_min // 10,
+                FIRST_ELECTION_RETRY_MS_MAX,
+            )
             self.loop.call_later(
                 pause_ms / 1_000, self._start_first_election, term, left_ms - pause_ms
             )

@@ -30,13 +30,14 @@ from neuro.raft import (
     Term,
 )
 from neuro.raft.fast_frozen_dataclass import dataclass as value
+from neuro.util.deadlines import scale_deadline
 
 ResultT_co = TypeVar("ResultT_co", covariant=True)
 ResultT_contra = TypeVar("ResultT_contra", contravariant=True)
 
 CONTROL_MARK: Final = 0xC1
 """First byte of the driver's control entries. MessagePack never uses it, so commands do not."""
-REPLICA_TIMEOUT_MS: Final = 5_000
+REPLICA_TIMEOUT_MS: Final = scale_deadline(5_000)
 """Default timeout of a client request."""
 
 

@@ -31,6 +31,7 @@ from neuro.kvstore.server.handlers import (
     parse_number,
 )
 from neuro.kvstore.server.response_writer import ResponseHost, ResponseWriter
+from neuro.util.deadlines import scale_deadline
 from neuro.util.local_node_discovery import find_socket_owner, parse_ip
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ REQUEST_COUNT_MAX: Final = 256
 """Concurrent requests per connection. Further requests stay in the socket buffer."""
 STREAM_COUNT_MAX: Final = 128
 """Streams per connection. Below the request limit, so that a cancel request always fits."""
-TIMEOUT_MS_DEFAULT: Final = 5_000
+TIMEOUT_MS_DEFAULT: Final = scale_deadline(5_000)
 TIMEOUT_MS_MAX: Final = 600_000
 _logger = logging.getLogger(__name__)
 ArgumentT = TypeVar("ArgumentT")

@@ -9,6 +9,7 @@ from neuro.kvstore.mtls.certificates import TlsFiles
 from neuro.kvstore.replica.feature_versions import VERSION
 from neuro.kvstore.transport.channel import InsecureTransport
 from neuro.kvstore.transport.frames import Member
+from neuro.util.deadlines import scale_deadline
 from neuro.util.units import Address
 
 
@@ -23,7 +24,7 @@ class TransportProtocol(StrEnum):
 class TransportLimits:
     """Timeouts and per-peer queue limits of the peer transport."""
 
-    connect_timeout_ms: int = 3_000
+    connect_timeout_ms: int = scale_deadline(3_000)
     """Time for connecting, TLS and the handshake. A healthy peer needs two round trips."""
     backoff_ms_min: int = 50
     backoff_ms_max: int = 2_000
@@ -31,13 +32,13 @@ class TransportLimits:
     queue_count_max: int = 4_096
     queue_bytes_max: int = 32 << 20
     """Two full Raft windows (`Options.inflight_bytes_max`). Anything beyond is resent anyway."""
-    idle_timeout_ms: int = 8_000
+    idle_timeout_ms: int = scale_deadline(8_000)
     """Time without traffic or acknowledgments after which a connection is considered dead."""
     inbound_count_max: int = 256
     """Maximum inbound connections: 4 for each of at most 64 members."""
     snapshot_part_bytes: int = 256 << 10
     """Snapshot chunk size, small enough not to delay heartbeats on the other connection."""
-    snapshot_step_timeout_ms: int = 10_000
+    snapshot_step_timeout_ms: int = scale_deadline(10_000)
     """Timeout for one chunk or one reply during a snapshot transfer."""
     snapshot_finish_timeout_ms: int = 120_000
     """Timeout for the final reply, before which the receiver verifies the entire file."""

@@ -18,6 +18,7 @@ import neuro
 from neuro.cluster.metadata.member_reports import MemberRecord, MemberReport
 from neuro.errors import NeuroCacheError
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
 
@@ -40,7 +41,7 @@ PURGE_LAG_POLLS: Final = 10
 """Polls within which a member must apply a purge: 5 s, where it normally takes milliseconds."""
 SITES_REPORTED_MAX: Final = 8
 ORIGINS_REPORTED_MAX: Final = 32
-LEAVE_TIMEOUT_S: Final = 3.0
+LEAVE_TIMEOUT_S: Final = scale_deadline(3.0)
 """How long a stopping node tries to report that it leaves: enough for one Raft election."""
 _MS_PER_S: Final = 1_000
 _log = logging.getLogger("neuro.server")

@@ -16,6 +16,7 @@ from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.schemas.stats import SavingsTotal
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.telemetry.top_k import is_reliable
+from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -36,9 +37,9 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.stats import Analytics, Traffic, TrafficSite
     from neuro.telemetry.site_metrics import Counts
 
-TOTALS_TIMEOUT_S: Final = 4
+TOTALS_TIMEOUT_S: Final = scale_deadline(4)
 """Shorter than the default timeout of `ctl`, so that it can name a stalled member."""
-QUERY_TIMEOUT_S: Final = 15
+QUERY_TIMEOUT_S: Final = scale_deadline(15)
 SITES_SHOWN_MAX: Final = 1_000
 _ROWS_SHOWN: Final = 10
 _REASONS_SHOWN: Final = 30

@@ -38,6 +38,7 @@ from neuro.server.supervisor.children import EXIT_SIGNAL_BASE, Child, Children
 from neuro.server.supervisor.systemd import SystemdNotifier, take_activated_sockets
 from neuro.telemetry.logging_setup import start_logs
 from neuro.util import unpacked_program
+from neuro.util.deadlines import scale_deadline
 from neuro.util.fd_limits import raise_limit
 from neuro.util.linux_process import Prctl, prctl, trim_heap
 
@@ -46,13 +47,13 @@ if TYPE_CHECKING:
 
     from neuro.telemetry.schemas.status import SupervisorState
 
-FROZEN_S: Final = 20.0
+FROZEN_S: Final = scale_deadline(20.0)
 """How long a worker may be without a healthy heartbeat. Less than the unit's `WatchdogSec`."""
-LOAD_S: Final = 120.0
+LOAD_S: Final = scale_deadline(120.0)
 """Base time limit for each step of a start that happens while the old worker can still serve."""
 START_TIME_FACTOR: Final = 4
 """A start's time limits grow by this multiple of the previous start, for large configurations."""
-RELEASE_S: Final = 60.0
+RELEASE_S: Final = scale_deadline(60.0)
 """Time limit for the old worker to release the data directory, even if it sends heartbeats."""
 CLOSE_S: Final = 600.0
 """Time limit for a stopping worker to write its cache to disk."""

@@ -22,6 +22,7 @@ import httptools
 
 from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     import ssl
@@ -30,7 +31,8 @@ if TYPE_CHECKING:
     from neuro.config.secret import Secret
     from neuro.util.units import Address
 
-CONNECT_S: Final = 2.0
+CONNECT_S: Final = scale_deadline(2.0)
+REQUEST_S: Final = scale_deadline(3.0)
 VERSION_MIN: Final = (3, 4)
 """First etcd version with `/v3/` paths, watch fragments and lease comparisons."""
 PAGE_BYTES: Final = 1 << 20
@@ -110,7 +112,7 @@ def encode_base64(data: bytes) -> str:
 class EtcdClient:
     """etcd client that uses one member at a time and fails over. Not thread-safe."""
 
-    def __init__(self, access: EtcdAccess, *, timeout_s: float = 3.0) -> None:
+    def __init__(self, access: EtcdAccess, *, timeout_s: float = REQUEST_S) -> None:
         self._access = access
         self._timeout_s = timeout_s
         self._endpoints = [Endpoint(address, access.tls) for address in access.endpoints]

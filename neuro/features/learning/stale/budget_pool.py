@@ -18,6 +18,7 @@ from neuro.engine.cache import Outcome
 from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
 from neuro.features.learning.stale.budget import Balance
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, sleep_until_tick
 
@@ -41,7 +42,7 @@ _CHANGED: Final = "\0"
 """In place of a budget's name: the sender reads all balances, and its own have changed."""
 TRANSFER_WAIT_S: Final = 0.05
 """Time for which a client waits for tokens. Those of a far peer arrive for later clients."""
-RESPONSE_TIMEOUT_S: Final = 2.0
+RESPONSE_TIMEOUT_S: Final = scale_deadline(2.0)
 MESSAGE_BYTES_MAX: Final = 4 << 20
 
 

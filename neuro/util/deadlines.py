@@ -1,0 +1,43 @@
+"""The one factor by which tests lengthen the real-time deadlines of a process.
+
+A deadline is a time limit whose expiry treats slowness as a failure, such as an election timeout, a
+lease or the wait for another node's reply. Each is defined as `scale_deadline(VALUE)`. With
+`NEUROCACHE_DEADLINE_SCALE=4`, all are four times as long, so the relations between them still hold.
+All nodes of a cluster need the same factor.
+
+Intervals, TTLs, rate limits and the timeouts that an operator configures are not scaled. The
+variable is not a setting: without it, each deadline has the value in its definition.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from typing import Final, TypeVar
+
+VARIABLE: Final = "NEUROCACHE_DEADLINE_SCALE"
+SCALE_MAX: Final = 20
+"""Keeps the scaled timeouts of requests within the limit of the KV protocol."""
+
+_DurationT = TypeVar("_DurationT", int, float)
+
+
+@functools.cache
+def get_deadline_scale() -> int:
+    """Return the factor, which is constant in a process.
+
+    Raises:
+        SystemExit: The variable is invalid. Modules read it while they are imported, when no
+            handler for other errors is in place yet.
+    """
+    text = os.environ.get(VARIABLE, "1")
+    if not text.isdecimal() or not 1 <= int(text) <= SCALE_MAX:
+        raise SystemExit(
+            f"invalid {VARIABLE}: expected an integer from 1 to {SCALE_MAX}, got `{text}`"
+        )
+    return int(text)
+
+
+def scale_deadline(duration: _DurationT) -> _DurationT:
+    """Return the length of a deadline in this process, in the unit of `duration`."""
+    return duration * get_deadline_scale()
