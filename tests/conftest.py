@@ -20,7 +20,7 @@ import pytest
 from hypothesis import settings
 
 from neuro.util import config_paths
-from tests.support import seeds
+from tests.support import deadlines, seeds
 from tests.support.closable_loop import ClosableLoop
 from tests.support.node_process import NodeProcess
 from tests.support.programs import find_program, is_extended
@@ -44,6 +44,8 @@ STARTS_NODES = (
     r"|tests\.engine\.engine_driver"
 )
 IMPORTS_EDGE = r"tests\.(support\.(edge|peer_cluster|crowded_site)|(engine|edge)\.\w+\.invariants)"
+REAL_DEADLINE_DIRECTORIES = ("bench/", "tests/bench/", "tests/distribution/", "tests/soak/")
+IMPORTS_SOAK_OR_BINARY = r"tests\.soak|tests\.support\.demo|find_single_binary"
 SLOW_MODULE = r"(?m)^pytestmark = .*mark\.(slow|release)"
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are applied if the file name contains them."""
@@ -106,10 +108,21 @@ def _log_level() -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Fork the test's nodes, unless it tests or measures how the program itself starts."""
+    """Fork the test's nodes and lengthen their deadlines, unless the test needs real ones."""
     is_benchmark = item.nodeid.startswith(("bench/", "tests/bench/"))
     NodeProcess.may_fork = not (is_benchmark or item.get_closest_marker("executes_nodes"))
+    deadlines.scale = 1 if needs_real_deadlines(item) else deadlines.LENGTHENED
     return (yield)
+
+
+def needs_real_deadlines(item: pytest.Item) -> bool:
+    """Whether a test waits for a deadline, or measures or checks the product as it is released."""
+    return (
+        item.get_closest_marker("real_deadlines") is not None
+        or item.nodeid.startswith(REAL_DEADLINE_DIRECTORIES)
+        or source_matches(item.path, IMPORTS_SOAK_OR_BINARY)
+        or "TEST_PROGRAM" in os.environ
+    )
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -27,6 +27,8 @@ from tests.support.ports import reserve_port
 from tests.support.recording_origin import RecordingOrigin, build_response
 from tests.support.repository import ROOT
 
+pytestmark = pytest.mark.real_deadlines
+
 # ruff: noqa: F811
 
 GUIDE = ROOT / "docs/guides/cluster/backup-and-recovery.md"

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-pytestmark = pytest.mark.needs("etcd", "etcdctl")
+pytestmark = [pytest.mark.needs("etcd", "etcdctl"), pytest.mark.real_deadlines]
 NODES = (1, 2)
 
 

@@ -25,7 +25,7 @@ from tests.support.revisions import running_origin
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_deadlines]
 
 
 def read_store(cluster: Cluster, node: int) -> Any:

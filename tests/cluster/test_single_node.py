@@ -50,6 +50,7 @@ async def send_frames(to: int, port: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 async def test_a_node_opens_its_ports_to_others_with_the_first_of_them(tmp_path: Path) -> None:
     first, second = reserve_ports(3), reserve_ports(3)
     (tmp_path / "1").mkdir()

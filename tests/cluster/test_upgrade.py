@@ -27,6 +27,8 @@ from tests.support.cluster import Cluster
 from tests.support.node_process import SLOW_POLL_S, ServedNode, wait_until
 from tests.support.program import SOURCES
 
+pytestmark = pytest.mark.real_deadlines
+
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
 OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *SOURCES]
 PAUSE_S = 0.02

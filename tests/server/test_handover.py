@@ -77,8 +77,9 @@ def origin() -> Iterator[RecordingOrigin]:
 def restartable(
     directory: Path, *args: str, **options: Any
 ) -> contextlib.AbstractContextManager[ServedNode]:
-    """Return a ready node whose old workers wait for every download."""
-    return served(directory, *args, "--set", "node.shutdown_timeout=30m", memory="64MiB", **options)
+    """Return a ready node whose old workers wait for every download, however long its client pauses."""
+    args += ("--set", "node.shutdown_timeout=30m", "--set", "edge.send_timeout=30m")
+    return served(directory, *args, memory="64MiB", **options)
 
 
 def run_ctl_restart(node: ServedNode) -> subprocess.CompletedProcess[str]:

@@ -112,6 +112,7 @@ def test_a_port_in_use_is_named_with_the_fix(tmp_path: Path, flag: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_a_second_node_cannot_use_the_directory_or_port_of_the_first(tmp_path: Path) -> None:
     """The port counts as taken although the listeners of a node share it."""
     (second := tmp_path / "second").mkdir()

@@ -249,6 +249,7 @@ def test_abandoned_upload_never_reaches_the_origin(site: Site) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_frozen_disk_delays_no_body(tmp_path: Path) -> None:
     with (
         file_system.mounted(tmp_path, "2G") as top,

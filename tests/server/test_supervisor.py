@@ -219,6 +219,7 @@ def write_certificate(directory: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_a_restart_that_fails_at_any_stage_keeps_the_previous_version(
     tmp_path: Path, origin: RecordingOrigin, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -248,6 +249,7 @@ def test_a_restart_that_fails_at_any_stage_keeps_the_previous_version(
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_a_restart_that_hangs_after_the_takeover_is_rolled_back(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -269,6 +271,7 @@ def test_an_upgrade_continues_if_the_old_worker_crashes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_an_old_worker_that_never_releases_the_node_is_killed(tmp_path: Path) -> None:
     patch = "import asyncio" + FAULT.format(step="release", fault="asyncio.sleep(600)")
     with served(tmp_path, "--no-cluster", program=install(tmp_path, SHORT_LIMITS + patch)) as node:
@@ -277,6 +280,7 @@ def test_an_old_worker_that_never_releases_the_node_is_killed(tmp_path: Path) ->
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(
     paused_node: tuple[ServedNode, float],
 ) -> None:
@@ -293,6 +297,7 @@ def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_one_frozen_engine_thread_fails_the_health_checks(tmp_path: Path) -> None:
     with served(tmp_path, "--threads", "2", program=install(tmp_path, SHORT_LIMITS)) as node:
         thread = find_engine_thread(node)
@@ -330,6 +335,7 @@ def test_a_killed_supervisor_leaves_no_process(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_clients_wait_while_no_worker_can_start(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster") as node:
         moved = (tmp_path / "data/format").rename(tmp_path / "format")

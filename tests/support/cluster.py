@@ -17,6 +17,7 @@ from neuro.cli.main import main
 from neuro.cluster.pki import ca
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
+from tests.support import deadlines
 from tests.support.etcd_server import EtcdServer
 from tests.support.networks import Network
 from tests.support.node_process import ServedNode, wait_until
@@ -121,6 +122,10 @@ class Cluster:
 
     def kill(self, *nodes: int) -> None:
         """Kill nodes with SIGKILL, and wait until they have exited."""
+        survivors = self.nodes.keys() - set(nodes)
+        assert deadlines.scale == 1 or not survivors, (
+            "the other nodes detect a crash by their deadlines: mark the test `real_deadlines`"
+        )
         for node in nodes:
             process = self.nodes.pop(node).process
             process.kill()

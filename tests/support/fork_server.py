@@ -24,6 +24,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from neuro.util import deadlines
 from neuro.util.linux_process import Prctl, prctl
 
 _MESSAGE_BYTES_MAX = 1 << 18
@@ -64,7 +65,7 @@ def fork_node(
     """
     request = json.dumps([list(command), directory, dict(environment)]).encode()
     with _lock:
-        channel = _start_server()
+        channel = _start_server(environment.get(deadlines.VARIABLE, "1"))
         # The server forks twice, so the node becomes an orphan, which this process adopts.
         prctl(Prctl.SET_CHILD_SUBREAPER, 1)
         try:
@@ -77,10 +78,13 @@ def fork_node(
 
 
 @functools.cache
-def _start_server() -> socket.socket:
+def _start_server(deadline_scale: str) -> socket.socket:
+    """Start the server for one scale of the deadlines, which modules read when they are imported."""
+    command = [sys.executable, "-P", __file__]
+    environment = {**os.environ, deadlines.VARIABLE: deadline_scale}
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
-        server = subprocess.Popen([sys.executable, "-P", __file__], stdin=theirs.fileno(), cwd="/")
+        server = subprocess.Popen(command, stdin=theirs.fileno(), cwd="/", env=environment)
     atexit.register(server.wait)
     atexit.register(ours.shutdown, socket.SHUT_RDWR)
     assert ours.recv(32) == b"ready", "the fork server cannot import the program"

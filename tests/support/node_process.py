@@ -24,6 +24,7 @@ from neuro.testbed.detached_processes import awaiting_children
 from neuro.util import scaled_clock
 from neuro.util.linux_process import find_worker_pid, signal_with_children
 from neuro.util.units import Address, parse_address
+from tests.support import deadlines
 from tests.support.cpu_time import count_orphans
 from tests.support.fork_server import can_fork, fork_node
 from tests.support.program import SOURCES
@@ -259,8 +260,9 @@ def list_open_files(pid: int) -> list[Path]:
 
 
 def clean_environment() -> dict[str, str]:
-    """Return the environment without NeuroCache settings."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("NEUROCACHE")}
+    """Return the environment without NeuroCache settings, and with the test's deadlines."""
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("NEUROCACHE")}
+    return kept | deadlines.make_environment()
 
 
 @contextlib.contextmanager

@@ -135,6 +135,7 @@ def test_blocked_pipe_drops_and_counts_lines_but_delays_no_request(is_blocking: 
 
 @pytest.mark.slow
 @pytest.mark.extended
+@pytest.mark.real_deadlines
 def test_blocked_pipe_does_not_prevent_stopping() -> None:
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb"), os.fdopen(writing, "wb"), run_logging() as (driver, writer):

@@ -160,6 +160,7 @@ def compare(row: dict[str, Any], mine: list[dict[str, Any]]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_each_node_has_the_sums_of_all_access_logs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

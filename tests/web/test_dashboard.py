@@ -129,6 +129,7 @@ async def purge_after_login(page: Page, node: ServedNode, shop: RecordingOrigin)
 
 
 @pytest.mark.needs("chromium")
+@pytest.mark.real_deadlines
 async def test_the_selected_site_applies_to_every_page(tmp_path: Path) -> None:
     with two_sites(tmp_path) as (node, shop):
         async with web.open_browser() as browser:

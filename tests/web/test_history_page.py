@@ -65,6 +65,7 @@ async def compare_pages(page: Page, cluster: Cluster) -> None:
 
 @pytest.mark.slow
 @pytest.mark.needs("chromium")
+@pytest.mark.real_deadlines
 async def test_history_explains_errors_and_misses_after_a_restart(tmp_path: Path) -> None:
     with revision_cluster(tmp_path, 3) as cluster:
         start_with_revision(cluster, site_table(cluster.origin, RULES))

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 pytestmark = [
     pytest.mark.root,
     *map(pytest.mark.needs, ("chromium", "curl", "ip", "pebble", "sysctl")),
+    pytest.mark.real_deadlines,
 ]
 
 HOST, PUBLIC_ADDRESS = "www.example.org", "93.184.216.34"

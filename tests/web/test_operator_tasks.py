@@ -143,6 +143,7 @@ async def add_site_with_canary(page: Page, cluster: Cluster) -> None:
 
 
 @pytest.mark.needs("chromium")
+@pytest.mark.real_deadlines
 async def test_an_operator_handles_an_incident_with_the_dashboard_alone(tmp_path: Path) -> None:
     with revision_cluster(tmp_path, 3) as cluster:
         start_with_revision(cluster, site_table(cluster.origin))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -21,17 +21,26 @@ from neuro.cluster.join.join_token import JoinToken, derive_token_id, generate_s
 from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_list import read_certificate
-from neuro.config import load_config
+from neuro.config import Config, load_config
 from neuro.edge.peers.connections import PeerRejected
 from neuro.edge.peers.listener import identify_node
 from neuro.kvstore.client.client import Client
+from neuro.kvstore.driver.raft_driver import OPTIONS
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context, make_server_context
 from neuro.telemetry.schemas.kv_stats import Store
 from neuro.util.units import Address, parse_address
+from tests.support import deadlines
 from tests.support.certificate_files import write
 from tests.support.lifecycle import enter_service, exit_service
 from tests.support.ports import reserve_ports
-from tests.support.waiting import wait_for
+from tests.support.steady_loop import LoopClock
+from tests.support.waiting import DEADLINE_S, wait_for
+
+
+def make_control_plane(config: Config) -> RaftControlPlane:
+    """Return a member that starts no election because the host stalls or its disk is slow."""
+    options = OPTIONS.scale_timeouts(deadlines.scale)
+    return RaftControlPlane(config, clock=LoopClock(), options=options)
 
 
 class Host:
@@ -108,7 +117,7 @@ class InProcessMembers:
         flags |= dict.fromkeys(("cluster.managed_ca", *switches), "true")
         flags["--join"] = "true" if machine.node > 1 else "false"
         config = load_config({flag: str(text) for flag, text in flags.items()}, {}).config
-        self.running[machine.node] = member = RaftControlPlane(config)
+        self.running[machine.node] = member = make_control_plane(config)
         await enter_service(member)
 
     async def stop(self) -> None:
@@ -143,6 +152,21 @@ class InProcessMembers:
     async def wait_for_kind(self, at: int, node: int, kind: str | None) -> None:
         await wait_for(
             lambda: {m["node"]: m["kind"] for m in self.describe(at)["members"]}.get(node) == kind
+        )
+
+    async def wait_while_campaigning(self, node: int, is_done: Callable[[], object]) -> None:
+        """Wait for an effect of a member's pre-votes, but not for its election timeout."""
+        driver = self.running[node]._driver
+        assert driver is not None
+        async with asyncio.timeout(DEADLINE_S):
+            while not is_done():
+                driver.node.campaign(driver.now_ms)
+                driver.wake()
+                await asyncio.sleep(0.1)
+
+    async def wait_until_told_of_removal(self, node: int) -> None:
+        await self.wait_while_campaigning(
+            node, lambda: "store_removed" in self.describe(node)["reasons"]
         )
 
     def age(self, file: Path, *, begin: timedelta, end: timedelta) -> None:

@@ -20,6 +20,7 @@ from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
     InProcessMembers,
     group,
     is_admitted_as_peer,
+    make_control_plane,
     remove,
     running,
 )
@@ -36,10 +37,11 @@ def make_member(host: Host, peers: str, **more: str) -> RaftControlPlane:
     flags |= {"cluster.tls_ca_file": host.files.ca, "cluster.tls_key_file": host.files.key}
     flags |= {"cluster.tls_certificate_file": host.files.certificate}
     flags |= make_flags(**more)
-    return RaftControlPlane(load_config({k: str(v) for k, v in flags.items()}, {}).config)
+    return make_control_plane(load_config({k: str(v) for k, v in flags.items()}, {}).config)
 
 
 @pytest.mark.parametrize("transport", ["tcp", "quic"])
+@pytest.mark.real_deadlines
 async def test_clone_is_rejected_and_its_original_stays(
     tmp_path: Path, transport: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,7 +78,9 @@ async def test_node_of_a_recreated_cluster_is_rejected_with_a_reason(
     await group.start(first)
     await group.create_token()
     await group.start(old)
-    await wait_for(lambda: "peer belongs to another cluster" in caplog.messages)
+    await group.wait_while_campaigning(
+        old.node, lambda: "peer belongs to another cluster" in caplog.messages
+    )
     assert [each["node"] for each in group.describe()["members"]] == [1]
     assert not group.describe(old.node)["ready"]
 
@@ -103,7 +107,7 @@ async def test_removed_member_is_denied_with_an_operators_own_ca(tmp_path: Path)
         for host, is_accepted in ((staying, True), (leaving, False)):
             assert await host.is_admitted(first) == is_accepted
             assert await is_admitted_as_peer(cluster, host) == is_accepted
-        await wait_for(lambda: "store_removed" in cluster.describe(leaving.node)["reasons"])
+        await cluster.wait_until_told_of_removal(leaving.node)
         kept, left = (cluster.running[host.node].plane for host in (staying, leaving))
         await wait_for(lambda: kept.system.find(owners.GENERATION.prefix)[1])
         assert not left.system.find(owners.GENERATION.prefix)[1]

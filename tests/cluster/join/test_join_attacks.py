@@ -257,9 +257,9 @@ async def test_connections_end_also_with_a_removal_that_takes_long(group: InProc
     # Both at once need a joint configuration, which is not left without the one that is away.
     changes = [Change(ChangeKind.REMOVE, 2), Change(ChangeKind.ADD_VOTER, 9, address="[::1]:1")]
     driver.node.propose_change(changes, driver.now_ms)
-    await wait_for(lambda: driver.node.leader != 1)
-    since_s = time.monotonic()
-    await wait_for(lambda: time.monotonic() > since_s + POLL_S)
+    driver.wake()
+    await asyncio.sleep(2 * POLL_S)  # The first configuration is checked, and the polling ends.
+    assert driver.node.configuration.is_joint
     await group.start(away)
     await group.wait_for_kind(1, leaving.node, None)
     with contextlib.closing(writer), contextlib.suppress(ConnectionError):
@@ -280,6 +280,7 @@ async def test_renewing_a_certificate_requires_its_key(group: InProcessMembers) 
     assert read_certificate(first.files.certificate) == before
 
 
+@pytest.mark.real_deadlines
 async def test_certificates_renew_at_two_thirds_and_after_long_downtime(
     group: InProcessMembers,
 ) -> None:

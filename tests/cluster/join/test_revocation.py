@@ -151,12 +151,13 @@ async def test_disk_of_a_removed_member_opens_no_port(tmp_path: Path, transport:
         # It returns with the old CA, and still learns that it was removed.
         write(leaving.files.ca, cluster.authority[0].public_bytes(Encoding.PEM))
         await cluster.start(leaving)
-        await wait_for(lambda: "store_removed" in cluster.describe(leaving.node)["reasons"])
+        await cluster.wait_until_told_of_removal(leaving.node)
         disk = b"".join(file.read_bytes() for file in leaving.place.rglob("*.*") if file.is_file())
         assert (first.place / "ca.key").read_bytes() not in disk
         assert ca.read_ca(first.place)[0] == read_certificate(staying.files.ca)
 
 
+@pytest.mark.real_deadlines
 async def test_member_returns_after_all_that_it_knew_was_replaced(
     group: InProcessMembers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -210,6 +211,7 @@ async def test_member_follows_a_rotation_and_accepts_no_forged_list(
     await second.call(second, "put", key="quorum", value="with the third")
 
 
+@pytest.mark.real_deadlines
 async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(
     group: InProcessMembers, monkeypatch: pytest.MonkeyPatch
 ) -> None:

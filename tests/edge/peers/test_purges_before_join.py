@@ -21,6 +21,8 @@ from tests.support.sharing import (
     read_shared,
 )
 
+pytestmark = pytest.mark.real_deadlines
+
 PAUSING_PROGRAM = """
 import asyncio, pathlib, sys
 from neuro.cli.main import main

@@ -22,7 +22,7 @@ from tests.support.sharing import (
     run_sharing_cluster,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_deadlines]
 CONTROL_PLANES = ["raft", pytest.param("etcd", marks=pytest.mark.needs("etcd"))]
 Reply = tuple[int, dict[str, str], bytes]
 

@@ -76,6 +76,7 @@ def rank(path: str) -> list[int]:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_video_is_shared_and_survives_a_purge_and_the_death_of_its_owner(
     cluster: Cluster, origin: VideoOrigin
 ) -> None:

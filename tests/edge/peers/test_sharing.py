@@ -67,6 +67,7 @@ def wait_for_model(cluster: Cluster, name: str, *nodes: int) -> None:
         wait_until(functools.partial(uses, node), f"node {node} uses the model `{name[:12]}`")
 
 
+@pytest.mark.real_deadlines
 def test_nodes_share_the_directory_and_catch_up_after_downtime(
     group: Cluster, origin: RecordingOrigin
 ) -> None:
@@ -104,8 +105,14 @@ def test_nodes_share_the_directory_and_catch_up_after_downtime(
     assert purge_everywhere(group.nodes[1], [1, 2, 3], all=True) == ([], [])
     wait_until(lambda: all(read_shared(group, n)["entries"] == 0 for n in NODES), "pages withdrawn")
 
+    group.kill(1, 2)
+    upload = functools.partial(request, group.nodes[3].edge, headers={"Host": "localhost"})
+    assert upload("PUT", "/cache/thing", b"without a quorum")[0] == 503
+    assert upload("GET", "/cache/thing")[0] == 404
+
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_without_a_quorum_hits_continue_and_purges_are_rejected(
     group: Cluster, origin: RecordingOrigin
 ) -> None:
@@ -155,7 +162,3 @@ def test_objects_and_pages_of_one_node_are_had_from_any(
     assert read("GET", headers={"Host": "localhost", "If-Match": '"other"'})[0] == 412
     assert send_request(3, "DELETE")[0] == 204
     assert [send_request(node, "GET")[0] for node in NODES] == [404, 404, 404]
-    group.kill(1)
-    group.kill(2)
-    assert send_request(3, "PUT", b"third")[0] == 503
-    assert send_request(3, "GET")[0] == 404

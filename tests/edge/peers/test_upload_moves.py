@@ -87,6 +87,7 @@ def ctl(cluster: Cluster, *args: str) -> int:
     return main(["ctl", *args, f"--endpoints={cluster.get_kv_address(1)}", "--timeout=60s"])
 
 
+@pytest.mark.real_deadlines
 def test_only_copy_survives_a_removal_and_a_drain(tmp_path: Path) -> None:
     with Cluster(tmp_path, "--set", "objects.copies=1") as cluster:
         cluster.start()
@@ -109,6 +110,7 @@ def test_only_copy_survives_a_removal_and_a_drain(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_missing_copies_are_reported_until_they_are_restored(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

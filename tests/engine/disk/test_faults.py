@@ -111,6 +111,7 @@ def assert_reported(node: ServedNode, code: str, capsys: pytest.CaptureFixture[s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("memory", ["16MiB", "128MiB"])
+@pytest.mark.real_deadlines
 def test_hits_and_misses_are_served_while_the_disk_is_frozen(
     disk: Path, origin: RecordingOrigin, memory: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -152,6 +153,7 @@ def test_invalidation_completes_whether_or_not_its_client_waits_for_the_disk(
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_removals_during_a_freeze_take_effect_and_are_durable_after_it(disk: Path) -> None:
     path, body = str(disk / "arena"), noise("body", 100_000)
     with contextlib.closing(open_slab(path)) as slab:

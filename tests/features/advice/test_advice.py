@@ -329,6 +329,7 @@ def test_speculation_rules_are_not_listed_as_misses(node: ServedNode) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_samples_and_vetoes_of_three_nodes_are_combined(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

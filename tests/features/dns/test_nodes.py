@@ -105,6 +105,7 @@ def fan_out_resolver(port: int, proofs: list[bytes]) -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.needs(*PROGRAMS)
+@pytest.mark.real_deadlines
 def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Path) -> None:
     port, nobody = reserve_ports(2)
     proofs: list[bytes] = []
@@ -221,6 +222,7 @@ def test_standalone_node_serves_once_it_has_a_zone_and_its_port(tmp_path: Path) 
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path) -> None:
     port = reserve_port()
     write(tmp_path / "initial.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())

@@ -303,6 +303,7 @@ def assert_revalidates(cluster: Cluster, origin: RecordingOrigin) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_node_without_a_quorum_revalidates_and_stays_ready(tmp_path: Path) -> None:
     with run_nodes(tmp_path, 2) as (cluster, origin):
         cluster.nodes[2].process.send_signal(signal.SIGSTOP)
@@ -313,6 +314,7 @@ def test_node_without_a_quorum_revalidates_and_stays_ready(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_node_with_a_frozen_disk_stops_serving_purged_content(tmp_path: Path) -> None:
     (tmp_path / "1").mkdir()
     with mounted(tmp_path / "1") as disk, run_nodes(tmp_path, 3) as (cluster, origin):

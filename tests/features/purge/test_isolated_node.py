@@ -39,6 +39,7 @@ def serves_without(node: ServedNode, fault: str) -> None:
     assert readiness == {"ready": True, "reasons": [], "warnings": [fault, "purges_lagging"]}
 
 
+@pytest.mark.real_deadlines
 def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_away(
     origin: RecordingOrigin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -89,6 +90,7 @@ def test_rescued_member_serves_nothing_that_may_have_been_purged(
 
 @pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
+@pytest.mark.real_deadlines
 def test_a_node_starts_and_serves_while_etcd_is_down(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:
@@ -121,6 +123,7 @@ def remove(cluster: Cluster, node: int, *, by: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_removed_member_is_not_awaited_and_reports_not_ready(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:

@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(2, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "count", [1, pytest.param(2, marks=[pytest.mark.slow, pytest.mark.real_deadlines])]
+)
 def test_an_older_cache_file_does_not_restore_purged_pages(tmp_path: Path, count: int) -> None:
     paths = ("/url", "/tag", "/kept")
     with (

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_deadlines]
 
 PAGES = [f"/{half}{number}" for number in range(10) for half in "pq"]
 BREAKS_HALF = '[[site.rewrite]]\npath = "/q*"\nto = "/wrong"\n'

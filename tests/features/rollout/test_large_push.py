@@ -58,6 +58,7 @@ def read_work(node: ServedNode) -> tuple[float, float]:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_a_push_loads_only_what_has_changed_and_survives_a_restart(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

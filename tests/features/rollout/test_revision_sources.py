@@ -171,6 +171,7 @@ def test_neither_the_file_nor_an_edit_overwrites_the_other(cluster: Cluster) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["raft"], indirect=True)
+@pytest.mark.real_deadlines
 def test_file_is_served_without_a_quorum_and_reaches_the_others_later(cluster: Cluster) -> None:
     rule = '[[site.error_page]]\nstatus = [404]\nfile = "page"\nreplace_origin = true\n'
     (page := write_version(cluster, 1, "1", rule).with_name("page")).write_text("old")
@@ -199,6 +200,7 @@ def test_file_is_served_without_a_quorum_and_reaches_the_others_later(cluster: C
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_flags_combine_with_revisions_and_a_clash_can_be_repaired(cluster: Cluster) -> None:
     url = cluster.origin.url
     cluster.spawn(1, "--origin", url).wait_until_ready()
@@ -271,6 +273,7 @@ def test_blocking_a_client_covers_the_default_site_and_precedes_other_rules(
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_lost_log_with_an_unusable_saved_revision_drops_no_rule(cluster: Cluster) -> None:
     def restart_without_log(*args: str) -> None:
         cluster.kill(1)
@@ -315,6 +318,7 @@ def test_no_restart_undoes_the_rollback_of_a_pushed_file(cluster: Cluster) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["raft"], indirect=True)
+@pytest.mark.real_deadlines
 def test_member_serves_neither_an_aborted_file_nor_without_its_revision(cluster: Cluster) -> None:
     url = cluster.origin.url
     for node in (1, 2, 4):
@@ -387,6 +391,7 @@ def test_restored_site_is_down_until_it_has_its_secret_files(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["raft"], indirect=True)
+@pytest.mark.real_deadlines
 def test_concurrent_edits_succeed_and_a_rebuilt_node_accepts_its_old_file(cluster: Cluster) -> None:
     hosts = [f"s{number}.test" for number in range(KEPT_COUNT_MAX + 2)]
     start_with_revision(cluster, "".join(site_table(cluster.origin, host=each) for each in hosts))

@@ -70,6 +70,7 @@ def test_private_acme_server_issues_for_a_private_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_one_node_orders_another_serves_the_challenge_and_all_get_it(tmp_path: Path) -> None:
     port, *raft = reserve_ports(3)
     peers = ",".join(f"{node}=127.0.0.1:{each}" for node, each in enumerate(raft, 1))

@@ -119,6 +119,7 @@ class Clients:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_https_goes_on_while_a_cluster_is_made_and_when_it_ends(tmp_path: Path) -> None:
     setups = [NodeSetup(tmp_path, node) for node in (1, 2, 3)]
     one, *others = setups

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("promtool")]
+pytestmark = [pytest.mark.slow, pytest.mark.needs("promtool"), pytest.mark.real_deadlines]
 
 SITES = """
 [[site]]

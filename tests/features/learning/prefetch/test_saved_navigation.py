@@ -30,6 +30,7 @@ def ctl(admin: Address, *args: str) -> str:
 
 
 @pytest.mark.extended
+@pytest.mark.real_deadlines
 def test_crashed_node_keeps_navigation_except_what_was_erased_meanwhile(tmp_path: Path) -> None:
     def read_saved() -> bytes:
         return b"".join(file.read_bytes() for file in (tmp_path / "3").rglob("counts"))

@@ -89,6 +89,7 @@ def find_jobs(directory: Path) -> list[int]:
 
 @pytest.mark.slow
 @pytest.mark.extended
+@pytest.mark.real_deadlines
 def test_cluster_fine_tunes_and_activates_a_model_despite_a_killed_job(tmp_path: Path) -> None:
     faulthandler.cancel_dump_traceback_later()  # Each wait below has its own, longer deadline.
     with (
