@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from typing import TYPE_CHECKING, Any
 from unittest import mock
@@ -34,6 +35,16 @@ if TYPE_CHECKING:
 ONE_IN = 10
 REVALIDATIONS = 40
 """Unchanged revalidations after which the risk of one stale response fits any budget here."""
+
+
+@pytest.fixture(autouse=True)
+def _report_revalidations_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat each TTL as too short for batched reports, because a `Page` is expired on arrival.
+
+    Its `Age` makes the TTL seem long. The next stale hit would then overtake the report that settles
+    the previous one, but only if the test takes longer than the engine suspends the batches.
+    """
+    monkeypatch.setattr("neuro.features.learning.stale.serve_stale._SHORT_TTL_S", math.inf)
 
 
 class Page:
