@@ -23,6 +23,7 @@ from neuro.util import config_paths
 from tests.support import deadlines, seeds
 from tests.support.closable_loop import ClosableLoop
 from tests.support.node_process import NodeProcess
+from tests.support.program import PROGRAM, SOURCES
 from tests.support.programs import find_program, is_extended
 from tests.support.steady_loop import SteadyLoop
 
@@ -121,7 +122,7 @@ def needs_real_deadlines(item: pytest.Item) -> bool:
         item.get_closest_marker("real_deadlines") is not None
         or item.nodeid.startswith(REAL_DEADLINE_DIRECTORIES)
         or source_matches(item.path, IMPORTS_SOAK_OR_BINARY)
-        or "TEST_PROGRAM" in os.environ
+        or PROGRAM != SOURCES
     )
 
 

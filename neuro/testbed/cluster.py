@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 from neuro.cluster.pki import ca
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
 from neuro.kvstore.client.client import Client
+from neuro.kvstore.client.retry import TIMEOUT_MS
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
 from neuro.testbed import cluster_port_assignment
 from neuro.testbed.cluster_state import ClusterLocation, ClusterState, NodeState
@@ -29,7 +30,7 @@ from neuro.testbed.detached_processes import (
     spawn,
 )
 from neuro.testbed.errors import LocalClusterError, NotReady
-from neuro.testbed.http_client import fetch_json, has_discovered_all
+from neuro.testbed.http_client import STATUS_TIMEOUT_S, fetch_json, has_discovered_all
 from neuro.testbed.port_reservation import reserve_port, share_reservations
 from neuro.util.own_command import program_command
 
@@ -225,7 +226,7 @@ class LocalCluster:
 
     # -- Node queries
 
-    def status(self, node_id: int, *, timeout_s: float = 2.0) -> Status | None:
+    def status(self, node_id: int, *, timeout_s: float = STATUS_TIMEOUT_S) -> Status | None:
         """Fetch a node's status from its admin API, or return None if it does not respond."""
         node = self.state.find_node(node_id)
         return cast("Status | None", fetch_json(node.admin, "/api/v1/status", timeout_s=timeout_s))
@@ -240,7 +241,7 @@ class LocalCluster:
                 leaders.append((store["term"], node.id))
         return max(leaders)[1] if leaders else 0
 
-    def client(self, *nodes: int, timeout_ms: int = 5_000) -> Client:
+    def client(self, *nodes: int, timeout_ms: int = TIMEOUT_MS) -> Client:
         """Create a KV store client for the given node IDs, or for all nodes if none are given."""
         chosen = [node for node in self.state.nodes if not nodes or node.id in nodes]
         context = None

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.testbed.errors import LocalClusterError
 from neuro.util import deadlines
+from neuro.util.deadlines import scale_deadline
 from neuro.util.linux_process import (
     TEMPLATE_NAME,
     WORKER_NAME,
@@ -34,7 +35,7 @@ _POLL_S: Final = 0.02
 _STAT_STATE: Final = 0
 _STAT_STARTED: Final = 19
 """Indexes, after the command name, of the state and start time in /proc/PID/stat (fields 3, 22)."""
-STOP_DEADLINE_S: Final = 15.0
+STOP_DEADLINE_S: Final = scale_deadline(15.0)
 """Time between SIGTERM and SIGKILL. Test nodes drain in-flight requests for at most 10 s."""
 
 _children: list[subprocess.Popen[bytes]] = []

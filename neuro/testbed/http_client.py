@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.demo.origin import STATS_PATH
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -18,7 +19,8 @@ if TYPE_CHECKING:
     from neuro.server.reports.schemas import Status
 
 HOST: Final = "127.0.0.1"
-TIMEOUT_S: Final = 10.0
+TIMEOUT_S: Final = scale_deadline(10.0)
+STATUS_TIMEOUT_S: Final = scale_deadline(2.0)
 HIT_TRIES: Final = 3
 """Requests needed to see a hit: one more than a node needs to cache a peer's copy."""
 
@@ -96,7 +98,9 @@ def fetch_origin_stats(port: int) -> dict[str, int]:
     return stats
 
 
-def fetch_json(port: int, path: str, *, timeout_s: float = 2.0) -> dict[str, Any] | None:
+def fetch_json(
+    port: int, path: str, *, timeout_s: float = STATUS_TIMEOUT_S
+) -> dict[str, Any] | None:
     """Fetch a JSON object, ignoring the HTTP status. Return None on failure or any other body."""
     try:
         document = fetch(port, path, timeout_s=timeout_s).json()

@@ -5,8 +5,9 @@ lease or the wait for another node's reply. Each is defined as `scale_deadline(V
 `NEUROCACHE_DEADLINE_SCALE=4`, all are four times as long, so the relations between them still hold.
 All nodes of a cluster need the same factor.
 
-Intervals, TTLs, rate limits and the timeouts that an operator configures are not scaled. The
-variable is not a setting: without it, each deadline has the value in its definition.
+Intervals, TTLs, rate limits and the timeouts that an operator configures are not scaled. Neither
+are the limits that are compiled into the engine, or systemd's watchdog. The variable is not a
+setting: without it, each deadline has the value in its definition.
 """
 
 from __future__ import annotations

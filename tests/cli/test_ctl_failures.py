@@ -22,7 +22,7 @@ from neuro.kvstore.state_machine import Op, make_payload
 from neuro.util.units import parse_address
 from tests.cli.store_terminal import RunningCluster, Terminal
 from tests.support.lifecycle import enter_service, exit_service
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_for
 
 
 @pytest.fixture
@@ -112,16 +112,18 @@ def test_wrong_certificate_missing_certificate_and_wrong_port_differ(
 
 
 def test_a_watch_outlives_the_restart_of_its_only_member(
-    ctl: Terminal, running: RunningCluster
+    ctl: Terminal, running: RunningCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = running.cluster
+    errors: list[str] = []
+    monkeypatch.setattr("neuro.cli.ctl.kv.print_error", errors.append)
     ctl.run("put", "k", "1")
 
     async def restart() -> None:
         while cluster.servers[0].streams._changed is None:
             await asyncio.sleep(0.01)
         await exit_service(cluster.servers[0])
-        await asyncio.sleep(0.5)
+        await wait_for(lambda: errors)
         await cluster.start(0)
         cluster.group.commit(make_payload(Op.PUT, "k", b"2", 0))
 
@@ -129,7 +131,7 @@ def test_a_watch_outlives_the_restart_of_its_only_member(
     args = ["watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
     assert ctl.run(*args, "--endpoints", cluster.endpoints[0]) == exit_codes.OK
     assert [json.loads(line)["value"] for line in ctl.out.splitlines()] == ["1", "2"]
-    assert "resumes when a member responds" in ctl.error
+    assert "resumes when a member responds" in errors[0]
     restarting.result(DEADLINE_S)
 
 

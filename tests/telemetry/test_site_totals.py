@@ -139,6 +139,7 @@ def test_ctl_top_shows_the_sums_of_a_node(
                 "--all",
                 "-o",
                 "json",
+                "--timeout=60s",
                 "--admin",
                 str(group.nodes[1].admin),
             ]

@@ -15,6 +15,7 @@ from neuro.testbed.checks.runner import Check, Run, require
 from neuro.testbed.demo.origin import make_body
 from neuro.testbed.errors import Unsupported
 from neuro.testbed.http_client import Response, fetch, fetch_origin_stats, fetch_until_hit
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -26,7 +27,7 @@ BODY_BYTES: Final = 3_000
 _HTTP_OK: Final = 200
 _CREATED: Final = frozenset({200, 201, 204})
 _SLOW_MS: Final = 300
-_PROPAGATION_DEADLINE_S: Final = 10.0
+_PROPAGATION_DEADLINE_S: Final = scale_deadline(10.0)
 _POLL_S: Final = 0.02
 
 

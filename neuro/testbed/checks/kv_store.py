@@ -12,10 +12,11 @@ from typing import Final
 
 from neuro.kvstore.client_protocol.errors import CompareFailed, KeyNotFound
 from neuro.testbed.checks.runner import Check, Run, require
+from neuro.util.deadlines import scale_deadline
 
-LEASE_MS: Final = 1_000
+LEASE_MS: Final = scale_deadline(1_000)
 WATCH_CHANGES: Final = 12
-_TIMEOUT_S: Final = 20.0
+_TIMEOUT_S: Final = scale_deadline(20.0)
 _POLL_S: Final = 0.05
 
 

@@ -34,7 +34,7 @@ from tests.cluster.backends.cluster_fixtures import (
     wait_for_holders,
 )
 from tests.support.lifecycle import enter_service, exit_service
-from tests.support.waiting import wait_for
+from tests.support.waiting import DEADLINE_S, wait_for
 
 pytestmark = pytest.mark.needs("etcd", "etcdctl")
 
@@ -303,7 +303,7 @@ async def test_history_is_forgotten_after_a_while(group: EtcdCluster) -> None:
     group.history_s = 0.3
     await start(group, 1)
     client = EtcdClient(EtcdAccess((parse_address(group.server.address),)))
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         with pytest.raises(EtcdCompacted):
             while True:
                 await client.read(b"k", revision=2)

@@ -10,6 +10,7 @@ import pytest
 from neuro.config.sites.rules import CompressionConfig, RequestHeaderRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from tests.support.waiting import DEADLINE_S
 
 FRESH = b"Cache-Control: max-age=600"
 
@@ -174,7 +175,7 @@ async def test_a_304_in_the_background_may_add_what_selects(
     await edge.get(b"/n", b"Cookie: bob")
     assert (await edge.get(b"/n", b"Cookie: bob")).body == b"bob"
     await until(lambda: origin.counts[b"/n"] == 2)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         while (await edge.get(b"/n", b"Cookie: carol")).body != b"carol":
             pass
     assert (await edge.get(b"/n", b"Cookie: bob")).body == b"bob"

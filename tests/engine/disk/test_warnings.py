@@ -79,7 +79,9 @@ def test_tmpfs_is_never_reported_as_disk(
         assert is_warned(admin=str(node.admin), memory="16MiB"), "the node knows better"
         metrics = node.get("/metrics", admin=True)[2]
         assert b"\nneurocache_cache_memory_max_bytes 1.6777216e+07" in metrics
-        assert main(["ctl", "status", "-o", "table", "--admin", str(node.admin)]) == 0
+        assert (
+            main(["ctl", "status", "-o", "table", "--timeout=60s", "--admin", str(node.admin)]) == 0
+        )
     told = capsys.readouterr()
     assert all(text in told.out for text in ("of 24 MiB", "of 16 MiB", "tmpfs"))
 

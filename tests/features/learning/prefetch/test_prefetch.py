@@ -20,6 +20,7 @@ from neuro.features.learning.actions import prefetch_budget
 from tests.support.edge import poll_until
 from tests.support.explain import explain
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, request_many
+from tests.support.waiting import DEADLINE_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -106,7 +107,7 @@ async def test_speculation_rules_list_pages_of_several_clients(
         page = await edge.get(b"/a", AGENT)
         assert page.get(b"speculation-rules") == b'"/.neurocache/next/%2Fa"'
         assert (await edge.get(b"/own?token=1", AGENT)).get(b"speculation-rules") is None
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while b"urls" not in (rules := await edge.get(b"/.neurocache/next/%2Fa", AGENT)).body:
                 await asyncio.sleep(0.05)
     assert rules.get(b"content-type") == b"application/speculationrules+json"
@@ -123,7 +124,7 @@ async def test_subresource_is_prefetched_under_the_shared_key(origin: Any, start
     site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(query="none"))
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
         await edge.get(b"/page", AGENT)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while not edge.service.prediction.describe()["subresources"]["fetched"]:
                 await asyncio.sleep(0.05)
         part = await edge.get(b"/app.js?v=2", AGENT)
