@@ -36,8 +36,10 @@ ON_ONE_AND_THREE = pytest.mark.parametrize(
     "cluster",
     [
         "single",
-        pytest.param("raft", marks=pytest.mark.slow),
-        pytest.param("etcd", marks=[pytest.mark.slow, pytest.mark.needs("etcd")]),
+        pytest.param("raft", marks=[pytest.mark.slow, pytest.mark.real_deadlines]),
+        pytest.param(
+            "etcd", marks=[pytest.mark.slow, pytest.mark.real_deadlines, pytest.mark.needs("etcd")]
+        ),
     ],
     indirect=True,
 )
