@@ -16,6 +16,8 @@ import functools
 import os
 from typing import Final, TypeVar
 
+from neuro.errors import ConfigError
+
 VARIABLE: Final = "NEUROCACHE_DEADLINE_SCALE"
 SCALE_MAX: Final = 20
 """Keeps the scaled timeouts of requests within the limit of the KV protocol."""
@@ -28,14 +30,12 @@ def get_deadline_scale() -> int:
     """Return the factor, which is constant in a process.
 
     Raises:
-        SystemExit: The variable is invalid. Modules read it while they are imported, when no
-            handler for other errors is in place yet.
+        ConfigError: The variable is invalid.
     """
     text = os.environ.get(VARIABLE, "1")
     if not text.isdecimal() or not 1 <= int(text) <= SCALE_MAX:
-        raise SystemExit(
-            f"invalid {VARIABLE}: expected an integer from 1 to {SCALE_MAX}, got `{text}`"
-        )
+        fault = f"invalid {VARIABLE}: expected an integer from 1 to {SCALE_MAX}, got `{text}`"
+        raise ConfigError(fault, faults=(fault,))
     return int(text)
 
 

@@ -10,6 +10,7 @@ from dataclasses import asdict
 
 import pytest
 
+from neuro.errors import ConfigError
 from neuro.raft import Options
 from neuro.util.deadlines import SCALE_MAX, VARIABLE, get_deadline_scale, scale_deadline
 from tests.support import deadlines
@@ -50,7 +51,7 @@ def test_scaled_deadline_keeps_its_type(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.parametrize("text", ["", "0", "-1", "1.5", "4x", str(SCALE_MAX + 1)])
 def test_invalid_factor_is_named_in_the_error(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, text)
-    with pytest.raises(SystemExit, match=f"invalid {VARIABLE}: expected an integer .* `{text}`"):
+    with pytest.raises(ConfigError, match=f"invalid {VARIABLE}: expected an integer .* `{text}`"):
         scale_deadline(1)
 
 

@@ -18,7 +18,7 @@ from neuro.util.node_ids import NODE_ID_MAX, derive_port
 from neuro.util.units import Address
 
 ADMIN_PORT_BASE: Final = 9_000
-DEFAULT_TIMEOUT_MS: Final = scale_deadline(duration("5s"))
+DEFAULT_TIMEOUT_MS: Final = duration(f"{scale_deadline(5)}s")
 CONNECTION: Final = "Connection"
 
 AdminOption = Annotated[
