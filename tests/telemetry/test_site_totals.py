@@ -139,6 +139,7 @@ def test_ctl_top_shows_the_sums_of_a_node(
                 "--all",
                 "-o",
                 "json",
+                "--timeout=60s",
                 "--admin",
                 str(group.nodes[1].admin),
             ]
@@ -160,6 +161,7 @@ def compare(row: dict[str, Any], mine: list[dict[str, Any]]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_deadlines
 def test_each_node_has_the_sums_of_all_access_logs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
