@@ -41,7 +41,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim mutants soak freeze docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -265,9 +265,6 @@ ifeq ($(NAME),engine)
 else
 	@$(PYTHON) -m tests.kvstore.sim $(or $(SIM_ARGS),--count 200)
 endif
-
-mutants: tools test-torch test-etcd ## list the faults in purging, the cluster, uploads and training that no test in one process notices
-	@$(PYTHON) -m tests.mutation $(MUTANT_ARGS)
 
 soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
 	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)

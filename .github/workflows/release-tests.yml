@@ -1,5 +1,5 @@
-# Runs `make test-release`, the tests that the gate leaves out, and `make mutants`, every night and
-# before each release.
+# Runs `make test-release`, the tests that the gate leaves out, and a sample of mutants, every night
+# and before each release.
 name: release-tests
 on:
   schedule:
@@ -31,4 +31,4 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: make test-release
-      - run: make mutants MUTANT_ARGS="--sample 500 --seed $GITHUB_RUN_NUMBER"
+      - run: make torch soak NAME=mutants SOAK_ARGS="--sample 500 --seed $GITHUB_RUN_NUMBER"

@@ -13,6 +13,9 @@ seeds) # run every randomized test with new seeds; the test suite uses fixed see
     NEUROCACHE_NEW_SEEDS=1 pytest tests/engine/slab/test_random_crashes.py \
         tests/engine/test_requests_fuzz.py tests/engine/proxy/test_chaos.py
     ;;
+mutants) # list the faults in purging, the cluster, uploads and training that no test in one process notices; needs `make torch`
+    $python -m tests.mutation ${SOAK_ARGS:-}
+    ;;
 crashes) # verify the cache file after CRASHES (1000) random kills, host crashes and corruptions each
     NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_CRASHES=${CRASHES:-1000} pytest tests/engine/slab/test_random_crashes.py
     ;;
