@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 import subprocess
 from collections.abc import Callable, Iterator
@@ -20,6 +21,8 @@ from tests.support.sharing import NODES
 pytestmark = [pytest.mark.slow, pytest.mark.needs("curl")]
 MIB = 1 << 20
 HOST = "downloads.test"
+COLD_OBJECT_COUNT = 4
+"""Even a full cache admits an object that fits the space that eviction has just freed."""
 
 
 class Result(NamedTuple):
@@ -60,10 +63,15 @@ Place = Callable[[Cluster, str, int], tuple[str, ...]]
 """Stores an object of some size, and returns curl's arguments for a node that does not have it."""
 
 
+def rank_holders(name: str) -> list[int]:
+    """Return the nodes in their order for a download, starting with its owner."""
+    return list(rank_nodes(f"http://{HOST}/{name}".encode(), NODES))
+
+
 def place_download(cluster: Cluster, name: str, size_bytes: int) -> tuple[str, ...]:
     response = build_response(bytes(size_bytes), b"Cache-Control: max-age=600")
     cluster.origin.responses[f"/{name}".encode()] = response
-    owner, other, _ = rank_nodes(f"http://{HOST}/{name}".encode(), NODES)
+    owner, other, _ = rank_holders(name)
     header = ("-H", f"Host: {HOST}")
     assert curl(*header, f"http://{cluster.nodes[owner].edge}/{name}").size_bytes == size_bytes
     return (*header, f"http://{cluster.nodes[other].edge}/{name}")
@@ -119,21 +127,30 @@ class TestRules:
 def test_cold_object_is_proxied_by_a_full_cache(tmp_path: Path) -> None:
     with RecordingOrigin() as origin:
         args = ("--origin", origin.url, "--memory", "16MiB", "--set", "prediction.enabled=false")
-        with Cluster(tmp_path, *args, origin=origin) as cluster:
+        goal = (
+            "--set",
+            "policy.goal=hits",
+        )  # The default goal depends on the measured fetch times.
+        with Cluster(tmp_path, *args, *goal, origin=origin) as cluster:
             cluster.start()
             cluster.wait_until_joined()
-            cold = place_download(cluster, "cold", 2 * MIB)
-            node = next(each for each in cluster.nodes.values() if str(each.edge) in cold[-1])
+            names = (f"cold-{number}" for number in itertools.count())
+            missing_at_first = (name for name in names if rank_holders(name)[1] == 1)
+            node = cluster.nodes[1]
+            cold_objects = [
+                place_download(cluster, name, 2 * MIB)
+                for name in itertools.islice(missing_at_first, COLD_OBJECT_COUNT)
+            ]
             paths = [f"/small/{number}" for number in range(200)]
             for path in paths:
                 response = build_response(bytes(100_000), b"Cache-Control: max-age=600")
                 origin.responses[path.encode()] = response
             for path in random.Random(1).choices(paths, k=1_000):
                 assert request(node.edge, "GET", path)[0] == 200
-            result = curl(*cold)
-    assert (result.status, result.size_bytes) == (200, 2 * MIB)
-    assert "detail=peer-" in result.cache_status
-    assert "stored" not in result.cache_status
+            results = [curl(*cold) for cold in cold_objects]
+    assert {(result.status, result.size_bytes) for result in results} == {(200, 2 * MIB)}
+    assert all("detail=peer-" in result.cache_status for result in results)
+    assert any("stored" not in result.cache_status for result in results)
 
 
 def test_uploaded_object_is_proxied_if_a_redirect_would_loop_or_fail(cluster: Cluster) -> None:
