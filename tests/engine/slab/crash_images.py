@@ -98,6 +98,15 @@ class History:
         image[start : start + length] = self.copies[number][start : start + length]
 
 
+def make_image(arena_copy: bytes, journal_copy: bytes) -> bytearray:
+    """Return the file after a crash that has lost all writes since a copy, except the journal's."""
+    journal = slice(_JOURNAL.start * PAGE_BYTES, _JOURNAL.stop * PAGE_BYTES)
+    image = bytearray(arena_copy)
+    image[journal] = journal_copy[journal]
+    reboot(image)
+    return image
+
+
 def reboot(image: bytearray) -> None:
     """Modify the image so that it appears to have been written before the last reboot."""
     for page in _SUPERBLOCK:

@@ -83,8 +83,8 @@ class FaultyStore(ObjectStore):
 
     transfers: FaultyTransfers
 
-    def __init__(self) -> None:
-        super().__init__(Slab(ARENA_BYTES))
+    def __init__(self, slab: Slab | None = None) -> None:
+        super().__init__(Slab(ARENA_BYTES) if slab is None else slab)
         self.transfers = FaultyTransfers()
         self.is_full = False
         self.is_scanning = False

@@ -411,6 +411,13 @@ async def test_node_that_does_not_confirm_a_write_is_listed_as_pending(
     assert (response.status, response.pending) == (204, [3])
 
 
+async def test_node_that_has_begun_to_stop_confirms_no_write(cluster: MemoryCluster) -> None:
+    """At a restart, the feature exits while requests are still in flight."""
+    cluster[3].before_request[CONFIRM_PATH] = cluster[3].services.aclose
+    response = await cluster[1].put(b"body")
+    assert (response.status, response.pending) == (201, [3])
+
+
 async def test_delete_removes_all_copies_before_its_response(cluster: MemoryCluster) -> None:
     await cluster[1].upload(b"body")
     assert (await cluster[3].delete()).status == 204
