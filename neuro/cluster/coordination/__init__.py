@@ -3,4 +3,8 @@
 `control_plane` implements the interfaces of `neuro.cluster.metadata.control_plane_interfaces` on
 either of `neuro.cluster.backends`. `node_registration`, `purge_log` and `object_log` implement the
 individual services, and `command_batcher` combines their concurrent commands.
+
+Some information bypasses the log, through `member_calls`: `purge_confirmations` finds out which
+nodes have applied a purge, and `health_gossip` spreads their reports. `upload_moves` moves the
+uploads of a node that leaves.
 """

@@ -4,7 +4,8 @@
    `request_parser` parses it. `rejections` alerts about those that are rejected. Unsafe requests
    cause the purges of `cluster_invalidation`, and edits those of `edit_invalidation`.
 2. In a cluster, `cluster_purge` receives the replicated purges of all nodes in order. `lag_monitor`
-   forces revalidation while some may be missing.
+   forces revalidation while some may be missing. `neuro.cluster.coordination.purge_confirmations`
+   collects the confirmations of the other nodes.
 3. `purger` applies a purge to the cache, and makes it durable in `log`. `history` publishes it to
    the fetches in flight.
 
