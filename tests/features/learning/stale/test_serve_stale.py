@@ -43,6 +43,9 @@ def _report_revalidations_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
     Its `Age` makes the TTL seem long. The next stale hit would then overtake the report that settles
     the previous one, but only if the test takes longer than the engine suspends the batches.
+
+    This is a known bug: `may_batch` should use the remaining lifetime instead of the age. Remove this
+    fixture together with its fix.
     """
     monkeypatch.setattr("neuro.features.learning.stale.serve_stale._SHORT_TTL_S", math.inf)
 

@@ -49,8 +49,8 @@ async def test_only_a_winner_is_activated_and_the_next_job_needs_new_requests(
 ) -> None:
     eviction = Eviction()
     assert eviction.task.status().collected == 30
-    result = {"is_won": is_won, "weights": b"new".hex(), "summary": "figures"}
-    assert await eviction.task.accept(result, tmp_path) == (is_won, "figures")
+    result = {"is_won": is_won, "weights": b"new".hex(), "summary": "a summary"}
+    assert await eviction.task.accept(result, tmp_path) == (is_won, "a summary")
     assert eviction.weights == weights
     eviction.sampled = range(100, 137)
     status = eviction.task.status()

@@ -223,7 +223,11 @@ def test_recall_is_the_share_of_the_clicks_among_the_top_pages(
 def test_click_is_predicted_if_it_goes_to_a_top_candidate() -> None:
     """The logit of "another page" is the highest, but is no prediction."""
     logits = torch.cat([-torch.arange(OTHER), torch.tensor([9])]).float()
-    network: Any = lambda tokens, _: logits.expand(len(tokens), -1)  # noqa: E731
+
+    def predict(tokens: torch.Tensor, _: object) -> torch.Tensor:
+        return logits.expand(len(tokens), -1)
+
+    network: Any = predict
     examples = make_clicks([1] * 4, [0, training.TOP_COUNT - 1, training.TOP_COUNT, OTHER])
     assert training.find_predicted(network, examples).tolist() == [True, True, False, False]
 

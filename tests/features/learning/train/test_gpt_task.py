@@ -50,7 +50,7 @@ def make_session(*urls: str, started_s: int = 100) -> AccessPattern:
 def make_job(*, is_won: bool, page_views: int = PAGE_VIEWS_MIN) -> Program:
     def run(args: Sequence[str]) -> list[dict[str, Any]]:
         name = ModelStore(get_option(args, "--models")).add(TRAINED)
-        report = {"is_won": is_won, "page_views": page_views, "summary": "figures"}
+        report = {"is_won": is_won, "page_views": page_views, "summary": "a summary"}
         return [{"name": name, "report": report}]
 
     return run
@@ -271,7 +271,7 @@ async def test_winner_is_active_on_the_nodes_that_can_load_it(cluster: Cluster, 
     host.program = make_job(is_won=True)
     await trainer.training.run_due_jobs()
     assert other.models.active_name == hash_model(TRAINED)
-    assert trainer.describe() == "active: figures"
+    assert trainer.describe() == "active: a summary"
     assert other.task.status().is_active
     for node in (trainer, other):
         node.load_error = "corrupt"
@@ -283,7 +283,7 @@ async def test_loser_is_not_published(cluster: Cluster, host: Host) -> None:
     node = await cluster.start_trainer()
     host.program = make_job(is_won=False)
     await node.training.run_due_jobs()
-    assert node.describe() == "not_better: figures"
+    assert node.describe() == "not_better: a summary"
     assert (node.models.active_name, (await node.models.describe())["models"]) == ("", [])
 
 

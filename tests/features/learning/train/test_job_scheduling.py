@@ -44,7 +44,7 @@ class Task:
 
     async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:
         self.on_step(directory)
-        return TrainingResult(result["wins"], "figures")
+        return TrainingResult(result["wins"], "a summary")
 
 
 class Node:
@@ -108,7 +108,7 @@ async def test_job_starts_once_exactly_its_memory_is_available(node: Node, host:
     host.available_bytes += 1
     assert node.training.can_run(node.task)
     assert await node.run_job(LOSES)
-    assert node.describe() == "not_better: figures"
+    assert node.describe() == "not_better: a summary"
 
 
 async def test_running_job_shows_its_progress_and_may_use_up_the_memory(
@@ -176,7 +176,7 @@ async def test_node_that_is_disabled_or_lacks_a_package_starts_no_job(
 @pytest.mark.parametrize(
     ("changes", "state", "shows_wait"),
     [
-        ({"is_active": True}, "active: figures", True),
+        ({"is_active": True}, "active: a summary", True),
         ({"is_active": True, "load_error": "corrupt"}, "unavailable: corrupt", True),
         ({"is_active": True, "standby_reason": "node 2"}, "active: node 2", False),
         ({"standby_reason": "node 2", "standby_state": "training"}, "training: node 2", False),

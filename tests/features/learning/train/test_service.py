@@ -37,7 +37,7 @@ class ShellTask:
 
     async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:
         self.state = self.state._replace(is_active=result["wins"])
-        return TrainingResult(result["wins"], "figures")
+        return TrainingResult(result["wins"], "a summary")
 
 
 @pytest.fixture(autouse=True)
@@ -60,8 +60,8 @@ async def run_once(directory: Path, task: ShellTask, clock: ManualClock | None =
 @pytest.mark.parametrize(
     ("script", "state"),
     [
-        (WINS, "active: figures"),
-        (LOSES, "not_better: figures"),
+        (WINS, "active: a summary"),
+        (LOSES, "not_better: a summary"),
         (f"{WINS}; kill -9 $$", "failed: the job was killed by signal 9"),
         ("echo a >&2; echo b >&2; exit 3", "failed: the job exited with code 3: b"),
         ("echo {}", "failed: KeyError('wins')"),
