@@ -10,15 +10,15 @@ import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.edge.feature import Feature
 from neuro.edge.parsing.parser import Parser
 from neuro.engine import write_requests
+from neuro.features.freshness.page_comparer import PageComparer
+from neuro.features.freshness.page_views import PageViewCounter
 from neuro.features.learning.actions import speculation_rules
-from neuro.features.learning.actions.fetcher import PrefetchFetcher
-from neuro.features.learning.page_views import PageViewCounter
 from neuro.features.learning.pipeline import Pipeline
 from neuro.features.learning.ppo.agent import OnlineAgent
-from neuro.features.learning.stale.page_comparer import PageComparer
 from neuro.features.learning.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.features.learning.status.node_fields import StatusFields
 from neuro.features.learning.status.prediction import PREFETCH_KINDS
@@ -95,10 +95,10 @@ class PredictionFeature(Feature):
         async with self.agent, pipeline, self.parser, self.comparer, self.stale_budget.pool:
             yield
 
-    def make_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
+    def make_fetcher(self, excluded: tuple[str, ...]) -> BackgroundFetcher:
         """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
         edge = self._edge
-        return PrefetchFetcher(
+        return BackgroundFetcher(
             edge.get_sites,
             edge.fetches.background,
             edge.engine,

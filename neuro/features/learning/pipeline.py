@@ -7,6 +7,7 @@ import ipaddress
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.cache_sizing import fit_table_bytes
+from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.explain_query import ExplainInvalid
@@ -19,7 +20,6 @@ from neuro.features.learning.checks.expiry import LIFETIME_S_MAX, REDUCED_LIFETI
 from neuro.features.learning.checks.request_history import REFRESH
 from neuro.features.learning.checks.service import CheckService
 from neuro.features.learning.predictor import Predictor
-from neuro.features.learning.sessions.variants import BROWSER_HEADERS
 from neuro.features.learning.status.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.util.scaled_clock import to_real_s
@@ -29,13 +29,13 @@ from neuro.util.tasks import Watcher, run_in_slices, sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterator
 
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.parsing.parser import Parser
     from neuro.edge.service import EdgeService
     from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.settings import PredictionSettings
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.features.learning.actions.scheduler import PrefetchJob
     from neuro.features.learning.checks.edits import Invalidate
     from neuro.features.learning.ppo.agent import OnlineAgent
@@ -75,7 +75,7 @@ class Pipeline(Service):
         self,
         edge: EdgeService,
         settings: PredictionSettings,
-        fetcher: PrefetchFetcher,
+        fetcher: BackgroundFetcher,
         parser: Parser,
         agent: OnlineAgent,
         stale: StaleRegistry,

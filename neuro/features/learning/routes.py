@@ -19,8 +19,8 @@ from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router,
 from neuro.engine.cache.key import with_scheme
 from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
+from neuro.features.freshness.sitemap import Permit, SitemapReader
 from neuro.features.learning.actions.warming import Explainer, warm_url
-from neuro.features.learning.checks.sitemap import Permit, SitemapReader
 from neuro.features.learning.feature import PredictionFeature
 from neuro.features.learning.status.page_views import NodePageViews, PageViewReport, sum_by_site
 from neuro.features.learning.status.policy import Policy

@@ -21,8 +21,8 @@ from neuro.engine.cache.key import to_reference
 from neuro.features.learning.sessions.object_reader import is_html
 
 if TYPE_CHECKING:
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.http.headers import Headers
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.native import Object, Slab
 
 REUSE_S: Final = 1.0
@@ -55,7 +55,7 @@ class CachedPage:
 class CachedPages:
     """The check, and its results for the responses that were examined last."""
 
-    def __init__(self, slab: Slab, fetcher: PrefetchFetcher) -> None:
+    def __init__(self, slab: Slab, fetcher: BackgroundFetcher) -> None:
         self._slab = slab
         self._fetcher = fetcher
         self._results: OrderedDict[tuple[bytes, int], CachedPage] = OrderedDict()

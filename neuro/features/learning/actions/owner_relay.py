@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
+from neuro.edge.browser_headers import BROWSER_HEADERS, HEADER_BYTES_MAX
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache import EntryMalformed, EntryMeta, Outcome
 from neuro.engine.cache.key import KEY_BYTES_MAX, SITE_PREFIXES, primary_of, with_nonce
 from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError
 from neuro.features.learning.sessions.access_patterns import Pseudonyms
-from neuro.features.learning.sessions.variants import BROWSER_HEADERS, HEADER_BYTES_MAX
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import run_in_slices
 

@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import AsyncIterator, Callable, Iterator
 
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.peers.service import PeerService
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
     from neuro.engine.learned_values import LearnedValues
     from neuro.engine.settings import PredictionSettings, PrefetchParameters
     from neuro.engine.storage import ObjectStore
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.features.learning.actions.owner_relay import RemoteRequest
     from neuro.features.learning.actions.prefetch_budget import PrefetchRecord
     from neuro.features.learning.status.prediction import Prediction
@@ -72,7 +72,7 @@ class PrefetchScheduler(Service):
         self,
         settings: PredictionSettings,
         store: ObjectStore,
-        fetcher: PrefetchFetcher,
+        fetcher: BackgroundFetcher,
         cpu: CpuBudget,
         clock: Clock,
         learned: LearnedValues,
@@ -314,7 +314,7 @@ class PrefetchScheduler(Service):
 class Job(Protocol):
     """An admitted background request: a refresh-ahead or a prefetch."""
 
-    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+    def begin(self, fetcher: BackgroundFetcher) -> asyncio.Future[FetchResult] | None:
         """Start the origin request. Returns None if that is not allowed."""
         ...
 
@@ -338,7 +338,7 @@ class PrefetchJob:
         self._budget = budget
         self.outcomes = outcomes
 
-    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+    def begin(self, fetcher: BackgroundFetcher) -> asyncio.Future[FetchResult] | None:
         """Start fetching the object as a client would."""
         return fetcher.fetch(self.offer.key, self.offer.headers)
 

@@ -36,9 +36,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from neuro import native
+from neuro.edge.background_fetcher import name_of
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.features.learning.actions.cached_pages import CachedPages
-from neuro.features.learning.actions.fetcher import name_of
 from neuro.features.learning.candidates.page_reader import KNOWN_VISITS
 from neuro.telemetry.access_records import OPEN_FLAG
 from neuro.util.service import Service, cancel_tasks
@@ -47,12 +47,12 @@ from neuro.util.tasks import keep_running, run_in_slices
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.sites.site import Site
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
     from neuro.engine.queries import Query
     from neuro.features.learning.actions.cached_pages import CachedPage
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.features.learning.candidates.page_reader import Links
     from neuro.features.learning.predictor import Predictor
     from neuro.features.learning.status.prediction import Hints
@@ -191,7 +191,7 @@ class SpeculationRules(Service):
     def __init__(
         self,
         slab: Slab,
-        fetcher: PrefetchFetcher,
+        fetcher: BackgroundFetcher,
         predictor: Predictor,
         cpu: CpuBudget,
         clock: Clock,

@@ -12,14 +12,14 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
+from neuro.edge.browser_headers import NAVIGATION_HEADERS, add_user_agent
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
-from neuro.features.learning.sessions.variants import NAVIGATION_HEADERS, add_user_agent
 
 if TYPE_CHECKING:
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.explain_query import ExplainQuery
     from neuro.features.explain.status import Explanation
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.features.learning.status.prediction import WarmResult
 
 TIMEOUT_S: Final = 60
@@ -40,7 +40,7 @@ class Explainer(Protocol):
 
 
 async def warm_url(
-    query: ExplainQuery, explainer: Explainer, fetcher: PrefetchFetcher
+    query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher
 ) -> WarmResult:
     """Fetch the variants of a URL that browsers request, unless they are fresh in the cache."""
     result: WarmResult = {"result": "fresh", "reason": ""}
@@ -60,7 +60,7 @@ async def warm_url(
 
 
 async def _warm_variant(
-    query: ExplainQuery, explainer: Explainer, fetcher: PrefetchFetcher
+    query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher
 ) -> WarmResult | None:
     """Fetch the variant that a request selects. Return None if that is unnecessary."""
     fetched = FetchResult()

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
+from neuro.edge.browser_headers import is_public_variant
 from neuro.edge.parsing.references import DOCUMENT_BYTES_MAX, URL_LENGTH_MAX, Document
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of
@@ -28,7 +29,6 @@ from neuro.features.learning.candidates.sequences import (
     is_segment,
 )
 from neuro.features.learning.sessions.object_reader import is_html
-from neuro.features.learning.sessions.variants import is_public_variant
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:

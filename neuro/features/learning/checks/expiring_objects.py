@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from asyncio import Future
     from collections.abc import Callable, Iterator
 
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.learned_values import LearnedValues
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.features.learning.actions.scheduler import PrefetchScheduler
     from neuro.features.learning.ppo.learner import Learner
     from neuro.features.learning.status.prediction import Refresh
@@ -38,7 +38,7 @@ class ExpiringObjects:
     def __init__(
         self,
         slab: Slab,
-        fetcher: PrefetchFetcher,
+        fetcher: BackgroundFetcher,
         scheduler: PrefetchScheduler,
         learned: LearnedValues,
         learner: Learner,
@@ -157,7 +157,7 @@ class RefreshJob(NamedTuple):
     due: DueRefresh
     objects: ExpiringObjects
 
-    def begin(self, fetcher: PrefetchFetcher) -> Future[FetchResult] | None:
+    def begin(self, fetcher: BackgroundFetcher) -> Future[FetchResult] | None:
         """Start revalidating the object."""
         return fetcher.revalidate(self.due.key)
 

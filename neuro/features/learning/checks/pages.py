@@ -8,16 +8,16 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
+from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.http_messages import SOFT_PURGED, TAGGED
 from neuro.engine.cache.purge_rule import make_pages_tag
 from neuro.features.learning.checks.site_plan import Copy
 from neuro.features.learning.sessions.object_reader import TAGS_MAX, is_html
-from neuro.features.learning.sessions.variants import BROWSER_HEADERS, add_user_agent
 
 if TYPE_CHECKING:
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.http.headers import Headers
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.features.learning.checks.site_plan import Page
     from neuro.features.learning.sessions.object_reader import ObjectReader
     from neuro.features.learning.stale.serve_stale import StaleRegistry
@@ -30,7 +30,7 @@ class PageIndex:
     """The pages of a node's plans, and their cached copies."""
 
     def __init__(
-        self, stale: StaleRegistry, fetcher: PrefetchFetcher, urls: ObjectReader, table_bytes: int
+        self, stale: StaleRegistry, fetcher: BackgroundFetcher, urls: ObjectReader, table_bytes: int
     ) -> None:
         self.by_hash: dict[int, tuple[str, Page]] = {}
         """Each page with its site's name, by the key hash of access records."""

@@ -15,7 +15,9 @@ from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind
+from neuro.engine.fetch_report import Finding
 from neuro.engine.write_requests import WriteRequest
+from neuro.features.freshness.sitemap import SitemapReader
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.checks.coordination import Coordination
 from neuro.features.learning.checks.edits import EditDetector
@@ -27,8 +29,6 @@ from neuro.features.learning.checks.queue import Check, Reason
 from neuro.features.learning.checks.saved_plans import load_plans, save_plans
 from neuro.features.learning.checks.site_checker import CheckParts, PurgeCounts, SiteChecker
 from neuro.features.learning.checks.site_plan import SAMPLE_PAGES
-from neuro.features.learning.checks.sitemap import SitemapReader
-from neuro.features.learning.stale.fetch_report import Finding
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
 from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale
@@ -38,13 +38,13 @@ from neuro.util.tasks import finish_in_thread, run_in_slices
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
 
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.parsing.parser import Parser
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.engine.cache.purge_rule import Purge, Selector
     from neuro.engine.queries import Query
     from neuro.engine.settings import PredictionSettings
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
     from neuro.features.learning.actions.scheduler import PrefetchScheduler
     from neuro.features.learning.checks.edits import Invalidate
     from neuro.features.learning.checks.expiring_objects import ExpiringObjects
@@ -84,7 +84,7 @@ class CheckService(Service):
         edge: EdgeService,
         settings: PredictionSettings,
         *,
-        fetcher: PrefetchFetcher,
+        fetcher: BackgroundFetcher,
         parser: Parser,
         predictor: Predictor,
         scheduler: PrefetchScheduler,

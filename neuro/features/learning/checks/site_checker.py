@@ -15,11 +15,11 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.features.freshness.sitemap import Permit
 from neuro.features.learning.checks.listing import Listing
 from neuro.features.learning.checks.queue import Check, Reason
 from neuro.features.learning.checks.saved_plans import SavedPlan
 from neuro.features.learning.checks.site_plan import INTERVAL_S_MAX, INTERVAL_S_MIN, SitePlan
-from neuro.features.learning.checks.sitemap import Permit
 from neuro.features.learning.checks.write_history import WriteHistory
 from neuro.util.key_parts import split_key
 from neuro.util.tasks import keep_running, run_in_slices, wait_until
@@ -27,15 +27,15 @@ from neuro.util.tasks import keep_running, run_in_slices, wait_until
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
 
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.sites.site import Site
     from neuro.engine.cpu_budget import CpuBudget
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
+    from neuro.features.freshness.sitemap import Sitemap, SitemapReader
     from neuro.features.learning.actions.scheduler import PrefetchScheduler
     from neuro.features.learning.checks.coordination import Coordination
     from neuro.features.learning.checks.expiring_objects import ExpiringObjects
     from neuro.features.learning.checks.pages import PageIndex
     from neuro.features.learning.checks.site_plan import Page
-    from neuro.features.learning.checks.sitemap import Sitemap, SitemapReader
     from neuro.features.learning.status.checks import SiteChecks
 
 SITEMAP_S: Final = 3_600.0
@@ -69,7 +69,7 @@ class PurgeCounts:
 class CheckParts:
     """What the checkers of all sites share."""
 
-    fetcher: PrefetchFetcher
+    fetcher: BackgroundFetcher
     scheduler: PrefetchScheduler
     expiring: ExpiringObjects
     index: PageIndex

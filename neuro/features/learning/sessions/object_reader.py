@@ -11,10 +11,10 @@ from array import array
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
+from neuro.edge.browser_headers import Variants
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cache.sensitive_urls import find_secret
-from neuro.features.learning.sessions.variants import Variants
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -27,10 +27,13 @@ from neuro.engine.cache import Outcome
 from neuro.engine.cache.http_messages import SOFT_PURGED
 from neuro.engine.cache.key import SITE_PREFIXES, primary_of, target_of
 from neuro.engine.cache.purge_rule import EDIT_ACTOR, INVALIDATION_ACTOR, SelectorKind
+from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.internal_request_info import (
     make_anonymous_request,
 )
 from neuro.engine.work_budget import WorkBudget
+from neuro.features.freshness.page_comparer import Fetch, PageComparer
+from neuro.features.freshness.stored_variants import remove_other_variants
 from neuro.features.learning.stale.budget import (
     PROJECTED_ONE_IN,
     StalenessBudget,
@@ -47,9 +50,6 @@ from neuro.features.learning.stale.change_history import (
     CachedCopy,
     url_pattern,
 )
-from neuro.features.learning.stale.fetch_report import FetchReport, Finding
-from neuro.features.learning.stale.page_comparer import Fetch, PageComparer
-from neuro.features.learning.stale.variants import remove_other_variants
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from neuro.engine.write_requests import WriteRequest
 from neuro.features.learning.checks.origin_budget import PAUSE_S_MIN
 from neuro.features.purge.feature import PurgeFeature
-from tests.features.learning.checks.checked_edge import BASE, PAGE, CheckedEdge, run_checked_edge
+from tests.features.freshness.checked_edge import BASE, PAGE, CheckedEdge, run_checked_edge
 from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:

@@ -16,12 +16,12 @@ from urllib.parse import quote
 import httpx
 import pytest
 
+from neuro.edge.browser_headers import BROWSER_HEADERS, find_selecting_headers
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Allowance, CpuBudget
 from neuro.features.learning import predictor
 from neuro.features.learning.actions import speculation_rules
 from neuro.features.learning.gpt.model_store import ModelStore
-from neuro.features.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
 from tests.support.edge import poll_until
 from tests.support.http_client import make_http_client
 from tests.support.models import make_model

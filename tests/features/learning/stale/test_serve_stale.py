@@ -16,9 +16,9 @@ from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine import cpu_budget
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.engine.fetch_report import FetchReport
 from neuro.engine.http.dates import format_date
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
-from neuro.features.learning.stale.fetch_report import FetchReport
 from tests.features.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget
 from tests.support.edge import Edge, run_edge
 from tests.support.explain import explain

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from neuro.config.sites.checks import ChecksConfig
+from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.engine.settings import PredictionSettings
-from neuro.features.learning.actions.fetcher import PrefetchFetcher
 from tests.support.edge import Edge, run_edge, site_rules
 from tests.support.waiting import DEADLINE_S
 
@@ -55,8 +55,8 @@ class CheckedEdge(Edge):
         return self.slab.acquire(BASE + path, touch=False) is not None
 
 
-class _EnabledFetcher(PrefetchFetcher):
-    check, download = PrefetchFetcher.check, PrefetchFetcher.download
+class _EnabledFetcher(BackgroundFetcher):
+    check, download = BackgroundFetcher.check, BackgroundFetcher.download
 
 
 @contextlib.asynccontextmanager
@@ -66,7 +66,7 @@ async def run_checked_edge(
     """Run an edge whose own background requests are disabled."""
     rules.setdefault("checks", ChecksConfig(origin_percent=5))
     disabled = dict.fromkeys(("check", "download", "fetch", "revalidate"), lambda *_: None)
-    with patch.multiple(PrefetchFetcher, **disabled):  # type: ignore[call-overload]
+    with patch.multiple(BackgroundFetcher, **disabled):  # type: ignore[call-overload]
         async with run_edge(
             origin_url,
             rules=site_rules("site.test", "www.site.test", **rules),

@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import primary_of
+from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.learning.sessions.object_reader import is_html
-from neuro.features.learning.stale.fetch_report import Finding
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, SYNTHETIC_FLAG
 from neuro.util.key_parts import split_key
 

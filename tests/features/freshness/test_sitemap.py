@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 
 from neuro.edge.parsing.robots import Robots
 from neuro.edge.parsing.sitemap_listing import list_robots, list_sitemap
+from neuro.features.freshness.listed_pages import ListedPages
+from neuro.features.freshness.sitemap import Permit, Sitemap, SitemapReader
 from neuro.features.learning.checks import sitemap
-from neuro.features.learning.checks.listed_pages import ListedPages
-from neuro.features.learning.checks.sitemap import Permit, Sitemap, SitemapReader
-from tests.features.learning.checks.checked_edge import BASE, PAGE, CheckedEdge, run_checked_edge
+from tests.features.freshness.checked_edge import BASE, PAGE, CheckedEdge, run_checked_edge
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

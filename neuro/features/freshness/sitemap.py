@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from urllib.parse import urljoin
 from weakref import WeakKeyDictionary
 
+from neuro.edge.browser_headers import OWN_AGENT
 from neuro.edge.parsing import robots
 from neuro.edge.parsing.sitemap_listing import (
     BLOCK_BYTES_MAX,
@@ -32,8 +33,7 @@ from neuro.edge.parsing.sitemap_listing import (
 )
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
 from neuro.engine.http.headers import Headers
-from neuro.features.learning.checks.listed_pages import ListedPages
-from neuro.features.learning.sessions.variants import OWN_AGENT
+from neuro.features.freshness.listed_pages import ListedPages
 from neuro.util.key_parts import split_key
 from neuro.util.url_encoding import encode_url
 from neuro.util.worker_process import WorkerUnavailable
@@ -41,10 +41,10 @@ from neuro.util.worker_process import WorkerUnavailable
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.parsing.parser import Parser
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_rules import SiteRules
-    from neuro.features.learning.actions.fetcher import PrefetchFetcher
 
 URLS_MAX: Final = 200_000
 KEY_BYTES_MAX: Final = 24 << 20
@@ -136,7 +136,7 @@ class _Known:
 class SitemapReader:
     """Reader of the sitemaps of a node's sites."""
 
-    def __init__(self, fetcher: PrefetchFetcher, parser: Parser) -> None:
+    def __init__(self, fetcher: BackgroundFetcher, parser: Parser) -> None:
         self._fetcher = fetcher
         self._parser = parser
         self._known: WeakKeyDictionary[SiteRules, dict[bytes, _Known]] = WeakKeyDictionary()
@@ -171,7 +171,7 @@ class _Read:
 
     def __init__(
         self,
-        fetcher: PrefetchFetcher,
+        fetcher: BackgroundFetcher,
         parser: Parser,
         site: Site,
         root: Url,

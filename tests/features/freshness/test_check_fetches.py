@@ -9,9 +9,9 @@ import pytest
 
 from neuro.config.sites.rules import CompressionConfig
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome
+from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
-from neuro.features.learning.stale.fetch_report import Finding
-from tests.features.learning.checks.checked_edge import (
+from tests.features.freshness.checked_edge import (
     BASE,
     BROWSER,
     PAGE,

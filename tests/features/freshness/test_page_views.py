@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.ctl.page_view_report import describe
-from neuro.features.learning.page_views import COPIES_MAX, _Page, _SiteCounts
-from neuro.features.learning.stale.fetch_report import Finding
+from neuro.engine.fetch_report import Finding
+from neuro.features.freshness.page_views import COPIES_MAX, _Page, _SiteCounts
 from neuro.features.learning.stale.serve_stale import FetchedObject
 from neuro.features.learning.status.page_views import sum_by_site
 from tests.support.edge import run_edge

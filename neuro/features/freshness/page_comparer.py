@@ -29,10 +29,10 @@ from neuro.edge.parsing.page_regions import (
     Difference,
 )
 from neuro.edge.parsing.parser import JOB_BYTES_MIN, QUEUE_BYTES_MAX, QUEUE_TIMEOUT_S
+from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
-from neuro.features.learning.stale.fetch_report import FetchReport, Finding
-from neuro.features.learning.stale.volatile_regions import (
+from neuro.features.freshness.volatile_regions import (
     REGIONS_MAX,
     VolatileRegions,
     Volatility,

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from neuro.config.sites.checks import ChecksConfig
 from neuro.config.sites.rules import StaleRule
 from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX, Comparison, compare_pages
+from neuro.engine.fetch_report import Finding
 from neuro.features.learning.stale import page_comparer, volatile_regions
-from neuro.features.learning.stale.fetch_report import Finding
 from neuro.features.purge.feature import PurgeFeature
-from tests.features.learning.checks.checked_edge import PAGE, CheckedEdge, run_checked_edge
+from tests.features.freshness.checked_edge import PAGE, CheckedEdge, run_checked_edge
 from tests.support.explain import explain
 
 if TYPE_CHECKING:

@@ -10,6 +10,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from neuro.edge.browser_headers import (
+    BROWSER_HEADERS,
+    add_user_agent,
+    find_selecting_headers,
+)
 from neuro.edge.sites.compiler import Tag
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of, site_key, url_of
@@ -18,11 +23,6 @@ from neuro.engine.dry_run import Peek, peek
 from neuro.engine.http.caching import ENCODING
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import make_anonymous_request
-from neuro.features.learning.sessions.variants import (
-    BROWSER_HEADERS,
-    add_user_agent,
-    find_selecting_headers,
-)
 from neuro.native import remove_dot_segments
 from neuro.util.key_parts import split_key
 
@@ -53,7 +53,7 @@ _SHARED_OFFERS: Final = (b"gzip", b"gzip, br", b"gzip, br, zstd")
 """Values of Accept-Encoding for the variants that browsers share, the most widely usable first."""
 
 
-class PrefetchFetcher:
+class BackgroundFetcher:
     """Sender of prefetch and refresh-ahead requests for all sites of a node."""
 
     def __init__(
