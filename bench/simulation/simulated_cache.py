@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 from neuro.features.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
-from neuro.features.learning.checks.expiry import ExpiryPolicy
-from neuro.features.learning.checks.request_history import ObjectState
+from neuro.features.learning.actions.expiry import ExpiryPolicy
+from neuro.features.learning.actions.request_history import ObjectState
 from neuro.features.learning.stale.budget import StalenessBudget, StalenessState
 from neuro.features.learning.stale.change_history import PAGE
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from bench.simulation.prediction_annotated_trace import Request, TraceObject
     from neuro.features.learning.actions.prefetch_budget import PrefetchRecord
-    from neuro.features.learning.checks.expiry import DueRefresh
+    from neuro.features.learning.actions.expiry import DueRefresh
     from neuro.features.learning.stale.change_history import CachedCopy
 
 Changes = tuple[float, ...] | None

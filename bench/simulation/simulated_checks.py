@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from bench.simulation.prediction_annotated_trace import Request, Traffic
     from bench.simulation.simulated_cache import Changes, Stored
-    from neuro.features.learning.checks.expiry import DueRefresh
+    from neuro.features.learning.actions.expiry import DueRefresh
     from neuro.features.learning.checks.site_plan import Page
     from neuro.features.learning.stale.change_history import CachedCopy
 

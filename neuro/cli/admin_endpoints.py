@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from neuro.cli.node_status import Status
     from neuro.features.advice.status import AdviceList
     from neuro.features.explain.status import ExplainResponse
-    from neuro.features.learning.status.page_views import PageViewReport
+    from neuro.features.freshness.status import PageViewReport, WarmResult
     from neuro.features.learning.status.policy import Policy
     from neuro.features.learning.status.prediction import (
         ActiveModel,
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
         Patterns,
         Prediction,
         Successors,
-        WarmResult,
     )
     from neuro.features.purge.status import PurgeReport
     from neuro.features.rollout.status import Difference, Pushed, Revisions, RevisionText

@@ -1,4 +1,4 @@
-"""Prefetch and refresh-ahead requests, which the engine fetches like a client's miss.
+"""Background requests, such as checks and prefetches, which the engine fetches like a client's miss.
 
 This module turns a cache key back into a request. It skips variants that depend on a client's
 identity, sensitive URLs, URLs that the site's rules bypass or deny to anonymous clients, URLs that
@@ -18,7 +18,7 @@ from neuro.edge.browser_headers import (
 from neuro.edge.sites.compiler import Tag
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of, site_key, url_of
-from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.engine.cache.sensitive_urls import find_secret, is_excluded
 from neuro.engine.dry_run import Peek, peek
 from neuro.engine.http.caching import ENCODING
 from neuro.engine.http.headers import Headers
@@ -54,14 +54,13 @@ _SHARED_OFFERS: Final = (b"gzip", b"gzip, br", b"gzip, br, zstd")
 
 
 class BackgroundFetcher:
-    """Sender of prefetch and refresh-ahead requests for all sites of a node."""
+    """Sender of the background requests for all sites of a node."""
 
     def __init__(
         self,
         get_sites: Callable[[], SiteTable],
         fetches: BackgroundFetches,
         engine: Engine,
-        may_serve_stale: Callable[[bytes, float], bool],
         slab: Slab,
         clock: Clock,
         excluded: tuple[str, ...] = (),
@@ -70,7 +69,6 @@ class BackgroundFetcher:
         self.get_sites = get_sites
         self._fetches = fetches
         self._engine = engine
-        self.may_serve_stale = may_serve_stale
         self._excluded = excluded
         self._slab = slab
         self._clock = clock
@@ -141,19 +139,6 @@ class BackgroundFetcher:
             return None
         return peek(self._engine, request, headers)
 
-    def can_serve_stale_after_expiry(self, key: bytes) -> bool:
-        """Whether an object could be served stale for one more TTL after it expires.
-
-        The site's staleness budget decides this. If so, no client would wait for the object even
-        without a refresh.
-        """
-        if (pinned := self._slab.acquire(key, touch=False)) is None:
-            return False
-        ttl_s = pinned.expires - pinned.born
-        at_s = pinned.expires + ttl_s
-        pinned.release()
-        return self.may_serve_stale(key, at_s)
-
     def fetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
         """Start prefetching a missing or stale object. Returns None if that is not allowed."""
         return self._start("prefetch", key, headers)
@@ -169,7 +154,21 @@ class BackgroundFetcher:
         pinned.release()
         return self._start("refresh_ahead" if is_fresh else "prefetch", key, headers)
 
-    def check(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
+    def peek_checked(self, key: bytes, headers: Headers, *, is_listed: bool) -> Peek | None:
+        """Return the cache's state for a check, or None if `check` is not allowed."""
+        request = make_anonymous_request(key)
+        if self._evaluate(request, is_listed=is_listed) is None:
+            return None
+        return peek(self._engine, request, headers)
+
+    def check(
+        self,
+        key: bytes,
+        headers: Headers = BROWSER_HEADERS,
+        *,
+        is_listed: bool = False,
+        accepts_empty: bool = False,
+    ) -> Future[FetchResult] | None:
         """Start fetching or revalidating a page in any state. Returns None if that is not allowed.
 
         The origin answers if this node owns the key, and otherwise the owner does. The outcome is
@@ -178,18 +177,29 @@ class BackgroundFetcher:
 
         If `headers` accept gzip, the check keeps one content coding for all browsers: the most
         widely usable one that is stored, or else gzip.
+
+        Args:
+            is_listed: Whether the site has published the URL, which is then no secret.
+            accepts_empty: Whether an empty response may replace a stored page.
         """
         request = make_anonymous_request(key)
-        if self._prepare_request(request) is None:
+        site = self._evaluate(request, is_listed=is_listed)
+        if site is None or _is_image(site, request):
             return None
         if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
             headers = self._keep_one_coding(request, headers)
-        return self._start("check", key, headers)
+        headers = add_user_agent(headers)
+        return self._fetches.start("check", request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
+
+    def may_download(self, url: bytes) -> bool:
+        """Whether the rules of a URL's site pass an anonymous request for it to the origin."""
+        request = make_anonymous_request(url)
+        return self._evaluate(request, is_listed=True, needs_cache=False) is not None
 
     def download(self, url: bytes, headers: Headers) -> Future[FetchResult] | None:
         """Start an anonymous request that bypasses the cache. Returns None if it is not allowed."""
         request = make_anonymous_request(url)
-        if self._evaluate(request, needs_cache=False) is None:
+        if self._evaluate(request, is_listed=True, needs_cache=False) is None:
             return None
         return self._fetches.start(
             "download", request, headers, key=url, skipped_tags=_SKIPPED_TAGS
@@ -261,7 +271,9 @@ class BackgroundFetcher:
             return None
         return site
 
-    def _evaluate(self, request: RequestInfo, *, needs_cache: bool = True) -> Site | None:
+    def _evaluate(
+        self, request: RequestInfo, *, is_listed: bool = False, needs_cache: bool = True
+    ) -> Site | None:
         """Set a request's scheme, and return its site if the site's rules make the URL public."""
         sites = self.get_sites()
         target = request.target
@@ -271,7 +283,10 @@ class BackgroundFetcher:
         # No client request has such a key, so nothing could use the response.
         if remove_dot_segments(target) != target or sites.is_object_api(request.authority, target):
             return None
-        if target.startswith(_NODE_PATH_PREFIX) or find_secret(url_of(request.key), self._excluded):
+        url = url_of(request.key)
+        if target.startswith(_NODE_PATH_PREFIX) or is_excluded(url, self._excluded):
+            return None
+        if not is_listed and find_secret(url):
             return None
         _set_scheme(request, site)
         decision = site.rules.table.evaluate(request, (), now_s=self._clock.wall_s())

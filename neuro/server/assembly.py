@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.features.advice.feature import AdviceFeature
 from neuro.features.dns.feature import DnsFeature
 from neuro.features.explain.feature import ExplainFeature
+from neuro.features.freshness.feature import FreshnessFeature
 from neuro.features.images.feature import ImageFeature
 from neuro.features.learning.feature import PredictionFeature
 from neuro.features.learning.training_feature import TrainingFeature
@@ -60,25 +61,22 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
     ObjectFeature: lambda node: ObjectFeature(
         node.edge, node.control, leaves_on_shutdown=node.config.cluster.leave_on_shutdown
     ),
+    PurgeFeature: lambda node: PurgeFeature(
+        node.config, node.edge, node.control, has_cache=not node.is_read_only
+    ),
+    FreshnessFeature: lambda node: FreshnessFeature(
+        node.edge, node.members, node.features[PurgeFeature], node=node.config.node.id
+    ),
     PredictionFeature: lambda node: PredictionFeature(
-        # Purging starts later, because it reports to this feature.
-        node.edge,
-        lambda site: node.features[PurgeFeature].invalidate_pages(site),  # noqa: PLW0108
+        node.edge, node.features[FreshnessFeature], node.features[PurgeFeature]
     ),
     TrainingFeature: lambda node: TrainingFeature(
         node.config, node.edge, node.control, node.members, node.features[PredictionFeature]
     ),
-    PurgeFeature: lambda node: PurgeFeature(
-        node.config,
-        node.edge,
-        node.control,
-        listener=node.features[PredictionFeature],
-        has_cache=not node.is_read_only,
-    ),
     ExplainFeature: lambda node: ExplainFeature(
         node.edge,
         purges=node.features[PurgeFeature].history,
-        staleness=node.features[PredictionFeature].stale_budget,
+        staleness=node.features[FreshnessFeature],
     ),
     DnsFeature: lambda node: DnsFeature(node.config, node.control, node.edge.port, node.is_ready),
     TlsFeature: lambda node: TlsFeature(

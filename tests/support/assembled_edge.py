@@ -22,6 +22,7 @@ from neuro.engine.http.headers import Headers
 from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
 from neuro.features.explain.feature import ExplainFeature
+from neuro.features.freshness.feature import FreshnessFeature
 from neuro.features.learning.feature import PredictionFeature
 from neuro.features.purge.feature import PurgeFeature
 from neuro.server.assembly import FEATURES, NodeParts, start_features
@@ -52,6 +53,7 @@ class AssembledEdge(EdgeService):
         **options: Any,
     ) -> None:
         self.features = Features()
+        self._node = 1 if peers is None else peers.node
         super().__init__(settings, store, self.features, clock=clock or SystemClock(), **options)
         if peers is not None:
             self.enable_peer_sharing(peers).handlers[POPULAR_KEYS_PATH] = _send_no_keys
@@ -65,19 +67,21 @@ class AssembledEdge(EdgeService):
             requests.push_async_callback(lambda: anext(edge, None))
             temporary = requests.enter_context(tempfile.TemporaryDirectory(dir=_IN_MEMORY))
             directory = self.data_dir or Path(temporary)
+            node = self._node
             parts = SimpleNamespace(
                 config=SimpleNamespace(
-                    node=SimpleNamespace(data_dir=directory),
+                    node=SimpleNamespace(data_dir=directory, id=node),
                     cluster=SimpleNamespace(leave_on_shutdown=False),
                 ),
                 edge=self,
                 control=None,
-                members=MemberQueries(1, self.peers, list),
+                members=MemberQueries(node, self.peers, list),
                 features=self.features,
                 is_read_only=False,
             )
             kinds = (kind for kind in FEATURES if kind.__name__ not in NODE_FEATURES)
             await start_features(kinds, cast("NodeParts", parts), services, requests)
+            self.freshness = self.features[FreshnessFeature]
             self.learning = self.features[PredictionFeature]
             self.prediction = self.learning.pipeline
             self.explainer = self.features[ExplainFeature]

@@ -20,8 +20,8 @@ from neuro.features.learning.actions.prefetch_queue import PrefetchQueue
 from neuro.features.learning.ppo.agent import OnlineAgent
 from neuro.features.learning.stale.budget import Tally
 from neuro.features.learning.stale.change_history import DURATION
-from neuro.features.learning.status.checks import SiteChecks
-from neuro.features.learning.status.page_views import NodePageViews, SitePageViews
+from neuro.features.freshness.status import SiteChecks
+from neuro.features.freshness.status import NodePageViews, SitePageViews
 from neuro.features.learning.status.policy import Policy
 from neuro.features.learning.status.prediction import Hints, PatternStats, Prediction
 from neuro.features.objects.feature import UploadStats

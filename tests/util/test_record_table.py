@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from neuro.features.learning.actions.prefetch_queue import PrefetchQueue
-from neuro.features.learning.checks.request_history import RequestHistory
+from neuro.features.learning.actions.request_history import RequestHistory
 from neuro.features.learning.stale.budget import StalenessState
 from neuro.util.record_table import WAYS, RecordTable
 

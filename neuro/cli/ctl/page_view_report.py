@@ -4,8 +4,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from neuro.features.learning.status.checks import SiteChecks
-    from neuro.features.learning.status.page_views import PageViewReport
+    from neuro.features.freshness.status import PageViewReport, SiteChecks
 
 _SHOWN_MAX: Final = 20
 

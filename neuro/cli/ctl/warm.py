@@ -20,7 +20,7 @@ from neuro.errors import AdminRejected
 from neuro.util.url_encoding import encode_url
 
 if TYPE_CHECKING:
-    from neuro.features.learning.status.prediction import WarmResult
+    from neuro.features.freshness.status import WarmResult
 
 _FETCH_TIMEOUT_MS: Final = 60_000
 """How long a node may take for one URL, which is added to `--timeout`."""

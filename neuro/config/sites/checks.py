@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from neuro.config.option_declaration import option
 from neuro.config.sites.conditions import PATHS
-from neuro.config.value_types import INTEGER
+from neuro.config.value_types import INTEGER, TEXT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +26,7 @@ class ChecksConfig:
         maximum=100,
         is_public=True,
     )
+    sitemap: str = option(TEXT, "URL of the sitemap", default="", is_public=True)
     edit_paths: tuple[str, ...] = option(
         PATHS,
         "Paths to which editors send their write requests. The node learns other such paths, but "

@@ -467,7 +467,7 @@ class SiteConfig(OriginsConfig, _CachesProperties):
     @property
     def has_checks(self) -> bool:
         """Whether background checks keep the site's pages cached and current."""
-        return self.prediction and self.checks.origin_percent > 0
+        return self.checks.origin_percent > 0
 
     @property
     def sends_speculation_rules(self) -> bool:

@@ -6,21 +6,28 @@ import asyncio
 import json
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from neuro.edge.peers.access_log_relay import follow_peer_log, serve_log
 from neuro.telemetry.access_log_tail import TapInvalid
+from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
 
+    from pydantic import TypeAdapter
+
     from neuro.edge.peers.access_log_relay import FollowLog
     from neuro.edge.peers.service import PeerService
+    from neuro.telemetry.schemas.request_history import HistoryGap
 
     Reply = tuple[dict[str, Any], str | None]
     """A member's result, and the reason if it is incomplete."""
     Replies = Mapping[int, Reply]
 
+_T = TypeVar("_T")
+
+COLLECT_TIMEOUT_S: Final = scale_deadline(2)
 _REPLY_BYTES_MAX: Final = 16 << 20
 """Holds full rankings, or all samples of the caching advice, with the longest values."""
 
@@ -59,6 +66,20 @@ class MemberQueries:
         nodes = [node] if node else self._list_nodes()
         reads = (_read_reply(self.follow(each, path, parameters), timeout_s) for each in nodes)
         return dict(zip(nodes, await asyncio.gather(*reads), strict=True))
+
+    async def collect(
+        self, path: bytes, parameters: Mapping[str, str], schema: TypeAdapter[_T], node: int = 0
+    ) -> tuple[list[_T], list[HistoryGap]]:
+        """Like `query`, but return the valid replies, and the members without one."""
+        replies = await self.query(path, parameters, COLLECT_TIMEOUT_S, node)
+        valid: list[_T] = []
+        gaps: list[HistoryGap] = []
+        for member, (reply, error) in replies.items():
+            try:
+                valid.append(schema.validate_python(reply))
+            except ValueError:
+                gaps.append({"node": member, "error": error or "its reply has an unknown format"})
+        return valid, gaps
 
 
 async def _read_reply(blocks: AsyncGenerator[str, None], timeout_s: int) -> Reply:

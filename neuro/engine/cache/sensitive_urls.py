@@ -33,9 +33,14 @@ def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
         return "implicit_vary"  # Data or a page fragment, not a navigation.
     if finding := call_caching_rule("find_url_secret", url):
         return str(finding)
+    return "excluded" if is_excluded(url, excluded) else ""
+
+
+def is_excluded(url: bytes, patterns: tuple[str, ...]) -> bool:
+    """Whether one of the operator's glob patterns matches the host and target of a cache key."""
     parts = split_key(url)
     text = (parts.authority + parts.target).decode("latin-1")
-    return "excluded" if any(fnmatch.fnmatchcase(text, pattern) for pattern in excluded) else ""
+    return any(fnmatch.fnmatchcase(text, pattern) for pattern in patterns)
 
 
 def redact_query(query: bytes) -> bytes:

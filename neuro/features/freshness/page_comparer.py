@@ -70,7 +70,16 @@ _NAME: Final = re.compile(rf"[!-~]{{0,{NAME_LENGTH_MAX}}}")
 _US_PER_S: Final = 1_000_000
 _OK: Final = 200
 
-OnCompared = Callable[[FetchReport, bool], None]
+
+class PageTraits(NamedTuple):
+    """What a comparison has shown about a page."""
+
+    needs_second_rendering: bool = False
+    has_new_assets: bool = False
+    has_varying_urls: bool | None = None
+
+
+OnCompared = Callable[[FetchReport, PageTraits], None]
 """Gets the report with the final finding, and whether the page needs a second rendering."""
 
 
@@ -199,7 +208,7 @@ class PageComparer(Service):
             self._pages[hash(fetch.key)] = _LastComparison(hidden_regions=(), ignored_names=names)
         has_result = comparison is not None and comparison.page_bytes != 0
         if not report.is_check and not has_result:
-            fetch.on_compared(report, False)
+            fetch.on_compared(report, PageTraits())
             return
 
         site = self._open_site(zlib.crc32(fetch.site_title.encode()))
@@ -218,7 +227,7 @@ class PageComparer(Service):
         needs_second = _admit_second_rendering(site, fetch, comparison, first, now_s)
         if needs_second:
             self._record_first_rendering(report, ignored)
-        fetch.on_compared(report, needs_second)
+        fetch.on_compared(report, PageTraits(needs_second))
 
     def _record_first_rendering(self, report: FetchReport, ignored: list[Difference]) -> None:
         visible_regions = [each.region for each in ignored if not each.is_hidden]

@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
+from neuro.engine.cache.change_rates import PAGE, classify, read_content_type
 from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
-from neuro.features.learning.sessions.object_reader import is_html
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, SYNTHETIC_FLAG
 from neuro.util.key_parts import split_key
 
@@ -35,9 +35,8 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.access_log_feed import AccessFeed
-    from neuro.features.learning.stale.serve_stale import FetchedObject
-    from neuro.features.learning.status.checks import SiteChecks
-    from neuro.features.learning.status.page_views import SitePageViews
+    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.status import SiteChecks, SitePageViews
     from neuro.native import Slab
 
 SAMPLED_MAX: Final = 128
@@ -98,15 +97,15 @@ class _Page:
     def record_fetch(self, fetched: FetchedObject, born_s: float) -> None:
         """Settle the views of the copies before the one that was generated at `born_s`."""
         self.fetched_s = fetched.ended_s
-        self.was_purged = fetched.was_purged
+        self.was_purged = bool(fetched.report.is_purged)
         self.was_changed = fetched.finding == Finding.CHANGED
-        previous_s = fetched.previous_born_s
+        previous_s = fetched.report.born_s
         outdated: float = self.stale_count if self.stale_s >= previous_s else 0
         self.stale_count = 0
         replaced = [each for each in self.hits if each < born_s or each == previous_s]
         for copy_born_s in replaced:
             count, mean_s = self.hits.pop(copy_born_s)
-            if not fetched.was_purged:
+            if not fetched.report.is_purged:
                 # This is the probability that the change came before the views.
                 elapsed_share = max(0, mean_s - previous_s) / max(1, born_s - previous_s)
                 outdated += count * min(1, elapsed_share)
@@ -167,10 +166,10 @@ class PageViewCounter:
             return
         key_hash = self._slab.hash(fetched.key)[0]
         # The access record of a stale view may follow, when its handle is no longer valid.
-        if key_hash in self._pages or fetched.is_background:
-            page, born_s = self._track_page(fetched.handle, key_hash)
+        if key_hash in self._pages or fetched.report.is_background:
+            page, born_s = self._track_page(fetched.report.handle, key_hash)
             if page is not None:
-                is_newer = born_s > fetched.previous_born_s
+                is_newer = born_s > fetched.report.born_s
                 page.record_fetch(fetched, born_s if is_newer else fetched.ended_s)
 
     def describe(self, checks: Iterable[SiteChecks]) -> list[SitePageViews]:
@@ -201,7 +200,7 @@ class PageViewCounter:
         try:
             key = pinned.key
             born_s = pinned.born
-            is_page = is_html(pinned.headers)
+            is_page = classify(read_content_type(pinned.headers)) == PAGE
         finally:
             pinned.release()
         if not is_page:

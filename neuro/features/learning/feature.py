@@ -5,17 +5,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.edge.feature import Feature
-from neuro.edge.parsing.parser import Parser
-from neuro.engine import write_requests
-from neuro.features.freshness.page_comparer import PageComparer
-from neuro.features.freshness.page_views import PageViewCounter
 from neuro.features.learning.actions import speculation_rules
 from neuro.features.learning.pipeline import Pipeline
 from neuro.features.learning.ppo.agent import OnlineAgent
@@ -33,12 +27,9 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
-    from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.settings import EdgeSettings, SiteSettings
-    from neuro.features.learning.checks.edits import Invalidate
-    from neuro.features.learning.status.checks import SiteChecks
-    from neuro.features.learning.status.page_views import SitePageViews
+    from neuro.features.learning.freshness_interface import Freshness, Purges
     from neuro.features.learning.status.prediction import Outcomes, Prediction
     from neuro.telemetry.schemas.status import Alert
 
@@ -48,78 +39,35 @@ class PredictionFeature(Feature):
 
     schema_fields = {"Status": StatusFields}
 
-    def __init__(self, edge: EdgeService, invalidate: Invalidate) -> None:
-        """Create the feature. `invalidate` soft-purges a site's pages on all nodes."""
+    def __init__(self, edge: EdgeService, freshness: Freshness, purges: Purges) -> None:
         self._edge = edge
         self.agent = OnlineAgent(edge.data_dir, edge.access.cpu)
-        self.parser = Parser(edge.access.cpu)
-        self.comparer = PageComparer(
-            edge.store.slab, self.parser, edge.access.cpu, edge.clock, edge.data_dir
-        )
+        self.parser = freshness.parser
         self.stale_budget = StaleRegistry(
-            edge.store.slab,
-            self.agent,
-            edge.access,
-            edge.clock,
-            edge.get_sites,
-            self.comparer,
-            edge.peers,
+            edge.store.slab, self.agent, edge.access, edge.clock, edge.get_sites, edge.peers
         )
-        self.stale_budget.register(edge.queries)
-        self._page_views = PageViewCounter(
-            edge.store.slab,
-            edge.access,
-            edge.get_sites,
-            lambda: edge.peers is not None and not edge.peers.is_alone(),
-        )
-        self.stale_budget.fetch_listeners.append(self._page_views.record_fetch)
-        edge.access.subscribe(pick=self._page_views.record_accesses)
-        self._copier = self.make_fetcher(edge.settings.excluded_urls)
+        freshness.use_staleness_budget(self.stale_budget)
+        purges.add_listener(self)
         self.pipeline: Pipeline | None = None
         """None if prediction is disabled."""
         if (settings := edge.settings.prediction) is None:
             edge.queries.register(speculation_rules.TOPIC, lambda query: query.reply(b"{}"))
             return
-        fetcher = self.make_fetcher(settings.patterns.exclude or ())
-        self.pipeline = Pipeline(
-            edge, settings, fetcher, self.parser, self.agent, self.stale_budget, invalidate
-        )
-        self.stale_budget.fetch_listeners.append(self.pipeline.checks.record_fetch)
-        edge.queries.register(write_requests.TOPIC, self.pipeline.checks.record_write)
+        self.pipeline = Pipeline(edge, settings, freshness, self.agent)
         edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
-        self.pipeline.speculation.view_listeners.append(self._page_views.record_accesses)
+        self.pipeline.speculation.view_listeners.append(freshness.record_accesses)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         pipeline = self.pipeline or contextlib.nullcontext()
-        # The parser and the comparer call into the pipeline, so they stop before it.
-        async with self.agent, pipeline, self.parser, self.comparer, self.stale_budget.pool:
+        async with self.agent, pipeline, self.stale_budget.pool:
             yield
-
-    def make_fetcher(self, excluded: tuple[str, ...]) -> BackgroundFetcher:
-        """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
-        edge = self._edge
-        return BackgroundFetcher(
-            edge.get_sites,
-            edge.fetches.background,
-            edge.engine,
-            self.stale_budget.covers,
-            edge.store.slab,
-            edge.clock,
-            excluded,
-        )
-
-    def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
-        """Start copying a public object from a peer, to warm a new node. None if not allowed."""
-        return self._copier.copy_from_peer(key)
 
     def on_purge_begun(self, purge: Purge) -> None:
         """Reduce stale serving for the purged sites."""
         self.stale_budget.record_purge(purge)
-        if self.pipeline is not None:
-            self.pipeline.checks.begin_purge()
 
     def on_purge_ended(self, purge: Purge) -> None:
-        """Queue checks of the purged pages."""
+        """Reconsider the purged objects for prefetching."""
         if self.pipeline is not None:
             self.pipeline.record_purge(purge)
 
@@ -140,25 +88,10 @@ class PredictionFeature(Feature):
             should_project=is_predicting,
         )
         self.stale_budget.sites[site.rules] = staleness
-        site = replace(
-            site,
-            policy=policy,
-            has_staleness_budget=staleness.is_active,
-            has_checks=is_predicting and site.rules.config.has_checks,
-        )
-        if self.pipeline is not None:
-            self.pipeline.checks.open_site(site)
-        return site
+        return replace(site, policy=policy, has_staleness_budget=staleness.is_active)
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
-        self._page_views.retain_sites(sites)
         self.stale_budget.retain({site.rules.title for site in sites})
-        if self.pipeline is not None:
-            self.pipeline.checks.retain_sites(sites)
-
-    def describe_checks(self) -> list[SiteChecks]:
-        """Return the state of each site that has background checks."""
-        return self.pipeline.checks.describe() if self.pipeline else []
 
     def describe_status(self) -> StatusFields:
         return {"parser_error": self.parser.error}
@@ -172,17 +105,12 @@ class PredictionFeature(Feature):
         )
         return make_alerts("", [("warning", text, "neurocache doctor")])
 
-    def describe_page_views(self) -> list[SitePageViews]:
-        """Return what people have experienced on this node, by site."""
-        return self._page_views.describe(self.describe_checks())
-
     def count_savings(self) -> dict[str, int]:
         pipeline = self.pipeline
         stale = self.stale_budget.describe()
         state: Prediction = {"enabled": False} if pipeline is None else pipeline.describe()
         refreshes = [state["refresh"]] if "refresh" in state else []
         prefetches: list[Outcomes] = [state[kind] for kind in PREFETCH_KINDS if kind in state]
-        check_count = 0 if pipeline is None else pipeline.checks.count_requests()
         return {
             "background_bytes": sum(each["fetched_bytes"] for each in prefetches + refreshes),
             "background_used_bytes": sum(each["used_bytes"] for each in prefetches + refreshes),
@@ -190,7 +118,7 @@ class PredictionFeature(Feature):
             "learning_cpu_ms": 100 * int(10 * state["cpu"]["spent_s"]) if "cpu" in state else 0,
             "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
-            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes) + check_count,
+            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),
             "refresh_avoided": sum(each["saved"] for each in refreshes),
             "hits_lost": 0 if pipeline is None else pipeline.scheduler.hits_lost,
             "stale_avoided": stale["active"]["served_stale"],

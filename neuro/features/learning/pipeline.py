@@ -12,13 +12,12 @@ from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.explain_query import ExplainInvalid
 from neuro.engine.learned_values import LearnedValues
+from neuro.features.learning.actions.expiring_objects import ExpiringObjects, RefreshJob
+from neuro.features.learning.actions.expiry import LIFETIME_S_MAX, REDUCED_LIFETIME_S_MAX
 from neuro.features.learning.actions.owner_relay import Offer, RemoteRequest
+from neuro.features.learning.actions.request_history import REFRESH
 from neuro.features.learning.actions.scheduler import PrefetchScheduler
 from neuro.features.learning.actions.speculation_rules import SpeculationRules
-from neuro.features.learning.checks.expiring_objects import ExpiringObjects
-from neuro.features.learning.checks.expiry import LIFETIME_S_MAX, REDUCED_LIFETIME_S_MAX
-from neuro.features.learning.checks.request_history import REFRESH
-from neuro.features.learning.checks.service import CheckService
 from neuro.features.learning.predictor import Predictor
 from neuro.features.learning.status.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
@@ -29,17 +28,14 @@ from neuro.util.tasks import Watcher, run_in_slices, sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterator
 
-    from neuro.edge.background_fetcher import BackgroundFetcher
-    from neuro.edge.parsing.parser import Parser
     from neuro.edge.service import EdgeService
     from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.settings import PredictionSettings
     from neuro.features.learning.actions.scheduler import PrefetchJob
-    from neuro.features.learning.checks.edits import Invalidate
+    from neuro.features.learning.freshness_interface import Freshness
     from neuro.features.learning.ppo.agent import OnlineAgent
-    from neuro.features.learning.stale.serve_stale import StaleRegistry
     from neuro.features.learning.status.prediction import (
         Forgotten,
         Prediction,
@@ -75,12 +71,10 @@ class Pipeline(Service):
         self,
         edge: EdgeService,
         settings: PredictionSettings,
-        fetcher: BackgroundFetcher,
-        parser: Parser,
+        freshness: Freshness,
         agent: OnlineAgent,
-        stale: StaleRegistry,
-        invalidate: Invalidate,
     ) -> None:
+        fetcher, parser = freshness.fetcher, freshness.parser
         feed = edge.access
         store = edge.store
         clock = edge.clock
@@ -103,23 +97,11 @@ class Pipeline(Service):
             on_remote_request=self._record_remote,
         )
         self.expiring = ExpiringObjects(
-            store.slab, fetcher, self.scheduler, learned, agent.learner(REFRESH)
-        )
-        self.checks = CheckService(
-            edge,
-            settings,
-            fetcher=fetcher,
-            parser=parser,
-            predictor=self.predictor,
-            scheduler=self.scheduler,
-            expiring=self.expiring,
-            stale=stale,
-            invalidate=invalidate,
+            store.slab, freshness.covers, self.scheduler, learned, agent.learner(REFRESH)
         )
         self.speculation = SpeculationRules(
-            store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up
+            store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up, freshness.covers
         )
-        self.speculation.view_listeners.append(self.checks.record_accesses)
         self._navigation = self.predictor.navigation
         self._table_bytes = settings.table_bytes
         self._object_count_max = 0
@@ -133,7 +115,7 @@ class Pipeline(Service):
     async def _lifespan(self) -> AsyncIterator[None]:
         """Read access records, and save the counts at the end. Requests in flight continue."""
         predictor = self.predictor
-        async with predictor.model, predictor.file, self.scheduler, self.speculation, self.checks:
+        async with predictor.model, predictor.file, self.scheduler, self.speculation:
             async with run_tasks(self._run, self._save):
                 yield
             self._feed.unsubscribe(self._records)
@@ -148,7 +130,6 @@ class Pipeline(Service):
                 if url := self.predictor.objects.find(key):
                     self._navigation.postpone(url, 0, 0, 0)  # This ends any postponement.
         self.speculation.record_purge()
-        self.checks.record_purge(purge)
 
     def describe(self) -> Prediction:
         """Return the counters, budgets and state of all stages as JSON data."""
@@ -211,7 +192,6 @@ class Pipeline(Service):
         self._discard_unread()
         self._forget_pages(prefixes)
         count = await self.predictor.file.erase(prefixes)
-        await run_in_slices(self.checks.forget(prefixes), self._cpu)
         return {"forgotten": count}
 
     def forget_links(self, hosts: Collection[str]) -> None:
@@ -251,7 +231,6 @@ class Pipeline(Service):
 
     async def _run(self) -> None:
         await self._load_counts()
-        await run_in_slices(self.checks.restore_pages(), self._cpu)
         watcher = Watcher(self._feed.activity, self._tick_s)
         is_parsing = False
         while True:
@@ -260,15 +239,27 @@ class Pipeline(Service):
             if combines_ticks:
                 await sleep_until_tick(REDUCED_TICKS * self._tick_s)
             else:
-                await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
+                await watcher.wait(
+                    is_busy=is_busy,
+                    due_in_s=max(0, self.expiring.policy.next_due_s - self._now_s()),
+                )
             self._adjust_refresh_ahead(combines_ticks=combines_ticks)
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
-            await run_in_slices(self.checks.tick(), self._cpu)
+            await run_in_slices(self._queue_refreshes(), self._cpu)
             is_idle = await self.parser.wait_until_idle(PARSE_WAIT_S)
             is_parsing = not is_idle
             await run_in_slices(self._finish_tick(), self._cpu)
+
+    def _queue_refreshes(self) -> Iterator[None]:
+        for due in self.expiring.list_due(self._now_s):
+            if due is not None:
+                self.scheduler.enqueue(
+                    RefreshJob(due, self.expiring), due.key, due.p, due.deadline_s
+                )
+            yield
+        self.scheduler.start_ready()
 
     def _adjust_refresh_ahead(self, *, combines_ticks: bool) -> None:
         policy = self.expiring.policy
@@ -293,8 +284,6 @@ class Pipeline(Service):
         with self._cpu:
             with isolate_failure:
                 self.scheduler.record_accesses(block)
-            with isolate_failure:
-                self.checks.record_accesses(block)
             with isolate_failure:
                 self.speculation.record_prefetches(block)
         return block if self.predictor.is_enabled else b""
@@ -334,7 +323,6 @@ class Pipeline(Service):
         yield from self._offer_subresources()
         self._fit_to_cache()
         yield from self.predictor.maintain(self._now_s())
-        yield from self.checks.use_views()
         self.scheduler.start_ready()
 
     def _fit_to_cache(self) -> None:

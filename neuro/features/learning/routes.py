@@ -1,42 +1,32 @@
-"""Admin endpoints for predictions, access patterns, policies, warming and deleting learned data."""
+"""Admin endpoints for predictions, access patterns, policies and deleting learned data."""
 
 import asyncio
 import string
 from collections import deque
 from collections.abc import Awaitable, Iterable
-from contextlib import nullcontext
 from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import Annotated, Final, TypeVar
 from urllib.parse import quote
 
 from fastapi import Query
-from pydantic import Field, TypeAdapter, ValidationError
+from pydantic import Field, TypeAdapter
 
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S, AccessPattern
-from neuro.edge.api.parameters import ExplainRequest, Node, Site
+from neuro.edge.api.parameters import ExplainRequest, Node
 from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router, Services
-from neuro.engine.cache.key import with_scheme
-from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
-from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
-from neuro.features.freshness.sitemap import Permit, SitemapReader
-from neuro.features.learning.actions.warming import Explainer, warm_url
+from neuro.engine.explain_query import ExplainInvalid
 from neuro.features.learning.feature import PredictionFeature
-from neuro.features.learning.status.page_views import NodePageViews, PageViewReport, sum_by_site
 from neuro.features.learning.status.policy import Policy
 from neuro.features.learning.status.prediction import (
     Forgotten,
     Pattern,
     Patterns,
     Prediction,
-    SitemapPages,
     Successors,
-    WarmResult,
 )
 from neuro.features.learning.status.report import LearningReport, NodeLearning
-from neuro.features.learning.training_feature import LEARNING_PATH, PAGE_VIEWS_PATH, TrainingFeature
-from neuro.telemetry.schemas.request_history import HistoryGap
-from neuro.util.deadlines import scale_deadline
+from neuro.features.learning.training_feature import LEARNING_PATH, TrainingFeature
 
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000
@@ -47,10 +37,7 @@ _OFF: Final = (
     "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
 )
 _ERRORS: Final = {409: "Prediction is disabled"}
-_WARM_PAGES_MAX: Final = 5_000
-_MEMBER_TIMEOUT_S: Final = scale_deadline(2)
 _LEARNING_REPLY: Final = TypeAdapter(NodeLearning)
-_PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
 
 _T = TypeVar("_T")
 
@@ -106,18 +93,10 @@ async def get_learning(
     start: Annotated[str, Query(max_length=2_048, description="URL of the first page")] = "",
 ) -> Json[LearningReport]:
     """Get each member's navigation paths, recent GPT-2 predictions and PPO results."""
-    nodes, gaps = await _query(services, node, LEARNING_PATH, {"start": start}, _LEARNING_REPLY)
+    nodes, gaps = await services.members.collect(
+        LEARNING_PATH, {"start": start}, _LEARNING_REPLY, node
+    )
     return Json({"nodes": nodes, "gaps": gaps})
-
-
-@router.route("GET", "/api/v1/page-views", Access.READ)
-async def get_page_views(
-    services: Services, site: Site = "", node: Node = 0
-) -> Json[PageViewReport]:
-    """Get each site's page views without a wait, its outdated ones and its background checks."""
-    nodes, gaps = await _query(services, node, PAGE_VIEWS_PATH, {"site": site}, _PAGE_VIEWS_REPLY)
-    rows = chain.from_iterable(each["sites"] for each in nodes)
-    return Json({"sites": sum_by_site(rows), "gaps": gaps})
 
 
 @router.route("POST", "/api/v1/prediction/next", Access.READ, errors=_ERRORS)
@@ -152,62 +131,6 @@ async def forget(body: Forget, services: Services) -> Json[Forgotten]:
 async def get_policy(services: Services) -> Json[Policy]:
     """Get the goal, the staleness budgets and the learned policies."""
     return Json(services.features[TrainingFeature].describe_policy())
-
-
-class WarmRequest(RequestModel):
-    """The URL to fetch into the cache."""
-
-    url: str = Field(description="Absolute URL of one of the node's sites")
-
-    def to_query(self) -> ExplainQuery:
-        """Return an anonymous request for the URL, or raise `ApiError`."""
-        try:
-            return parse_explain_query(self.url, client=ANONYMOUS_ADDRESS)
-        except ExplainInvalid as error:
-            raise ApiError(400, error.message) from error
-
-
-@router.route("POST", "/api/v1/warm", Access.PURGE, code="warm_invalid")
-async def warm(body: WarmRequest, services: Services) -> Json[WarmResult]:
-    """Fetch a URL into the cache unless it is fresh, and wait up to 60 s for the result."""
-    fetcher = services.features[PredictionFeature].make_fetcher(())
-    return Json(await warm_url(body.to_query(), services.features[Explainer], fetcher))
-
-
-@router.route("POST", "/api/v1/warm/pages", Access.PURGE, code="warm_invalid")
-async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[SitemapPages]:
-    """Read the sitemap of a URL's site from its origin, as the background checks do."""
-    query = body.to_query()
-    feature = services.features[PredictionFeature]
-    if (site := services.edge.sites.find(query.authority)) is None:
-        raise ApiError(400, "no site of this node has this URL")
-    base = query.scheme + b"://" + query.authority
-    reader = SitemapReader(feature.make_fetcher(()), feature.parser)
-    sitemap = await reader.read(site, base, lambda: nullcontext(Permit()))
-    # Both schemes may share a cache key.
-    pages = [with_scheme(key, query.scheme) for key in islice(sitemap.pages, _WARM_PAGES_MAX)]
-    distinct_urls = dict.fromkeys([base + b"/", *pages])
-    detail = sitemap.detail
-    if len(sitemap.pages) > _WARM_PAGES_MAX:
-        detail += f" To warm more than {_WARM_PAGES_MAX:,}, use `neurocache ctl warm --sitemap`."
-    elif not sitemap.pages:
-        detail += " Without a sitemap, only the front page is warmed."
-    return Json({"urls": [url.decode() for url in distinct_urls], "detail": detail})
-
-
-async def _query(
-    services: Services, node: int, path: bytes, parameters: dict[str, str], schema: TypeAdapter[_T]
-) -> tuple[list[_T], list[HistoryGap]]:
-    """Return the valid replies of the members, and the members without one."""
-    replies = await services.members.query(path, parameters, _MEMBER_TIMEOUT_S, node)
-    valid: list[_T] = []
-    gaps: list[HistoryGap] = []
-    for member, (reply, error) in replies.items():
-        try:
-            valid.append(schema.validate_python(reply))
-        except ValidationError:
-            gaps.append({"node": member, "error": error or "its reply has an unknown format"})
-    return valid, gaps
 
 
 def _read_newest(

@@ -16,14 +16,12 @@ from neuro.features.learning.gpt.model_store import ModelStore
 from neuro.features.learning.navigation_report import list_links, list_predictions, list_starts
 from neuro.features.learning.sessions.access_patterns import PatternPublisher
 from neuro.features.learning.status.node_fields import LiveFields, SharedFields, SlabFields
-from neuro.features.learning.status.page_views import NodePageViews, sum_by_site
 from neuro.features.learning.status.policy import Policy
 from neuro.features.learning.status.prediction import PatternStats, Prediction
 from neuro.features.learning.train.eviction_task import EvictionTask
 from neuro.features.learning.train.gpt_task import GptTask
 from neuro.features.learning.train.model_sync import ModelSync
 from neuro.features.learning.train.service import TrainingService
-from neuro.telemetry.site_metrics import SITES_MAX
 from neuro.util.ml_runtime_loader import explain_missing
 from neuro.util.service import run_tasks
 from neuro.util.tasks import Watcher
@@ -50,7 +48,6 @@ if TYPE_CHECKING:
 
 LEARNING_PATH: Final = b"/learning"
 """Where a member offers its part of the Learning page to the others."""
-PAGE_VIEWS_PATH: Final = b"/page-views"
 _COMPARE_INTERVAL_S: Final = 1.0
 _LOCAL_TABLE: Final = "record"
 """File in which a standalone node keeps the model registry."""
@@ -86,7 +83,6 @@ class TrainingFeature(Feature):
         if self.pipeline is not None:
             self._add_training(self.pipeline)
         members.offer(LEARNING_PATH, self._query_learning)
-        members.offer(PAGE_VIEWS_PATH, self._query_page_views)
 
     def _add_training(self, pipeline: Pipeline) -> None:
         node = self._config.node
@@ -174,7 +170,6 @@ class TrainingFeature(Feature):
         yield PatternStats, self._describe_patterns()
         yield Prediction, self.describe_prediction() if self.pipeline else None
         yield Policy, self.describe_policy()
-        yield NodePageViews, {"sites": self._prediction.describe_page_views()[:SITES_MAX]}
 
     def _describe_patterns(self) -> PatternStats | None:
         if self.plane is None:
@@ -186,14 +181,6 @@ class TrainingFeature(Feature):
             "lost": patterns.lost,
             "sampling": None if self._publisher is None else self._publisher.stats(),
         }
-
-    async def _query_page_views(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        """Yield an empty string, and then this node's `NodePageViews` of `site` or of all sites."""
-        yield ""
-        rows = self._prediction.describe_page_views()
-        if site := parameters.get("site"):
-            rows = [row for row in rows if row["site"] == site]
-        yield json.dumps([NodePageViews(sites=sum_by_site(rows)), None])
 
     async def _query_learning(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
         """Yield an empty string, and then a member's reply with its `NodeLearning`.

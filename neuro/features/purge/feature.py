@@ -59,14 +59,13 @@ class PurgeFeature(Feature):
         edge: EdgeService,
         control: Control | None,
         *,
-        listener: PurgeListener,
         has_cache: bool,
     ) -> None:
         self._edge = edge
         self._control = control
         self._has_cache = has_cache
         self._log = _open_purge_log(config)
-        self.history = PurgeHistory(edge.engine, listener)
+        self.history = PurgeHistory(edge.engine)
         self.purger = Purger(
             edge.store,
             self._log,
@@ -117,6 +116,10 @@ class PurgeFeature(Feature):
         recognize the purge with `Purge.find_edited_site`.
         """
         await self._edits.invalidate_pages(site.rules.title)
+
+    def add_listener(self, listener: PurgeListener) -> None:
+        """Report each later purge to another feature."""
+        self.history.listeners.append(listener)
 
     def is_catching_up(self) -> bool:
         """Whether objects from before the start are hidden until missed purges are applied."""

@@ -27,12 +27,12 @@ class PurgeListener(Protocol):
 class PurgeHistory:
     """The recent purges of a node, and those that the slab does not enforce yet."""
 
-    def __init__(self, engine: Engine, listener: PurgeListener) -> None:
+    def __init__(self, engine: Engine) -> None:
         self._control = engine.control
         # Each purge, with the engine's sequence number before it.
         self._pending: deque[tuple[int, Purge]] = deque()
         self.recent: deque[Purge] = deque(maxlen=RECENT_MAX)
-        self._listener = listener
+        self.listeners: list[PurgeListener] = []
 
     def begin(self, purge: Purge) -> None:
         """Keep fetches in flight from storing or sharing what a purge matches.
@@ -46,12 +46,15 @@ class PurgeHistory:
         previous = self._control(Control.BEGIN_PURGE, encode((keys, prefixes, tags, [])))
         self._pending.append((max(0, previous), purge))  # Negative if the engine has stopped.
         self.recent.append(purge)
-        self._listener.on_purge_begun(purge)
+        for listener in self.listeners:
+            listener.on_purge_begun(purge)
 
     def end(self, count: int) -> None:
         """Record that the `count` oldest pending purges have been enforced or abandoned."""
         for _ in range(count):
-            self._listener.on_purge_ended(self._pending.popleft()[1])
+            _, purge = self._pending.popleft()
+            for listener in self.listeners:
+                listener.on_purge_ended(purge)
         oldest = self._pending[0][0] if self._pending else _NONE_PENDING
         self._control(Control.SET_PENDING_PURGES, number=oldest)
 

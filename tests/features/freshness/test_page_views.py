@@ -10,7 +10,7 @@ from neuro.cli.ctl.page_view_report import describe
 from neuro.engine.fetch_report import Finding
 from neuro.features.freshness.page_views import COPIES_MAX, _Page, _SiteCounts
 from neuro.features.learning.stale.serve_stale import FetchedObject
-from neuro.features.learning.status.page_views import sum_by_site
+from neuro.features.freshness.status import sum_by_site
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import run_cluster
 from tests.support.waiting import wait_for

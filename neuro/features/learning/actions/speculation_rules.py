@@ -196,8 +196,15 @@ class SpeculationRules(Service):
         cpu: CpuBudget,
         clock: Clock,
         catch_up: Callable[[], Iterator[None]],
+        may_serve_stale: Callable[[bytes, float], bool],
     ) -> None:
-        """Create the generator. `catch_up` processes the new access records in steps."""
+        """Create the generator.
+
+        Args:
+            catch_up: Processes the new access records in steps.
+            may_serve_stale: Whether an expired object would be served at a Unix time.
+        """
+        self._may_serve_stale = may_serve_stale
         self.view_listeners: list[Callable[[bytes], object]] = []
         """Each gets an access record for every prefetched page that a browser has displayed."""
         self._catch_up = catch_up
@@ -468,7 +475,7 @@ class SpeculationRules(Service):
         """Return the links of an expired page, if the staleness budget would serve it to anyone."""
         page = self._cached.find(view.page.key, view.headers, may_be_stale=True)
         links = self._get_links(page)
-        if page and links and self._fetcher.may_serve_stale(page.stored_key, now_s):
+        if page and links and self._may_serve_stale(page.stored_key, now_s):
             return links
         return None
 

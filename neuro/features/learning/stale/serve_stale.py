@@ -26,14 +26,12 @@ from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.http_messages import SOFT_PURGED
 from neuro.engine.cache.key import SITE_PREFIXES, primary_of, target_of
-from neuro.engine.cache.purge_rule import EDIT_ACTOR, INVALIDATION_ACTOR, SelectorKind
+from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.internal_request_info import (
     make_anonymous_request,
 )
 from neuro.engine.work_budget import WorkBudget
-from neuro.features.freshness.page_comparer import Fetch, PageComparer
-from neuro.features.freshness.stored_variants import remove_other_variants
 from neuro.features.learning.stale.budget import (
     PROJECTED_ONE_IN,
     StalenessBudget,
@@ -62,7 +60,7 @@ if TYPE_CHECKING:
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.cache.purge_rule import Purge
-    from neuro.engine.queries import Queries, Query
+    from neuro.engine.queries import Query
     from neuro.features.learning.ppo.agent import OnlineAgent
     from neuro.features.learning.status.policy import Stale, StaleBudget
     from neuro.native import Object, Slab
@@ -91,29 +89,6 @@ class RiskEstimator(Protocol):
     def estimate_risk(
         self, key: bytes, born_s: float, now_s: float, *, is_invalidated: bool = False
     ) -> float | None: ...
-
-
-class FetchedObject(NamedTuple):
-    """A fetch on a site with a staleness budget or checks, after any comparison of the content."""
-
-    key: bytes
-    """The primary cache key."""
-    handle: int
-    """Slab handle of the response that is stored now, or 0. After a failure, it is the old one."""
-    finding: Finding
-    previous_born_s: int
-    """When the previous response was generated, in Unix seconds, or 0 if there was none."""
-    ended_s: float
-    """The end of the fetch in Unix seconds."""
-    latency_s: float
-    is_from_peer: bool
-    is_background: bool
-    needs_second_rendering: bool = False
-    """Whether another check at once would show which regions differ at every rendering."""
-    was_purged: bool = False
-    """Whether a soft purge or an edit had invalidated the previous response."""
-    was_served_stale: bool = False
-    """Whether a client that got the previous response under the budget has caused the fetch."""
 
 
 @dataclass(slots=True)
@@ -145,7 +120,6 @@ class StaleRegistry:
         feed: AccessFeed,
         clock: Clock,
         get_sites: Callable[[], SiteTable],
-        comparer: PageComparer,
         peers: PeerService | None = None,
     ) -> None:
         self.staleness = StalenessState(agent.learner(DURATION))
@@ -155,10 +129,8 @@ class StaleRegistry:
         self.plans: dict[str, RiskEstimator] = {}
         """The plans of the sites that have background checks, by title."""
         self.slab = slab
-        self.fetch_listeners: list[Callable[[FetchedObject], None]] = []
         self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
         self._feed = feed
-        self._comparer = comparer
         self._work = feed.add_budget(WorkBudget("staleness"))
         self._get_sites = get_sites
         self._budgets: dict[str, dict[tuple[str, ...], StalenessBudget]] = {}
@@ -172,12 +144,6 @@ class StaleRegistry:
     def to_unix_s(self, monotonic_us: int) -> float:
         """Convert a time of the engine to Unix seconds."""
         return self.now_s - (time.monotonic() - monotonic_us / _US_PER_S)
-
-    def register(self, queries: Queries) -> None:
-        """Handle the engine's queries and notifications about staleness."""
-        queries.register("serve-stale", self._decide)
-        queries.register("staleness", self._record_fetch)
-        queries.register("edit", self._record_edit)
 
     def open(
         self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
@@ -223,13 +189,15 @@ class StaleRegistry:
         site = self.find_site(key)
         return site is not None and site.find_coverage(key, at_s) is not None
 
-    def covers_now(self, key: bytes) -> bool:
-        """Whether the budget would pay for this expired response now. Has no side effects."""
-        return self.covers(key, self.now_s)
-
-    def list_ignored_regions(self, key: bytes) -> list[str]:
-        """Return the regions of a page whose last differences did not count as a change."""
-        return self._comparer.list_ignored(key)
+    def allows_stale(self, key: bytes) -> bool:
+        """Whether the site's rules and the response allow serving an object after its TTL."""
+        site = self.find_site(key)
+        if site is None or (pinned := self.slab.acquire(key, touch=False)) is None:
+            return False
+        try:
+            return site.applies_to(pinned)
+        finally:
+            pinned.release()
 
     def record_purge(self, purge: Purge) -> None:
         """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
@@ -237,10 +205,6 @@ class StaleRegistry:
 
         A purge suggests that related pages have changed too. A tag purge affects every site.
         """
-        if purge.actor != INVALIDATION_ACTOR:  # Any client can cause those.
-            self._comparer.record_purge()
-        if purge.actor == EDIT_ACTOR:
-            return  # It has marked every document that the edit may have changed.
         is_invalidation = purge.actor == INVALIDATION_ACTOR
         for selector in purge.selectors:
             site = self.find_site(selector.text)
@@ -278,7 +242,7 @@ class StaleRegistry:
             "budgets": rows[:SHOWN_MAX],
         }
 
-    def _decide(self, query: Query, *, may_wait: bool = True) -> None:
+    def decide(self, query: Query, *, may_wait: bool = True) -> None:
         """Reply whether an expired object may be served. An empty reply means that it may not."""
         with self._feed.cpu:
             is_bot = query.payload.startswith(b"1")
@@ -296,76 +260,19 @@ class StaleRegistry:
                 may_batch = budget.has_spare_tokens and now_s - born_s > _SHORT_TTL_S
                 query.reply(b"spare" if may_batch else b"scarce")
             elif may_wait:
-                self.pool.request_tokens(budget, partial(self._decide, query, may_wait=False))
+                self.pool.request_tokens(budget, partial(self.decide, query, may_wait=False))
             else:
                 query.reply()
 
-    def _record_fetch(self, query: Query) -> None:
-        with self._feed.cpu:
-            report = FetchReport.from_bytes(query.payload)
-            is_optional = (
-                report.finding == Finding.UNCHANGED
-                and not (report.is_from_peer or report.is_check)
-                and hash(report.key) not in self.pending_stale
-            )
-            if is_optional and not self._is_sampled(report.key):
-                return
-            key = query.request.key
-            if (site := self.find_site(key)) is not None:
-                apply = partial(self._apply_fetch, site, key)
-                self._comparer.submit(Fetch(site.title, site.has_checks, key, report, apply))
-
-    def _apply_fetch(
-        self, site: SiteStaleness, key: bytes, report: FetchReport, needs_second_rendering: bool
-    ) -> None:
-        was_served_stale = hash(report.key) in self.pending_stale and not report.is_check
-        site.record_fetch(key, report)
-        is_first = not report.key and not report.is_check  # No previous response was cached.
-        if is_first and self._feed.cpu.get_allowance().is_scarce:
-            return
-        if not (site.is_active or site.has_checks):
-            return
-        if site.has_checks and report.finding == Finding.CHANGED:
-            self._remove_other_variants(report.handle)
-        fetched = FetchedObject(
-            key=key,
-            handle=report.handle or self._find_handle(report.key),
-            finding=Finding(report.finding),
-            previous_born_s=report.born_s,
-            ended_s=self.to_unix_s(report.ended_us),
-            latency_s=report.first_byte_us / _US_PER_S,
-            is_from_peer=bool(report.is_from_peer),
-            is_background=bool(report.is_background),
-            needs_second_rendering=needs_second_rendering,
-            was_purged=bool(report.is_purged),
-            was_served_stale=was_served_stale,
-        )
-        for listener in self.fetch_listeners:
-            listener(fetched)
-
-    def _remove_other_variants(self, handle: int) -> None:
-        pinned = self.slab.pin(handle) if handle else None
-        if pinned is not None:
-            remove_other_variants(self.slab, pinned.key)
-            pinned.release()
-
-    def _find_handle(self, key: bytes) -> int:
-        """Return the handle of the object with this key, or 0."""
-        if not (pinned := self.slab.acquire(key, touch=False)):
-            return 0
-        handle = pinned.handle
-        pinned.release()
-        return handle
+    def record_fetch(self, key: bytes, report: FetchReport) -> None:
+        """Learn from a fetch of a primary key."""
+        if (site := self.find_site(key)) is not None:
+            site.record_fetch(key, report)
 
     def _is_sampled(self, key: bytes) -> bool:
         """Whether the CPU budget allows work on an object."""
         share = self._feed.cpu.get_allowance(is_protected=True).share
         return hash(key) % _HASH_RANGE < share * _HASH_RANGE
-
-    def _record_edit(self, query: Query) -> None:
-        site = self.find_site(query.request.key)
-        if site is not None and not site.has_checks:
-            site.record_edit(query.payload.splitlines(), is_purge=False)
 
     def _count(self, block: bytes) -> bytes:
         """Refill the budgets from a sample of access records.

@@ -382,19 +382,3 @@ class PatternStats(TypedDict):
     sampling: Annotated[
         PatternSampling | None, "Null if this node records no patterns", Nested(PatternSampling)
     ]
-
-
-class SitemapPages(TypedDict):
-    """The pages to fetch for warming a whole site."""
-
-    urls: Annotated[list[str], "The front page, and up to 5,000 pages of the sitemap"]
-    detail: Annotated[str, "The result of reading the sitemap"]
-
-
-class WarmResult(TypedDict):
-    """The result of warming one URL."""
-
-    result: Annotated[
-        Literal["fetched", "fresh", "uncacheable", "failed"], "`fresh`: it was in the cache already"
-    ]
-    reason: Annotated[str, "Why the URL is uncacheable or has failed; otherwise empty"]

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 from neuro.engine.cpu_budget import CpuBudget
-from neuro.features.learning.checks.listed_links import QUEUED_MAX, ListedLinks
+from neuro.features.learning.actions.listed_links import QUEUED_MAX, ListedLinks
 from neuro.features.learning.checks.queue import CheckQueue
 
 

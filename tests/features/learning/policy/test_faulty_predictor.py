@@ -10,7 +10,7 @@ from bisect import bisect
 from itertools import accumulate
 
 from neuro.engine.settings import PrefetchParameters
-from neuro.features.learning.checks.expiry import RefreshTable
+from neuro.features.learning.actions.expiry import RefreshTable
 from tests.features.learning.prefetch.predictors.simulated_site import Site
 
 OBJECTS = 400

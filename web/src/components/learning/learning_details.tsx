@@ -11,7 +11,7 @@ const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from or
 const BUDGET_LABELS: [string, string][] = [
   ["extra_requests", "Extra origin requests"], ["origin_growth", "Growth of origin traffic"], ["wasted_bytes", "Wasted bytes"],
 ];
-/** Request count buckets, as in neuro/features/learning/checks/expiry.py. */
+/** Request count buckets, as in neuro/features/learning/actions/expiry.py. */
 const CURRENT_BUCKETS = ["0", "1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
 const PREVIOUS_BUCKETS = ["0", "1", "2", "3–4", "5–7", "8–11", "12+"];
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 from neuro.features.learning.actions.prefetch_budget import Budgets, PrefetchBudget
-from neuro.features.learning.checks.expiry import DueRefresh, ExpiryPolicy
-from neuro.features.learning.checks.request_history import ObjectState
+from neuro.features.learning.actions.expiry import DueRefresh, ExpiryPolicy
+from neuro.features.learning.actions.request_history import ObjectState
 
 TTL_S = 60.0
 

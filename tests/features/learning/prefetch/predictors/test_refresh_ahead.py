@@ -8,14 +8,14 @@ import random
 import pytest
 
 from neuro.features.learning.actions.prefetch_budget import Budgets, Outcomes
-from neuro.features.learning.checks.expiry import (
+from neuro.features.learning.actions.expiry import (
     OBJECTS_MAX,
     SEEN_MAX,
     RefreshTable,
     TrackedObject,
     cell_of,
 )
-from neuro.features.learning.checks.request_history import ObjectState
+from neuro.features.learning.actions.request_history import ObjectState
 from tests.features.learning.prefetch.predictors.simulated_site import TTL_S, Site
 
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
 from neuro.features.learning.actions.prefetch_budget import Outcomes
-from neuro.features.learning.checks.request_history import REFRESH, REPEATS_MAX, RequestHistory
+from neuro.features.learning.actions.request_history import REFRESH, REPEATS_MAX, RequestHistory
 from neuro.features.learning.ppo.learner import Learner
 from neuro.util.record_table import RecordTable
 from neuro.util.scaled_clock import to_real_s
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.features.learning.actions.prefetch_budget import PrefetchBudget, PrefetchRecord
-    from neuro.features.learning.checks.request_history import ObjectState
+    from neuro.features.learning.actions.request_history import ObjectState
     from neuro.features.learning.ppo.learner import Choice
 
 OBJECTS_MAX: Final = 16_384

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.explain_query import ExplainQuery
     from neuro.features.explain.status import Explanation
-    from neuro.features.learning.status.prediction import WarmResult
+    from neuro.features.freshness.status import WarmResult
 
 TIMEOUT_S: Final = 60
 _RETRY_S: Final = 0.25

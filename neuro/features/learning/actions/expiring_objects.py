@@ -1,4 +1,4 @@
-"""Connects the checks at expiry (`neuro.features.learning.checks.expiry`) to the slab.
+"""Connects the checks at expiry (`neuro.features.learning.actions.expiry`) to the slab.
 
 It decides which objects may be refreshed in the background and estimates the transfer size. Hits
 are counted in native code, off the request path.
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
 from neuro.engine.cache.key import OBJECT_PREFIX, primary_of
-from neuro.features.learning.checks.expiry import DueRefresh, ExpiryPolicy
-from neuro.features.learning.checks.request_history import ObjectState
+from neuro.features.learning.actions.expiry import DueRefresh, ExpiryPolicy
+from neuro.features.learning.actions.request_history import ObjectState
 from neuro.features.learning.sessions.object_reader import is_page
 
 if TYPE_CHECKING:
@@ -38,19 +38,20 @@ class ExpiringObjects:
     def __init__(
         self,
         slab: Slab,
-        fetcher: BackgroundFetcher,
+        covers: Callable[[bytes, float], bool],
         scheduler: PrefetchScheduler,
         learned: LearnedValues,
         learner: Learner,
     ) -> None:
         self._slab, self._scheduler = slab, scheduler
+        self._covers = covers
         self._relay, self._hit_counters = scheduler.relay, scheduler.hit_counters
         self.policy = ExpiryPolicy(
             self,
             scheduler.budget,
             learner,
             objects_max=scheduler.objects_max,
-            is_covered=fetcher.can_serve_stale_after_expiry,
+            is_covered=self._is_covered,
             on_hit_count=learned.set_hit_count,
         )
 
@@ -131,6 +132,14 @@ class ExpiringObjects:
     def forget(self, handle: int) -> None:
         """Stop counting an object's hits."""
         self._hit_counters.forget(handle)
+
+    def _is_covered(self, key: bytes) -> bool:
+        """Whether an object could be served stale for one more TTL, so that no client waits."""
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return False
+        at_s = 2 * pinned.expires - pinned.born
+        pinned.release()
+        return self._covers(key, at_s)
 
     def _describe(self, pinned: Object, key: bytes) -> ObjectState | None:
         size_bytes, status = pinned.body_length, pinned.status

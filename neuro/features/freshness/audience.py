@@ -1,0 +1,90 @@
+"""Chooses the base URL and the variant for which a site's pages are checked.
+
+The configuration and the sitemap name the host. Visitors show the scheme, the port and the values
+of the headers on which pages vary. They count by client, so one client cannot choose for the
+others. This module does no I/O and has no clock.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from neuro.features.freshness.pages import INTERVAL_S_MAX
+from neuro.features.freshness.sweeps import GAP_S_MIN
+from neuro.util.key_parts import split_key
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+CLIENTS_MAX: Final = 64
+
+
+class Majority:
+    """The value that most recent clients use. It changes rarely, because pages are then fetched."""
+
+    def __init__(self, value: bytes = b"") -> None:
+        self.value = value
+        self._by_client: dict[int, bytes] = {}
+        self._kept_until_s = -inf
+        self._delay_s = GAP_S_MIN
+
+    def record(self, value: bytes, client: int, now_s: float) -> None:
+        """Count a client's use of a value, which wins with twice the clients of the current one."""
+        self._by_client.pop(client, None)
+        self._by_client[client] = value
+        if len(self._by_client) > CLIENTS_MAX:
+            del self._by_client[next(iter(self._by_client))]
+        if value == self.value or now_s < self._kept_until_s:
+            return
+        counts = Counter(self._by_client.values())
+        if counts[value] > 2 * counts[self.value]:
+            self.value = value
+            self._kept_until_s = now_s + self._delay_s
+            self._delay_s = min(INTERVAL_S_MAX, 2 * self._delay_s)
+
+
+class BaseUrl:
+    """The scheme and authority of the pages to check."""
+
+    def __init__(self, configured: bytes, saved: bytes, own_ports: Collection[int]) -> None:
+        """Create the choice. `configured` is empty if the site has only wildcard hosts."""
+        self._named = configured
+        self._own_ports = {b"%d" % port for port in own_ports}
+        self._has_exact_host = bool(configured)
+        self._majority = Majority(saved)
+        self._has_usual_visitors = False
+
+    @property
+    def value(self) -> bytes:
+        """The base URL, or nothing until a site with only wildcard hosts has had a visitor."""
+        visited = self._majority.value
+        return visited if visited and self._has_named_host(visited) else self._named
+
+    def record_listed(self, base: bytes) -> None:
+        """Record the base URL of the sitemap's pages, which the site must serve."""
+        self._named = base
+
+    def record_visit(self, base: bytes, client: int, now_s: float) -> None:
+        """Count a person's view of a cached page."""
+        host, port = _split_authority(base)
+        if not host or not self._has_named_host(base):
+            return
+        # Another port is right only behind a port mapping, and then no visitor has a usual one.
+        if not port or port in self._own_ports or base == self._named:
+            self._has_usual_visitors = True
+        elif self._has_usual_visitors:
+            return
+        self._majority.record(base, client, now_s)
+
+    def _has_named_host(self, base: bytes) -> bool:
+        host, _ = _split_authority(base)
+        named_host, _ = _split_authority(self._named)
+        return host == named_host or not self._has_exact_host
+
+
+def _split_authority(base: bytes) -> tuple[bytes, bytes]:
+    authority = split_key(base).authority
+    host, separator, port = authority.rpartition(b":")
+    return (host, port) if separator and port.isdigit() else (authority, b"")

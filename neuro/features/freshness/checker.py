@@ -1,0 +1,191 @@
+"""Executes a check on the node that owns the page's key, which has the copy to compare it with."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from http import HTTPStatus
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urljoin
+
+from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
+from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.cache.key import url_of
+from neuro.engine.fetch_report import Finding
+from neuro.engine.http.headers import Headers
+from neuro.features.freshness.messages import Exchange, Fetched, Outcome
+from neuro.features.freshness.stored_copies import hash_tags, read_copy, remove_other_variants
+from neuro.util.deadlines import scale_deadline
+from neuro.util.key_parts import split_key
+from neuro.util.url_encoding import encode_url
+
+if TYPE_CHECKING:
+    from neuro.edge.background_fetcher import BackgroundFetcher
+    from neuro.edge.service import EdgeService
+    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.messages import Check
+    from neuro.features.freshness.stored_copies import Copy
+
+WAIT_S: Final = scale_deadline(10.0)
+"""The time limit for a client's fetch of the same page, and for the comparison."""
+POLL_S: Final = 0.05
+_OUTCOMES: Final = {
+    Finding.UNKNOWN: Outcome.STORED,
+    Finding.UNCHANGED: Outcome.UNCHANGED,
+    Finding.CHANGED: Outcome.CHANGED,
+}
+
+
+def describe_copy(copy: Copy, outcome: Outcome, node: int, previous_born_s: float) -> Fetched:
+    """Return the message for a fetch or a lookup that has ended with a copy."""
+    return Fetched(
+        key=copy.key,
+        outcome=outcome,
+        node=node,
+        born_s=copy.born_s,
+        ttl_s=copy.ttl_s,
+        previous_born_s=previous_born_s,
+        kind=copy.kind,
+        tags=b"".join(hash_tags(copy.meta.tags)),
+    )
+
+
+def describe_fetch(copy: Copy, fetched: FetchedObject, node: int) -> Fetched:
+    """Return the message for a fetch that has stored or revalidated `copy`."""
+    message = describe_copy(copy, _OUTCOMES[fetched.finding], node, fetched.report.born_s)
+    return message._replace(
+        needs_second_rendering=fetched.traits.needs_second_rendering,
+        has_new_assets=fetched.traits.has_new_assets,
+        has_varying_urls=fetched.traits.has_varying_urls,
+    )
+
+
+class Checker:
+    """The checks that one node executes for the watchers of its region."""
+
+    def __init__(self, edge: EdgeService, fetcher: BackgroundFetcher, node: int) -> None:
+        self._edge = edge
+        self._slab = edge.store.slab
+        self._fetcher = fetcher
+        self._node = node
+        self._comparisons: dict[bytes, asyncio.Future[FetchedObject]] = {}
+
+    def record_fetch(self, fetched: FetchedObject) -> None:
+        """Pass the comparison of a check to the call that waits for it."""
+        comparison = self._comparisons.get(fetched.key)
+        is_stored = fetched.report.is_check and fetched.report.handle
+        if is_stored and comparison is not None and not comparison.done():
+            comparison.set_result(fetched)
+
+    async def check(self, check: Check) -> tuple[Fetched, Exchange]:
+        """Fetch or revalidate a page, and return the result and what it has cost the origin."""
+        headers = add_user_agent(Headers.from_bytes(check.variant) or BROWSER_HEADERS)
+        found = self._fetcher.peek_checked(check.key, headers, is_listed=check.is_listed)
+        if found is None:
+            problem = "the site's rules deny, redirect or bypass it"
+            return self._describe_no_copy(check, Outcome.UNUSABLE, problem, None), Exchange()
+        previous = read_copy(self._slab, found.handle)
+        if previous is not None and check.only_if_missing:
+            return describe_copy(previous, Outcome.FOUND, self._node, previous.born_s), Exchange()
+        comparison = self._comparisons[check.key] = asyncio.get_running_loop().create_future()
+        try:
+            result, exchange = await self._fetch(check, headers)
+            return await self._describe(check, result, previous, comparison), exchange
+        finally:
+            if self._comparisons.get(check.key) is comparison:
+                del self._comparisons[check.key]
+
+    async def _fetch(self, check: Check, headers: Headers) -> tuple[FetchResult, Exchange]:
+        result, duration_s = await self._send(check, headers, accepts_empty=False)
+        if result.is_empty:  # An application that is being updated can send an empty page.
+            result, second_s = await self._send(check, headers, accepts_empty=True)
+            duration_s += second_s
+        return result, Exchange(duration_s, result.status, result.retry_after_s, result.body_bytes)
+
+    async def _send(
+        self, check: Check, headers: Headers, *, accepts_empty: bool
+    ) -> tuple[FetchResult, float]:
+        """Return the result and its duration. A client's fetch may predate an edit, so it waits."""
+        deadline_s = monotonic() + WAIT_S
+        while (started_s := monotonic()) < deadline_s:
+            fetch = self._fetcher.check(
+                check.key, headers, is_listed=check.is_listed, accepts_empty=accepts_empty
+            )
+            if fetch is None:
+                break
+            result = await fetch
+            if result.outcome != FetchOutcome.SKIPPED:
+                return result, monotonic() - started_s
+            await asyncio.sleep(POLL_S)
+        return FetchResult(), 0.0
+
+    async def _describe(
+        self,
+        check: Check,
+        result: FetchResult,
+        previous: Copy | None,
+        comparison: asyncio.Future[FetchedObject],
+    ) -> Fetched:
+        if result.outcome not in (FetchOutcome.STORED, FetchOutcome.REVALIDATED):
+            return self._describe_failure(check, result, previous)
+        if (copy := read_copy(self._slab, result.handle)) is None:
+            return self._describe_unusable_copy(check, result, previous)
+        if previous is None and not check.only_if_missing:
+            remove_other_variants(self._slab, result.handle)  # They cannot be compared.
+        with contextlib.suppress(TimeoutError):
+            return describe_fetch(copy, await asyncio.wait_for(comparison, WAIT_S), self._node)
+        return describe_copy(copy, Outcome.STORED, self._node, 0)
+
+    def _describe_unusable_copy(
+        self, check: Check, result: FetchResult, previous: Copy | None
+    ) -> Fetched:
+        if (pinned := self._slab.pin(result.handle)) is None:
+            return self._describe_no_copy(check, Outcome.FAILED, "", None)  # A purge intervened.
+        has_ttl = pinned.expires > pinned.born
+        pinned.release()
+        problem = "it is not a page" if has_ttl else "its response has no TTL"
+        return self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
+
+    def _describe_failure(
+        self, check: Check, result: FetchResult, previous: Copy | None
+    ) -> Fetched:
+        status = result.status
+        problem = f"it has status {status}" if status else "the origin has not responded"
+        if result.is_withdrawn:
+            if status == HTTPStatus.OK:
+                problem = f"its response is not cacheable: {result.reason}"
+            unusable = self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
+            return unusable._replace(redirect=self._find_redirect(check.key, result.location))
+        if status != HTTPStatus.OK:
+            return self._describe_no_copy(check, Outcome.FAILED, problem, None)
+        if previous is None and self._slab.eviction()["has_been_full"]:
+            return self._describe_no_copy(check, Outcome.CACHE_FULL, "the cache is full", None)
+        return self._describe_no_copy(check, Outcome.FAILED, "its response was not stored", None)
+
+    def _describe_no_copy(
+        self, check: Check, outcome: Outcome, problem: str, previous: Copy | None
+    ) -> Fetched:
+        return Fetched(
+            key=check.key,
+            outcome=outcome,
+            node=self._node,
+            born_s=self._edge.clock.wall_s(),
+            previous_born_s=0 if previous is None else previous.born_s,
+            problem=problem,
+        )
+
+    def _find_redirect(self, key: bytes, location: bytes) -> bytes:
+        """Return the key that a Location names, or nothing unless it belongs to the same site."""
+        if not location:
+            return b""
+        try:
+            url = encode_url(urljoin(url_of(key).decode(), location.decode()))
+        except ValueError:
+            return b""
+        _, scheme, authority, target = split_key(url.encode().partition(b"#")[0])
+        site = self._edge.sites.find(split_key(key).authority)
+        if site is None or not authority or self._edge.sites.find(authority.lower()) is not site:
+            return b""
+        redirect = site.rules.table.make_key(scheme, authority.lower(), target or b"/")
+        return b"" if redirect == key else redirect

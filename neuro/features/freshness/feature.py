@@ -1,0 +1,192 @@
+"""Connects the watchers and the path of background requests to a node."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from neuro.edge.background_fetcher import BackgroundFetcher
+from neuro.edge.feature import Feature
+from neuro.edge.parsing.parser import Parser
+from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
+from neuro.engine.fetch_report import Finding
+from neuro.features.freshness.fetch_results import US_PER_S, FetchResults
+from neuro.features.freshness.page_comparer import PageComparer
+from neuro.features.freshness.page_views import PageViewCounter
+from neuro.features.freshness.sender import Sender
+from neuro.features.freshness.serving import StaleServer
+from neuro.features.freshness.site_report import describe_site
+from neuro.features.freshness.status import NodePageViews, sum_by_site
+from neuro.features.freshness.watchers import Watchers
+from neuro.telemetry.alerts import make_alerts
+from neuro.telemetry.site_metrics import SITES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
+
+    from neuro.edge.peers.member_queries import MemberQueries
+    from neuro.edge.service import EdgeService
+    from neuro.edge.sites.site import Site
+    from neuro.engine.background_fetches import FetchResult
+    from neuro.engine.settings import SiteSettings
+    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.serving import StalenessBudget
+    from neuro.features.freshness.status import SitePageViews
+    from neuro.features.freshness.watchers import Purges
+    from neuro.telemetry.schemas.status import Alert
+    from neuro.telemetry.stat_declarations import Stats
+
+PAGE_VIEWS_PATH: Final = b"/page-views"
+
+
+class FreshnessFeature(Feature):
+    """The watchers of a node's sites, and the queues of all of its background requests."""
+
+    routes = ("neuro.features.freshness.routes",)
+
+    def __init__(
+        self, edge: EdgeService, members: MemberQueries, purges: Purges, *, node: int
+    ) -> None:
+        slab, cpu = edge.store.slab, edge.access.cpu
+        self._edge = edge
+        self._node = node
+        self._budget: StalenessBudget | None = None
+        self.rates = ChangeRates()
+        self.parser = Parser(cpu)
+        self.sender = Sender()
+        self.fetcher = BackgroundFetcher(
+            edge.get_sites,
+            edge.fetches.background,
+            edge.engine,
+            slab,
+            edge.clock,
+            edge.settings.excluded_urls,
+        )
+        self.comparer = PageComparer(slab, self.parser, cpu, edge.clock, edge.data_dir)
+        self.watchers = Watchers(
+            edge,
+            purges,
+            node=node,
+            fetcher=self.fetcher,
+            parser=self.parser,
+            comparer=self.comparer,
+            sender=self.sender,
+            rates=self.rates,
+        )
+        self._server = StaleServer(edge, self.watchers)
+        self._page_views = PageViewCounter(
+            slab,
+            edge.access,
+            edge.get_sites,
+            lambda: edge.peers is not None and not edge.peers.is_alone(),
+        )
+        edge.access.subscribe(pick=self._page_views.record_accesses)
+        self.results = FetchResults(edge, self.comparer)
+        self.results.listeners += [
+            self._learn,
+            self.watchers.record_fetch,
+            self._page_views.record_fetch,
+        ]
+        members.offer(PAGE_VIEWS_PATH, self._query_page_views)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with self.parser, self.comparer, self.sender, self.watchers, self._server:
+            yield
+
+    # ------------------------------------------------------------------ sites
+
+    def open_site(self, _settings: SiteSettings, site: Site, /) -> Site:
+        return replace(site, has_checks=site.rules.config.has_checks)
+
+    def retain_sites(self, sites: Sequence[Site]) -> None:
+        self._page_views.retain_sites(sites)
+        self.watchers.set_sites(sites)
+        self.sender.retain_sites(sites)
+
+    def _learn(self, fetched: FetchedObject) -> None:
+        """Update the budgets and the change rates. The policies must see the rates before that."""
+        report = fetched.report
+        if self._budget is not None:
+            self._budget.record_fetch(fetched.key, report)
+        if report.is_from_peer:
+            return
+        if not report.is_background:
+            client_s = report.weight * report.first_byte_us / US_PER_S
+            self.sender.open_queue(fetched.site).budget.record_client_time(client_s)
+        if fetched.finding != Finding.UNKNOWN:
+            kind = classify(report.content_type)
+            previous = CachedCopy.from_key(fetched.key, kind, report.born_s, report.expires_s)
+            is_changed = fetched.finding == Finding.CHANGED
+            self.rates.record(previous, self._edge.clock.wall_s(), is_changed=is_changed)
+
+    # ---------------------------------------------------- for other features
+
+    def use_staleness_budget(self, budget: StalenessBudget) -> None:
+        """Let a budget decide about the expired objects that the watchers leave to it."""
+        self._budget = self._server.budget = budget
+
+    def covers(self, key: bytes, at_s: float) -> bool:
+        """Whether the object with this key would be served after its TTL, at this Unix time."""
+        return self._server.covers(key, at_s)
+
+    def covers_now(self, key: bytes) -> bool:
+        """Whether this expired object would be served now."""
+        return self.covers(key, self._edge.clock.wall_s())
+
+    def list_ignored_regions(self, key: bytes) -> list[str]:
+        """Return the regions of a page whose last differences did not count as a change."""
+        return self.comparer.list_ignored(key)
+
+    def record_accesses(self, block: bytes) -> None:
+        """Count page views that have no access record, such as those of prefetched pages."""
+        self._page_views.record_accesses(block)
+        self.watchers.observer.record_accesses(block)
+
+    def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
+        """Start copying a public object from a peer, to warm a new node. None if not allowed."""
+        return self.fetcher.copy_from_peer(key)
+
+    # ---------------------------------------------------------------- reports
+
+    def describe_page_views(self, site: str = "") -> list[SitePageViews]:
+        """Return the page views and checks of one site, or of the most viewed ones."""
+        wall_s = self._edge.clock.wall_ms() / 1_000
+        watchers = [each for title, each in self.watchers.by_site.items() if site in ("", title)]
+        rows = self._page_views.describe(
+            describe_site(each, self._node, wall_s) for each in watchers
+        )
+        return sum_by_site(row for row in rows if site in ("", row["site"]))
+
+    def read_metrics(self) -> Iterator[Stats]:
+        yield NodePageViews, {"sites": self.describe_page_views()[:SITES_MAX]}
+
+    def list_alerts(self, _status: object) -> list[Alert]:
+        failed = {
+            title: status
+            for title, watcher in self.watchers.by_site.items()
+            if (status := watcher.origin.load.failed_status) is not None
+        }
+        if not failed:
+            return []
+        title, status = next(iter(failed.items()))
+        others = f" and {len(failed) - 1:,} more" if len(failed) > 1 else ""
+        cause = f"responds with status {status}" if status else "does not respond"
+        text = (
+            f"the origin of site {title}{others} {cause}, so changes are not found and visitors "
+            "get the cached pages; to show a maintenance page, purge the site"
+        )
+        return make_alerts("sites", [("warning", text, "neurocache ctl predict status")])
+
+    def count_savings(self) -> dict[str, int]:
+        return {
+            "refreshes": self.watchers.request_count,
+            "stale_avoided": self._server.served_count,
+        }
+
+    async def _query_page_views(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
+        """Yield an empty string, and then this node's `NodePageViews` of `site` or of all sites."""
+        yield ""
+        rows = self.describe_page_views(parameters.get("site", ""))
+        yield json.dumps([NodePageViews(sites=rows), None])

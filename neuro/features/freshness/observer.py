@@ -1,0 +1,130 @@
+"""Turns the requests and the fetches of one node into events for the watchers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from neuro.edge.browser_headers import find_selecting_headers, is_public_variant
+from neuro.engine.abi_constants import PackedReader
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
+from neuro.engine.cache.change_rates import DATA, PAGE, classify
+from neuro.engine.fetch_report import Finding
+from neuro.engine.http.caching import AS_BROWSERS, ENCODING
+from neuro.engine.work_budget import WorkBudget
+from neuro.features.freshness.checker import describe_fetch
+from neuro.features.freshness.messages import Fetched, Hint, Opened, Outcome, View
+from neuro.features.freshness.pages import KEY_BYTES_MAX
+from neuro.features.freshness.stored_copies import read_copy
+from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
+from neuro.util.key_parts import split_key
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from neuro.edge.service import EdgeService
+    from neuro.edge.sites.site import Site
+    from neuro.engine.cache import EntryMeta
+    from neuro.engine.queries import Query
+    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.messages import Event
+
+SAMPLED_MAX: Final = 256
+"""Most access records that are read from one block."""
+RELATED_SITES_MAX: Final = 4
+"""Other sites that a hint reaches, because a headless CMS has its own host."""
+
+
+class Observer:
+    """The source of one node's events."""
+
+    def __init__(
+        self,
+        edge: EdgeService,
+        node: int,
+        watched: Mapping[str, Site],
+        report: Callable[[str, Event], None],
+    ) -> None:
+        """Create the observer. `watched` has the sites with checks, by name."""
+        self._edge = edge
+        self._slab = edge.store.slab
+        self._node = node
+        self._watched = watched
+        self._report = report
+        self._by_domain: dict[str, list[str]] = {}
+        self._work = edge.access.add_budget(WorkBudget("checks"))
+        edge.queries.register("hint", self._record_hint)
+        edge.queries.register("opened", self._record_opened)
+        edge.access.subscribe(pick=self.record_accesses)
+
+    def index_sites(self) -> None:
+        """Follow a change of the watched sites."""
+        hosts = [
+            (host, title) for title, site in self._watched.items() for host in site.rules.hosts
+        ]
+        self._by_domain = {}
+        for host, title in sorted(hosts, key=lambda each: len(each[0])):
+            for domain in _list_domains(host):
+                titles = self._by_domain.setdefault(domain, [])
+                if len(titles) < RELATED_SITES_MAX and title not in titles:
+                    titles.append(title)
+
+    def record_accesses(self, block: bytes) -> bytes:
+        """Report the views in a sample of access records. Returns no records, for `AccessFeed`."""
+        if self._watched and block:
+            sample = self._work.sample(len(block) // RECORD_BYTES, SAMPLED_MAX)
+            for index in sample:
+                with isolate_failure:
+                    self._record_access(block, index * RECORD_BYTES, sample.step)
+        return b""
+
+    def record_fetch(self, fetched: FetchedObject) -> None:
+        """Report what the origin has sent for a client or a prefetch."""
+        report = fetched.report
+        if not fetched.site.has_checks or report.is_check or report.is_from_peer:
+            return
+        title = fetched.site.rules.title
+        if (copy := read_copy(self._slab, report.handle)) is not None:
+            self._report(title, describe_fetch(copy, fetched, self._node))
+        elif fetched.finding == Finding.CHANGED and classify(report.content_type) in (PAGE, DATA):
+            self._report(title, Fetched(fetched.key, Outcome.UNUSABLE))
+
+    def _record_access(self, block: bytes, offset: int, weight: int) -> None:
+        _, _, client, _, handle, _, _, _, flags, _ = RECORD.unpack_from(block, offset)
+        if flags & COOKIE_FLAG or (copy := read_copy(self._slab, handle)) is None:
+            return
+        title = self._edge.sites.find_title(split_key(copy.key).authority)
+        if title in self._watched and len(copy.key) <= KEY_BYTES_MAX:
+            is_crawler = not flags & OPEN_FLAG
+            variant = _describe_variant(copy.meta) if copy.kind == PAGE else b""
+            self._report(title, View(copy.key, client, weight, is_crawler, variant))
+
+    def _record_hint(self, query: Query) -> None:
+        authority = query.request.authority
+        titles = {self._edge.sites.find_title(authority)}
+        for domain in _list_domains(authority.decode("latin-1").partition(":")[0]):
+            titles.update(self._by_domain.get(domain, ()))
+        for title in titles & self._watched.keys():
+            self._report(title, Hint())
+
+    def _record_opened(self, query: Query) -> None:
+        key = query.request.key
+        title = self._edge.sites.find_title(split_key(key).authority)
+        if title in self._watched and len(key) <= KEY_BYTES_MAX:
+            [client] = PackedReader(query.payload).read_integers(1)
+            self._report(title, Opened(key, client))
+
+
+def _list_domains(host: str) -> list[str]:
+    """Return a host and its parent domain, unless that is a top-level domain."""
+    parent = host.partition(".")[2]
+    return [host, parent] if "." in parent else [host]
+
+
+def _describe_variant(meta: EntryMeta) -> bytes:
+    """Return the header lines for a check of a response's variant, if it has a public one."""
+    if not set(meta.vary_names) - {ENCODING} or not is_public_variant(meta):
+        return b""
+    if (headers := find_selecting_headers(meta)) is None:
+        return b""
+    lines = headers.without(ENCODING).append(ENCODING, AS_BROWSERS).to_bytes()
+    return lines if len(lines) <= KEY_BYTES_MAX else b""

@@ -1,0 +1,50 @@
+"""The pause that protects one origin from all background requests. No I/O and no clock."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from math import inf
+from typing import Final
+
+ERRORS_MAX: Final = 2
+"""Consecutive server errors that start a pause. One may concern only its page."""
+PAUSE_S_MIN: Final = 10.0
+PAUSE_S_MAX: Final = 300.0
+"""A pause doubles within this range while the first request after it fails too."""
+RETRY_AFTER_S_MAX: Final = 3_600
+_BUSY: Final = (0, HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
+
+
+class OriginLoad:
+    """What the responses to background requests have shown about an origin."""
+
+    def __init__(self) -> None:
+        self.paused_until_s = -inf
+        self.failed_status: int | None = None
+        """The status that has started the last pause, until a request succeeds. 0: no response."""
+        self._failed_s = -inf
+        self._pause_s = 0.0
+        self._error_count = 0
+
+    def record_response(self, status: int, retry_after_s: int, now_s: float) -> None:
+        """Start a pause if the origin is in trouble. `status` is 0 if there was no response."""
+        is_busy = status in _BUSY
+        if not is_busy and status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            self._error_count = 0
+            if now_s >= self.paused_until_s:  # Otherwise, the request was sent before the pause.
+                self._pause_s = 0.0
+                self.failed_status = None
+            return
+        self._error_count += 1
+        if not is_busy and self._error_count < ERRORS_MAX:
+            return
+        if now_s >= self.paused_until_s:
+            self._pause_s = min(PAUSE_S_MAX, max(PAUSE_S_MIN, 2 * self._pause_s))
+        pause_s = max(self._pause_s, min(retry_after_s, RETRY_AFTER_S_MAX))
+        self.paused_until_s = max(self.paused_until_s, now_s + pause_s)
+        self.failed_status = status
+        self._failed_s = now_s
+
+    def record_hint(self) -> None:
+        """Shorten the pause, because an editor may have ended the origin's maintenance mode."""
+        self.paused_until_s = min(self.paused_until_s, self._failed_s + PAUSE_S_MIN)

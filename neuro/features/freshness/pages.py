@@ -1,0 +1,336 @@
+"""The pages of a site that may be requested in the background, and when each one is due.
+
+These are the pages that the site lists, and cached ones that several clients have received. A link
+never permits a request, because it may be an action such as `/unsubscribe/`. Feeds and other text
+documents count as pages. This module does no I/O and has no clock.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter, OrderedDict
+from dataclasses import dataclass
+from enum import Enum, auto
+from math import inf, sqrt
+from typing import TYPE_CHECKING, Final
+
+from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
+from neuro.features.freshness.queue import Reason
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    from neuro.engine.cache.change_rates import ChangeRates
+
+NODE_PAGES_MAX: Final = 100_000
+LISTED_MAX: Final = 20_000
+"""If a sitemap is larger, only the pages that are viewed or named are kept."""
+UNLISTED_MAX: Final = 2_000
+KEY_BYTES_MAX: Final = 1_024
+INTERVAL_S_MIN: Final = 600.0
+INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
+CHECK_PRICE: Final = 0.0005
+"""The outdated views that a routine check must be expected to avoid."""
+CRAWLER_DEMAND: Final = 0.1
+"""The demand that a crawler's request adds. A person's view adds 1."""
+HALF_LIFE_S: Final = 7 * 86_400
+UNSTABLE_CHANGES: Final = 3
+"""Consecutive changes from which a page is taken to change by itself."""
+
+
+class State(Enum):
+    """What is known about a page's copy."""
+
+    UNKNOWN = auto()
+    CACHED = auto()
+    MISSING = auto()
+
+
+@dataclass(slots=True, eq=False)
+class Page:
+    """One page of a site."""
+
+    key: bytes
+    demand: float = 0.0
+    """Its views, halved every `HALF_LIFE_S`."""
+    state: State = State.UNKNOWN
+    checked_s: float = -inf
+    """When the last successful request for it started."""
+    outdated_s: float = -inf
+    """When it was last known to be outdated."""
+    retry_s: float = -inf
+    """The earliest time of a check, if it has no copy or its last check has failed."""
+    due_s: float = inf
+    retry_delay_s: float = 0.0
+    """The delay after its last check, if that has failed."""
+    changes_in_a_row: int = 0
+    had_new_assets: bool = False
+    has_varying_urls: bool | None = None
+    ttl_s: float = 0.0
+    kind: int = PAGE
+    tags: bytes = b""
+    problem: str = ""
+
+    @property
+    def is_stable(self) -> bool:
+        """Whether a difference suggests an edit, because the page does not change by itself."""
+        return self.changes_in_a_row < UNSTABLE_CHANGES
+
+    @property
+    def lacks_known_copy(self) -> bool:
+        """Whether any copy in the cache would be good enough."""
+        return self.state != State.CACHED and not self.retry_delay_s
+
+    @property
+    def rank(self) -> float:
+        """Its order in the queue. Among pages without demand, short URLs such as `/` go first."""
+        return len(self.key) / KEY_BYTES_MAX * CRAWLER_DEMAND - self.demand
+
+
+@dataclass(slots=True)
+class _SingleView:
+    """A cached page that is not listed, and that only one client has requested."""
+
+    client: int = 0
+    is_expired: bool = False
+
+
+@dataclass(slots=True)
+class PageAllowance:
+    """The number of pages that the sites of a node can still add."""
+
+    free_count: int = NODE_PAGES_MAX
+
+
+class Pages:
+    """The table of one site's pages."""
+
+    def __init__(
+        self, front_key: bytes, rates: ChangeRates, allowance: PageAllowance, now_s: float
+    ) -> None:
+        self.by_key: dict[bytes, Page] = {}
+        self.entries: Collection[bytes] = ()
+        """The keys in the sitemap."""
+        self.is_partial = False
+        """Whether the sitemap has more pages than the table can hold."""
+        self.front_key = front_key
+        self._rates = rates
+        self._allowance = allowance
+        self._redirects: dict[bytes, bytes] = {}
+        self._redirect_targets = Counter[bytes]()
+        self._count_max = UNLISTED_MAX
+        self._single_views: OrderedDict[bytes, _SingleView] = OrderedDict()
+        self._varying_counts = Counter[bool | None]()
+        self._schedule: list[tuple[float, bytes]] = []
+        self._counted_since_s = now_s
+
+    # ------------------------------------------------------------ membership
+
+    def is_listed(self, key: bytes) -> bool:
+        """Whether the site itself has published a URL, so that no client has invented it."""
+        return key == self.front_key or key in self.entries or key in self._redirect_targets
+
+    def open(self, key: bytes, now_s: float) -> Page | None:
+        """Return a page that may be requested, which is added if the limits allow it."""
+        if (page := self.by_key.get(key)) is not None:
+            return page
+        if len(self.by_key) >= self._count_max or self._allowance.free_count <= 0:
+            self._remove_least_demanded()
+        if len(key) > KEY_BYTES_MAX or self._allowance.free_count <= 0:
+            return None
+        page = self.by_key[key] = Page(key)
+        self._allowance.free_count -= 1
+        self._single_views.pop(key, None)
+        self.schedule(page, now_s)
+        return page
+
+    def remove(self, page: Page) -> None:
+        """Stop checking a page."""
+        if self.by_key.get(page.key) is page:
+            del self.by_key[page.key]
+            self._allowance.free_count += 1
+            self.set_varying_urls(page, has_varying_urls=None)
+
+    def close(self) -> None:
+        """Remove all pages."""
+        self._allowance.free_count += len(self.by_key)
+        self.by_key.clear()
+
+    def set_entries(self, entries: Collection[bytes], now_s: float) -> Iterator[None]:
+        """Follow a new sitemap, in steps."""
+        self.entries = entries
+        # One site leaves half of the free space to the others.
+        count_max = min(LISTED_MAX, len(self.by_key) + self._allowance.free_count // 2)
+        self.is_partial = len(entries) > count_max
+        self._count_max = min(count_max, len(entries)) + UNLISTED_MAX
+        if not self.is_partial:
+            for key in entries:
+                self.open(key, now_s)
+                yield
+
+    def set_redirect(self, key: bytes, target: bytes) -> None:
+        """Record where a listed page redirects, which makes the target listed. It may be empty."""
+        if previous := self._redirects.pop(key, b""):
+            self._redirect_targets -= Counter([previous])
+        if target:
+            self._redirects[key] = target
+            self._redirect_targets[target] += 1
+
+    def follow_redirect(self, key: bytes) -> bytes:
+        """Return the key to which a listed page redirects, or else the same key."""
+        return self._redirects.get(key, key)
+
+    def _remove_least_demanded(self) -> None:
+        optional = [
+            page for page in self.by_key.values() if self.is_partial or not self.is_listed(page.key)
+        ]
+        optional.sort(key=lambda page: page.rank)
+        for page in optional[len(optional) // 2 :]:
+            self.remove(page)
+
+    # ---------------------------------------------------------------- demand
+
+    def record_view(
+        self, key: bytes, client: int, weight: int, now_s: float, *, is_crawler: bool
+    ) -> Page | None:
+        """Count views of a cached page, and return it unless it may not be requested."""
+        if now_s - self._counted_since_s > 2 * HALF_LIFE_S:
+            self._halve_demand()
+        if key not in self.by_key and not self.is_listed(key):
+            view = self._open_single_view(key)
+            if is_crawler or view.client in (0, client):
+                view.client = view.client if is_crawler else client
+                return None
+        if (page := self.open(key, now_s)) is not None:
+            page.demand += weight * CRAWLER_DEMAND if is_crawler else weight
+        return page
+
+    def record_single_fetch(self, key: bytes) -> None:
+        """Record a new copy of a page that may not be requested."""
+        self._open_single_view(key).is_expired = False
+
+    def has_single_view(self, key: bytes) -> bool:
+        """Whether a page was cached for a client, although it may not be requested."""
+        return key in self._single_views
+
+    def is_single_view_expired(self, key: bytes) -> bool:
+        """Whether `expire_single_views` has returned a key since it was last fetched."""
+        return key in self._single_views and self._single_views[key].is_expired
+
+    def expire_single_views(self) -> list[bytes]:
+        """Return the cached pages that a sweep may not request, each one once for each copy."""
+        keys = [key for key, view in self._single_views.items() if not view.is_expired]
+        for key in keys:
+            self._single_views[key].is_expired = True
+        return keys
+
+    def forget(self, prefixes: tuple[bytes, ...]) -> None:
+        """Erase what clients' requests have shown about the keys with these prefixes."""
+        for key in [key for key in self._single_views if key.startswith(prefixes)]:
+            del self._single_views[key]
+        for page in [page for page in self.by_key.values() if page.key.startswith(prefixes)]:
+            page.demand = 0
+            if not self.is_listed(page.key):
+                self.remove(page)
+
+    def list_by_demand(self) -> list[Page]:
+        """Return the pages that may have a copy, the most demanded first."""
+        pages = [page for page in self.by_key.values() if page.state != State.MISSING]
+        return sorted(pages, key=lambda page: page.rank)
+
+    def _open_single_view(self, key: bytes) -> _SingleView:
+        if len(key) > KEY_BYTES_MAX:
+            return _SingleView()
+        view = self._single_views.setdefault(key, _SingleView())
+        if len(self._single_views) > UNLISTED_MAX:
+            self._single_views.popitem(last=False)
+        return view
+
+    def _halve_demand(self) -> None:
+        self._counted_since_s += HALF_LIFE_S
+        for page in [*self.by_key.values()]:
+            page.demand /= 2
+            is_optional = self.is_partial or not self.is_listed(page.key)
+            if is_optional and page.demand < CRAWLER_DEMAND:
+                self.remove(page)
+
+    # ------------------------------------------------------------ properties
+
+    def choose_probed(self) -> Page | None:
+        """Return the front page, or else the most popular page that does not change by itself."""
+        front = self.by_key.get(self.follow_redirect(self.front_key))
+        if front is not None and front.is_stable and front.state != State.MISSING:
+            return front
+        stable = (
+            page
+            for page in self.by_key.values()
+            if page.state == State.CACHED and page.is_stable and self.is_listed(page.key)
+        )
+        return min(stable, key=lambda page: page.rank, default=front)
+
+    def set_varying_urls(self, page: Page, *, has_varying_urls: bool | None) -> None:
+        """Record whether a page has a URL that differs at each rendering, and so may expire."""
+        self._varying_counts[page.has_varying_urls] -= 1
+        self._varying_counts[has_varying_urls] += 1
+        page.has_varying_urls = has_varying_urls
+
+    def has_varying_urls(self, page: Page) -> bool:
+        """Whether a page has such a URL. Until it is compared, it is taken to be like most."""
+        if page.has_varying_urls is None:
+            return self._varying_counts[True] > self._varying_counts[False]
+        return page.has_varying_urls
+
+    # -------------------------------------------------------------- schedule
+
+    @property
+    def due_s(self) -> float:
+        """The time at which `pop_due` has work."""
+        return self._schedule[0][0] if self._schedule else inf
+
+    def schedule(self, page: Page, now_s: float) -> None:
+        """Compute when a page is due, after its state has changed."""
+        self._schedule_at(page, self._find_due_s(page, now_s))
+
+    def pop_due(self, now_s: float) -> tuple[Page, Reason] | None:
+        """Return a page that needs a check apart from sweeps, if there is one."""
+        while self.due_s <= now_s:
+            due_s, key = heapq.heappop(self._schedule)
+            page = self.by_key.get(key)
+            if page is None or page.due_s != due_s:
+                continue
+            page.due_s = inf
+            if (due_s := self._find_due_s(page, now_s)) > now_s:
+                self._schedule_at(page, due_s)
+            elif self._needs_copy(page) or now_s >= page.checked_s + INTERVAL_S_MAX:
+                return page, Reason.REQUIRED
+            else:  # The budget may never allow a routine check.
+                self._schedule_at(page, page.checked_s + INTERVAL_S_MAX)
+                return page, Reason.ROUTINE
+        return None
+
+    def _schedule_at(self, page: Page, due_s: float) -> None:
+        # A later time is found when the earlier one is due, so fetches do not fill the heap.
+        if due_s < page.due_s:
+            page.due_s = due_s
+            heapq.heappush(self._schedule, (due_s, page.key))
+
+    def _find_due_s(self, page: Page, now_s: float) -> float:
+        if self._needs_copy(page):
+            return max(page.retry_s, now_s)
+        return page.checked_s + self._find_interval_s(page, now_s)
+
+    @staticmethod
+    def _needs_copy(page: Page) -> bool:
+        return page.state != State.CACHED or page.retry_delay_s > 0
+
+    def _find_interval_s(self, page: Page, now_s: float) -> float:
+        """Return the interval that minimizes outdated views plus the price of the checks."""
+        change_rate = self._rates.estimate_rate(
+            CachedCopy.from_key(page.key, page.kind, 0, page.ttl_s)
+        )
+        counted_s = max(INTERVAL_S_MIN, now_s - self._counted_since_s)
+        view_rate = page.demand / counted_s
+        if not view_rate:
+            return INTERVAL_S_MAX
+        interval_s = sqrt(2 * CHECK_PRICE / (change_rate * view_rate))
+        return min(INTERVAL_S_MAX, max(INTERVAL_S_MIN, page.ttl_s, interval_s))

@@ -1,0 +1,110 @@
+"""The queue of a site's background requests. This module does no I/O and has no clock.
+
+A request's reason decides its priority, and how much of the budget it must leave to others. Work
+that clients can cause leaves the most, so no flood of requests can stop the probes.
+"""
+
+from __future__ import annotations
+
+import heapq
+from dataclasses import dataclass, field
+from enum import IntEnum, auto
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.features.freshness.budget import OriginBudget
+
+
+class Reason(IntEnum):
+    """Why a request is sent, most urgent first."""
+
+    PROBE = auto()
+    """It shows whether the site has changed, or which regions of a page differ at random."""
+    NAMED = auto()
+    """The page is known to be outdated."""
+    OPENED = auto()
+    """A logged-in user has opened the page after a hint."""
+    VIEWED = auto()
+    """A visitor has got a copy that is older than a hint."""
+    SWEEP = auto()
+    REQUIRED = auto()
+    """The page has no copy, or one that will soon be too old to be served."""
+    ROUTINE = auto()
+    """The page's own interval has passed."""
+
+
+HINT_RESERVE: Final = 0.5
+"""The share of the budget below which a hint causes no probe and starts no sweep."""
+PROBE_RESERVE: Final = 0.02
+OPENED_RESERVE: Final = 0.1
+SWEEP_RESERVE: Final = 0.15
+OPTIONAL_RESERVE: Final = 0.6
+RESERVES: Final = {
+    Reason.PROBE: 0.0,
+    Reason.NAMED: PROBE_RESERVE,
+    Reason.REQUIRED: PROBE_RESERVE,
+    Reason.OPENED: OPENED_RESERVE,
+    Reason.SWEEP: SWEEP_RESERVE,
+    Reason.VIEWED: OPTIONAL_RESERVE,
+    Reason.ROUTINE: OPTIONAL_RESERVE,
+}
+"""The share of the budget that requests for each reason leave unspent."""
+
+
+@dataclass(order=True, slots=True)
+class Request:
+    """One queued origin request."""
+
+    reason: Reason
+    rank: float
+    """Lower ranks go first."""
+    key: bytes = field(compare=False)
+    since_s: float = field(default=inf, compare=False)
+    """A check is unnecessary once its page has been fetched at or after this time."""
+
+
+class RequestQueue:
+    """A priority queue with at most one request for each key and reason."""
+
+    def __init__(self, budget: OriginBudget) -> None:
+        self.budget = budget
+        self.reserves = RESERVES
+        self._heaps: dict[Reason, list[Request]] = {}
+        self._requests: dict[tuple[Reason, bytes], Request] = {}
+
+    def __len__(self) -> int:
+        return len(self._requests)
+
+    def count(self, reason: Reason) -> int:
+        """Return the number of queued requests with a reason."""
+        return len(self._heaps.get(reason, ()))
+
+    def add(self, request: Request) -> None:
+        """Queue a request. One that is queued already keeps its place."""
+        queued = self._requests.setdefault((request.reason, request.key), request)
+        if queued is request:
+            heapq.heappush(self._heaps.setdefault(request.reason, []), request)
+        else:
+            queued.since_s = max(queued.since_s, request.since_s)
+
+    def may_pay(self, reason: Reason) -> bool:
+        """Whether the budget allows a request for this reason now."""
+        return self.budget.fill > self.reserves[reason]
+
+    def pop(self, reasons: Iterable[Reason]) -> Request | None:
+        """Remove the best request for the first of these reasons that the budget allows."""
+        for reason in reasons:
+            if self.count(reason) and self.may_pay(reason):
+                request = heapq.heappop(self._heaps[reason])
+                del self._requests[reason, request.key]
+                return request
+        return None
+
+    def clear(self, reasons: Iterable[Reason]) -> None:
+        """Remove all requests with these reasons."""
+        for reason in reasons:
+            for request in self._heaps.pop(reason, ()):
+                del self._requests[reason, request.key]

@@ -1,0 +1,90 @@
+"""Admin endpoints for page views, background checks and warming."""
+
+from functools import partial
+from itertools import chain, islice
+from math import inf
+from typing import Final
+
+from pydantic import Field, TypeAdapter
+
+from neuro.edge.api.parameters import Node, Site
+from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router, Services
+from neuro.edge.background_fetcher import BackgroundFetcher
+from neuro.engine.background_fetches import FetchResult
+from neuro.engine.cache.key import with_scheme
+from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
+from neuro.engine.http.headers import Headers
+from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
+from neuro.features.freshness.feature import PAGE_VIEWS_PATH, FreshnessFeature
+from neuro.features.freshness.sitemap import SitemapReader
+from neuro.features.freshness.status import (
+    NodePageViews,
+    PageViewReport,
+    SitemapPages,
+    WarmResult,
+    sum_by_site,
+)
+from neuro.features.freshness.warming import Explainer, warm_url
+
+_WARM_PAGES_MAX: Final = 5_000
+_PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
+
+router = Router("warm_invalid")
+
+
+@router.route("GET", "/api/v1/page-views", Access.READ, code="invalid")
+async def get_page_views(
+    services: Services, site: Site = "", node: Node = 0
+) -> Json[PageViewReport]:
+    """Get each site's page views without a wait, its outdated ones and its background checks."""
+    nodes, gaps = await services.members.collect(
+        PAGE_VIEWS_PATH, {"site": site}, _PAGE_VIEWS_REPLY, node
+    )
+    rows = chain.from_iterable(each["sites"] for each in nodes)
+    return Json({"sites": sum_by_site(rows), "gaps": gaps})
+
+
+class WarmRequest(RequestModel):
+    """The URL to fetch into the cache."""
+
+    url: str = Field(description="Absolute URL of one of the node's sites")
+
+    def to_query(self) -> ExplainQuery:
+        """Return an anonymous request for the URL, or raise `ApiError`."""
+        try:
+            return parse_explain_query(self.url, client=ANONYMOUS_ADDRESS)
+        except ExplainInvalid as error:
+            raise ApiError(400, error.message) from error
+
+
+@router.route("POST", "/api/v1/warm", Access.PURGE)
+async def warm(body: WarmRequest, services: Services) -> Json[WarmResult]:
+    """Fetch a URL into the cache unless it is fresh, and wait up to 60 s for the result."""
+    fetcher = services.features[FreshnessFeature].fetcher
+    return Json(await warm_url(body.to_query(), services.features[Explainer], fetcher))
+
+
+@router.route("POST", "/api/v1/warm/pages", Access.PURGE)
+async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[SitemapPages]:
+    """Read the sitemap of a URL's site from its origin, as the background checks do."""
+    query = body.to_query()
+    feature = services.features[FreshnessFeature]
+    if (site := services.edge.sites.find(query.authority)) is None:
+        raise ApiError(400, "no site of this node has this URL")
+    base = query.scheme + b"://" + query.authority
+    reader = SitemapReader(site, base, feature.parser, partial(_download, feature.fetcher))
+    sitemap = await reader.read(is_complete=True, time_s_max=inf)
+    # Both schemes may share a cache key.
+    pages = [with_scheme(key, query.scheme) for key in islice(sitemap.pages, _WARM_PAGES_MAX)]
+    distinct_urls = dict.fromkeys([base + b"/", *pages])
+    detail = sitemap.detail
+    if len(sitemap.pages) > _WARM_PAGES_MAX:
+        detail += f" To warm more than {_WARM_PAGES_MAX:,}, use `neurocache ctl warm --sitemap`."
+    elif not sitemap.pages:
+        detail += " Without a sitemap, only the front page is warmed."
+    return Json({"urls": [url.decode() for url in distinct_urls], "detail": detail})
+
+
+async def _download(fetcher: BackgroundFetcher, url: bytes, headers: Headers) -> FetchResult | None:
+    download = fetcher.download(url, headers)
+    return None if download is None else await download

@@ -1,0 +1,178 @@
+"""Schemas for the page views and checks of each site, and their sums over a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Final, Literal, get_args
+
+from typing_extensions import TypedDict
+
+from neuro.telemetry.schemas.request_history import HistoryGap
+from neuro.telemetry.stat_declarations import Counter, Gauge, Nested
+
+REPORTED_SITES_MAX: Final = 200
+
+CheckState = Literal["running", "paused", "out_of_budget", "cache_full"]
+SitemapState = Literal[
+    "pending", "found", "missing", "truncated", "invalid", "foreign", "unavailable"
+]
+
+
+class SiteChange(TypedDict):
+    """A change of a site that the checks have found."""
+
+    found_at: Annotated[float, "Unix time"]
+    evidence: Annotated[
+        Literal["page", "assets", "sitemap"],
+        "What differed first: a page's content, the front page's scripts or stylesheets, or the "
+        "entries of the sitemap or the feed",
+    ]
+    url: Annotated[str, "The first page that was named or found changed; may be empty"]
+    pages: Annotated[int, "Pages found changed or removed so far"]
+
+
+class SkippedPage(TypedDict):
+    """A page that the site lists, but that is not cached."""
+
+    url: str
+    reason: str
+
+
+class SiteChecks(TypedDict):
+    """The background checks of one site. With several regions, the worst state is shown."""
+
+    site: str
+    watchers: Annotated[list[int], "The nodes that watch the origin, one in each region"]
+    state: Annotated[
+        CheckState,
+        "`paused` means that the origin is unreachable, fails, or has sent 429 or 503",
+        Gauge(
+            "site_checks_state",
+            "1 for the current state of the background checks",
+            by="state",
+            read=lambda checks: {checks["state"]: 1},
+        ),
+    ]
+    pages: Annotated[
+        int,
+        "Known pages: those that the site lists, and those that several clients have requested",
+        Gauge("site_checks_pages"),
+    ]
+    cached: Annotated[
+        int, "Known pages that were cached at their last check", Gauge("site_checks_cached_pages")
+    ]
+    due: Annotated[int, "Pages that wait for a check", Gauge("site_checks_due")]
+    skipped: Annotated[list[SkippedPage], "Up to 20 listed pages that are not cached"]
+    skipped_count: Annotated[int, "All listed pages that are not cached for a known reason"]
+    probed_at: Annotated[
+        float | None,
+        "Unix time of the last successful probe of the origin",
+        Gauge("site_checks_probed_timestamp_seconds"),
+    ]
+    probe_interval_s: Annotated[float, "Time between probes, unless the node has very many sites"]
+    changes: Annotated[list[SiteChange], "The last 10 changes, newest first"]
+    checks: Annotated[
+        int, "Background requests that the watcher has paid for", Counter("site_checks")
+    ]
+    origin_s: Annotated[float, "Their origin time", Counter("site_checks_origin_seconds")]
+    budget_s: Annotated[
+        float, "Origin time that may still be spent", Gauge("site_checks_budget_seconds")
+    ]
+    sitemap: Annotated[
+        SitemapState,
+        Gauge(
+            "site_sitemap_state",
+            "1 for the current state of the sitemap",
+            by="state",
+            read=lambda checks: {checks["sitemap"]: 1},
+        ),
+    ]
+    sitemap_detail: Annotated[str, "Explanation of the sitemap's state"]
+    sitemap_pages: Annotated[int, "Pages that the sitemap lists"]
+
+
+class SitePageViews(TypedDict):
+    """What people have experienced on one site since the nodes started."""
+
+    site: str
+    views: Annotated[
+        int,
+        "Views of cacheable HTML pages, without bots and unused prefetches; sampled under load",
+        Counter("site_page_views"),
+    ]
+    without_wait: Annotated[
+        int, "Page views that did not wait for the origin", Counter("site_page_views_without_wait")
+    ]
+    outdated: Annotated[
+        float | None,
+        "Estimated page views, also within the TTL, of a copy that had changed at the origin. Only "
+        "sites with background checks or a staleness budget have a value",
+        Counter("site_page_views_outdated"),
+    ]
+    checks: Annotated[SiteChecks | None, "Null without background checks", Nested(SiteChecks)]
+
+
+class NodePageViews(TypedDict):
+    """The page views of one node."""
+
+    sites: Annotated[
+        list[SitePageViews],
+        "Up to 200 sites, those with the most views first",
+        Nested(SitePageViews, by="site", key="site"),
+    ]
+
+
+class PageViewReport(NodePageViews):
+    """The page views of the members that respond."""
+
+    gaps: list[HistoryGap]
+
+
+class SitemapPages(TypedDict):
+    """The pages to fetch for warming a whole site."""
+
+    urls: Annotated[list[str], "The front page, and up to 5,000 pages of the sitemap"]
+    detail: Annotated[str, "The result of reading the sitemap"]
+
+
+class WarmResult(TypedDict):
+    """The result of warming one URL."""
+
+    result: Annotated[
+        Literal["fetched", "fresh", "uncacheable", "failed"], "`fresh`: it was in the cache already"
+    ]
+    reason: Annotated[str, "Why the URL is uncacheable or has failed; otherwise empty"]
+
+
+def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
+    """Combine the checks of two regions. Costs add up, and otherwise the worse value counts."""
+    both = first, second
+    total = min(both, key=lambda each: each["cached"]).copy()
+    worse = max(both, key=lambda each: get_args(SitemapState).index(each["sitemap"]))
+    total["sitemap"] = worse["sitemap"]
+    total["sitemap_detail"] = worse["sitemap_detail"]
+    total["state"] = second["state"] if first["state"] == "running" else first["state"]
+    total["probed_at"] = min(first["probed_at"] or 0, second["probed_at"] or 0) or None
+    total["changes"] = max(first["changes"], second["changes"], key=len)
+    total["watchers"] = first["watchers"] + second["watchers"]
+    for count in ("due", "checks"):
+        total[count] = first[count] + second[count]
+    for duration in ("origin_s", "budget_s"):
+        total[duration] = first[duration] + second[duration]
+    return total
+
+
+def sum_by_site(rows: Iterable[SitePageViews]) -> list[SitePageViews]:
+    """Add up the rows of each site, and return the `REPORTED_SITES_MAX` most viewed sites."""
+    sites: dict[str, SitePageViews] = {}
+    for row in rows:
+        if (total := sites.get(row["site"])) is None:
+            sites[row["site"]] = row.copy()
+            continue
+        total["views"] += row["views"]
+        total["without_wait"] += row["without_wait"]
+        if row["outdated"] is not None:
+            total["outdated"] = round((total["outdated"] or 0) + row["outdated"], 2)
+        if (checks := row["checks"]) is not None:
+            total["checks"] = add_checks(total["checks"], checks) if total["checks"] else checks
+    return sorted(sites.values(), key=lambda row: -row["views"])[:REPORTED_SITES_MAX]

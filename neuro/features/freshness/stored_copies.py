@@ -1,0 +1,120 @@
+"""Reads and changes the cached copies of a page, in all of its variants."""
+
+from __future__ import annotations
+
+import contextlib
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, NamedTuple
+from zlib import crc32
+
+from neuro.engine.cache import EntryMalformed, EntryMeta
+from neuro.engine.cache.change_rates import DATA, PAGE, classify, read_content_type
+from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
+from neuro.engine.cache.key import primary_of, variant_key, with_implicit_vary
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from neuro.native import Object, Slab
+
+_TEXT_TYPES: Final = (b"json", b"xml", b"text/")
+_ORIGIN_TTLS: Final = ("s-maxage", "max-age", "expires")
+_RULE_HEADER: Final = "neurocache-control"
+"""The source of a rule's TTL. Mirrors zig/src/http/caching/cache_control.zig."""
+
+
+class Copy(NamedTuple):
+    """A cached page, feed or other text document that has a TTL and has not been purged."""
+
+    key: bytes
+    """The primary key."""
+    born_s: int
+    ttl_s: int
+    kind: int
+    meta: EntryMeta
+
+    @property
+    def has_origin_ttl(self) -> bool:
+        """Whether the origin has set the TTL, rather than a rule."""
+        source = self.meta.freshness_source
+        return source.startswith(_ORIGIN_TTLS) and _RULE_HEADER not in source
+
+
+def read_copy(slab: Slab, handle: int) -> Copy | None:
+    """Describe a cached response, or return None if it is not a `Copy`."""
+    if not handle or (pinned := slab.pin(handle)) is None:
+        return None
+    try:
+        return _describe(pinned)
+    finally:
+        pinned.release()
+
+
+def find_copy(slab: Slab, key: bytes) -> Copy | None:
+    """Like `read_copy`, for the response at a primary or variant key."""
+    with _acquire(slab, key) as pinned:
+        return None if pinned is None else _describe(pinned)
+
+
+def hash_tags(tags: Iterable[bytes]) -> list[bytes]:
+    """Return 4 bytes for each cache tag. A collision only causes a lookup."""
+    return [crc32(tag).to_bytes(4) for tag in tags]
+
+
+def remove_other_variants(slab: Slab, handle: int) -> None:
+    """Remove all responses for the URL of a cached response, except that one."""
+    if not handle or (kept := slab.pin(handle)) is None:
+        return
+    kept_key = kept.key
+    kept.release()
+    primary = primary_of(kept_key)
+    for key in [with_implicit_vary(primary), *_list_variants(slab, primary)]:
+        with _acquire(slab, key) as pinned:
+            is_present = pinned is not None
+        if is_present and key != kept_key:  # Deleting an absent key would write to the journal.
+            slab.delete(key)
+
+
+def expire_copies(slab: Slab, primary: bytes, now_s: int) -> None:
+    """End the TTL of a page's variants. Unlike after a soft purge, they may be served stale."""
+    for key in [primary, *_list_variants(slab, primary)]:
+        with _acquire(slab, key) as pinned:
+            if pinned is not None and pinned.expires > now_s and _describe(pinned) is not None:
+                pinned.refresh(min(pinned.born, now_s - 1), now_s, 0, pinned.stale_if_error_s)
+
+
+def _describe(pinned: Object) -> Copy | None:
+    if pinned.status != HTTPStatus.OK or pinned.flags & (NO_DIRECT_HIT | SOFT_PURGED | VARIANTS):
+        return None
+    content_type = read_content_type(pinned.headers)
+    kind = classify(content_type)
+    is_text = kind == DATA and any(part in content_type for part in _TEXT_TYPES)
+    if pinned.expires <= pinned.born or not (kind == PAGE or is_text):
+        return None
+    try:
+        meta = EntryMeta.from_bytes(pinned.meta)
+    except EntryMalformed:
+        return None
+    return Copy(primary_of(pinned.key), pinned.born, pinned.expires - pinned.born, kind, meta)
+
+
+def _list_variants(slab: Slab, primary: bytes) -> list[bytes]:
+    with _acquire(slab, primary) as pinned:
+        if pinned is None:
+            return []
+        try:
+            meta = EntryMeta.from_bytes(pinned.meta)
+        except EntryMalformed:
+            return []
+    keys = [variant_key(primary, meta.nonce, each) for each in meta.variants]
+    return [key for key in keys if key]
+
+
+@contextlib.contextmanager
+def _acquire(slab: Slab, key: bytes) -> Iterator[Object | None]:
+    pinned = slab.acquire(key, touch=False)
+    try:
+        yield pinned
+    finally:
+        if pinned is not None:
+            pinned.release()

@@ -1,0 +1,293 @@
+"""Decides which sites this node watches, and passes events, purges and decisions to each watcher.
+
+The watcher of a site is chosen by rendezvous hashing of its name, among the nodes that share
+their caches. Each region therefore has one, and the others take over if it fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Final, Protocol
+
+from neuro.engine.background_tasks import BackgroundTasks
+from neuro.engine.cache.change_rates import CachedCopy
+from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind
+from neuro.features.freshness.checker import WAIT_S, Checker
+from neuro.features.freshness.messages import Decision, Hint, Outcome
+from neuro.features.freshness.observer import Observer
+from neuro.features.freshness.relay import Relay
+from neuro.features.freshness.saved_sites import SavedSite, load_sites, save_sites
+from neuro.features.freshness.stored_copies import expire_copies, hash_tags
+from neuro.features.freshness.watcher import SiteWatcher, WatcherParts
+from neuro.util.key_parts import split_key
+from neuro.util.service import Service, cancel_tasks, run_tasks
+from neuro.util.tasks import Changes, finish_in_thread, run_in_slices, wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator, Sequence
+
+    from neuro.edge.background_fetcher import BackgroundFetcher
+    from neuro.edge.parsing.parser import Parser
+    from neuro.edge.service import EdgeService
+    from neuro.edge.sites.site import Site
+    from neuro.engine.cache.change_rates import ChangeRates
+    from neuro.engine.cache.purge_rule import Purge, Selector
+    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.messages import Check, Event, Exchange, ExpiredCopy, Fetched
+    from neuro.features.freshness.page_comparer import PageComparer
+    from neuro.features.freshness.sender import Sender
+
+ASSIGN_S: Final = 1.0
+"""The interval at which a node of a cluster looks for a change of its peers."""
+SAVE_S: Final = 300.0
+
+
+class PurgeListener(Protocol):
+    """A component that follows each purge, when it arrives and when it has taken effect."""
+
+    def on_purge_begun(self, purge: Purge) -> None: ...
+    def on_purge_ended(self, purge: Purge) -> None: ...
+
+
+class Purges(Protocol):
+    """What the watchers need from purging."""
+
+    def add_listener(self, listener: PurgeListener) -> None: ...
+
+    def replace_copies(self, key: bytes, keeper: int) -> None:
+        """Purge a URL on all nodes except the one that has its current copy."""
+
+
+class Watchers(Service):
+    """The watchers on one node."""
+
+    def __init__(
+        self,
+        edge: EdgeService,
+        purges: Purges,
+        *,
+        node: int,
+        fetcher: BackgroundFetcher,
+        parser: Parser,
+        comparer: PageComparer,
+        sender: Sender,
+        rates: ChangeRates,
+    ) -> None:
+        self.sites: dict[str, Site] = {}
+        """All sites with checks, by name."""
+        self.by_site: dict[str, SiteWatcher] = {}
+        self.relay = Relay(edge.peers, self)
+        self.observer = Observer(edge, node, self.sites, self.relay.report)
+        self._edge = edge
+        self._node = node
+        self._purges = purges
+        self._comparer = comparer
+        self._checker = Checker(edge, fetcher, node)
+        self._parts = WatcherParts(
+            edge, fetcher, parser, sender, self.relay, rates, self._record_result
+        )
+        self._nodes: dict[str, int | None] = {}  # The watcher of each site; None is this node.
+        self._saved = load_sites(edge.data_dir) if edge.data_dir else {}
+        self._changes = Changes()
+        self._tasks = BackgroundTasks()
+        self._purged: list[Selector] = []
+        self.request_count = 0
+        """The checks that this node has executed."""
+        purges.add_listener(self)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with self.relay, self._tasks, run_tasks(self._follow_peers, self._save_periodically):
+            yield
+        tasks = [task for title in [*self.by_site] for task in self._stop(title)]
+        await cancel_tasks(*tasks)
+        await self.save()
+
+    # ------------------------------------------------------------ assignment
+
+    def set_sites(self, sites: Sequence[Site]) -> None:
+        """Follow the configuration."""
+        self.sites.clear()
+        self.sites.update({site.rules.title: site for site in sites if site.has_checks})
+        self.observer.index_sites()
+        for title, watcher in [*self.by_site.items()]:
+            if watcher.site is not self.sites.get(title):
+                self._stop(title)
+        self._saved = {title: each for title, each in self._saved.items() if title in self.sites}
+        self._nodes = {title: node for title, node in self._nodes.items() if title in self.sites}
+        self._changes.notify()
+
+    def find_watcher(self, title: str) -> int | None:
+        """Return the peer that watches a site, or None if this node does."""
+        return self._nodes.get(title)
+
+    async def _follow_peers(self) -> None:
+        edge, peers = self._edge, self._edge.peers
+        await edge.is_serving.wait()
+        if peers is not None:
+            await wait_until(lambda: peers.is_alone() or peers.list_members(), WAIT_S)
+        store = edge.store
+        has_old_copies = (
+            store.restore_status().is_scanning or store.slab.eviction()["object_count"] > 0
+        )
+        assigned_for = None
+        while True:
+            view = (self._changes.count, None if peers is None else peers.routes_version)
+            if view != assigned_for:
+                assigned_for = view
+                await run_in_slices(self._assign(may_have_lost_hints=has_old_copies))
+                has_old_copies = False
+            else:
+                is_alone = peers is None or not self.sites
+                await self._changes.sleep(SAVE_S if is_alone else ASSIGN_S)
+
+    def _assign(self, *, may_have_lost_hints: bool) -> Iterator[None]:
+        for title in [*self.sites]:
+            if (site := self.sites.get(title)) is None:
+                continue
+            node = self._nodes[title] = self._choose_watcher(site)
+            if node is None and title not in self.by_site:
+                saved = self._saved.pop(title, SavedSite())
+                self.by_site[title] = SiteWatcher(site, self._parts, saved)
+            elif node is not None and (title in self.by_site or may_have_lost_hints):
+                # After a start or a partition, the watcher has missed this node's hints.
+                self._stop(title)
+                self.relay.report(title, Hint())
+            yield
+
+    def _choose_watcher(self, site: Site) -> int | None:
+        if (peers := self._edge.peers) is None:
+            return None
+        is_cluster_wide = site.rules.config.peer_scope == "cluster"
+        origins = [site.origins.own.settings]
+        return peers.find_owner(site.rules.title.encode(), origins, is_cluster_wide=is_cluster_wide)
+
+    def _stop(self, title: str) -> list[asyncio.Task[None]]:
+        if (watcher := self.by_site.pop(title, None)) is None:
+            return []
+        self._saved[title] = watcher.export()
+        return watcher.close()
+
+    # -------------------------------------------------------------- messages
+
+    def apply(self, title: str, event: Event) -> None:
+        """Pass an event to a watcher on this node."""
+        if (watcher := self.by_site.get(title)) is not None:
+            watcher.apply(event)
+
+    def decide_as_watcher(self, title: str, copy: ExpiredCopy) -> Decision:
+        """Return how to respond to a client with an expired page of a site that is watched here."""
+        if (watcher := self.by_site.get(title)) is None:
+            return Decision.BUDGET
+        decision = watcher.plan.decide(copy, monotonic())
+        watcher.plan.record_decision(copy.key, decision, monotonic())
+        if decision == Decision.SERVE_OUTDATED:
+            watcher.wake()
+        return decision
+
+    def predict_decision(self, title: str, copy: ExpiredCopy) -> Decision:
+        """Like `decide_as_watcher`, but without a client. Another node would probably serve it."""
+        if (watcher := self.by_site.get(title)) is None:
+            return Decision.SERVE
+        return watcher.plan.decide(copy, monotonic())
+
+    def expire(self, keys: Sequence[bytes]) -> None:
+        """End the TTL of this node's copies of some pages."""
+        for key in keys:
+            expire_copies(self._edge.store.slab, key, self._edge.clock.wall_s())
+
+    async def check(self, check: Check) -> tuple[Fetched, Exchange]:
+        """Execute a check on this node."""
+        fetched, exchange = await self._checker.check(check)
+        if exchange.duration_s:
+            self.request_count += 1
+        return fetched, exchange
+
+    def record_fetch(self, fetched: FetchedObject) -> None:
+        """Learn from any fetch of this node."""
+        self._checker.record_fetch(fetched)
+        self.observer.record_fetch(fetched)
+
+    def _record_result(self, fetched: Fetched, must_replace: bool) -> None:
+        if must_replace:
+            self._purges.replace_copies(fetched.key, fetched.node)
+        is_compared = fetched.outcome in (Outcome.CHANGED, Outcome.UNCHANGED)
+        if is_compared and fetched.node != self._node:  # This node's fetches are counted already.
+            born_s = fetched.previous_born_s
+            previous = CachedCopy.from_key(
+                fetched.key, fetched.kind, born_s, born_s + fetched.ttl_s
+            )
+            is_changed = fetched.outcome == Outcome.CHANGED
+            self._parts.rates.record(previous, fetched.born_s, is_changed=is_changed)
+
+    # ---------------------------------------------------------------- purges
+
+    def on_purge_begun(self, purge: Purge) -> None:
+        """Keep the renderings before and after a purge from being compared as a pair."""
+        if purge.actor != INVALIDATION_ACTOR:
+            self._comparer.record_purge()
+
+    def on_purge_ended(self, purge: Purge) -> None:
+        """Fetch the pages again that a purge has matched, unless any client can cause it."""
+        if purge.actor == INVALIDATION_ACTOR or not self.by_site:
+            return
+        for selector in purge.selectors:
+            if selector.kind is SelectorKind.URL:
+                self._record_purged_url(selector)
+                continue
+            if not self._purged:
+                self._tasks.spawn(run_in_slices(self._match_purges()))
+            self._purged.append(selector)
+
+    def _record_purged_url(self, selector: Selector) -> None:
+        title = self._edge.sites.find_title(split_key(selector.text).authority)
+        if (watcher := self.by_site.get(title)) is not None:
+            for page in filter(None, map(watcher.plan.pages.by_key.get, selector.urls())):
+                watcher.plan.record_missing(page, monotonic())
+            watcher.wake()
+
+    def _match_purges(self) -> Iterator[None]:
+        """Find the pages that the purges by prefix and by tag have matched, in steps."""
+        while selectors := self._purged[:]:
+            prefixes = tuple({prefix for each in selectors for prefix in each.prefixes()})
+            tags = set(hash_tags(each.text for each in selectors if each.kind is SelectorKind.TAG))
+            for watcher in [*self.by_site.values()]:
+                for page in [*watcher.plan.pages.by_key.values()]:
+                    has_tag = page.tags and any(tag in page.tags for tag in tags)
+                    if has_tag or page.key.startswith(prefixes):
+                        watcher.plan.record_missing(page, monotonic())
+                        watcher.wake()
+                    yield
+            del self._purged[: len(selectors)]
+
+    # ---------------------------------------------------------------- saving
+
+    async def forget(self, prefixes: tuple[bytes, ...]) -> None:
+        """Erase what clients' requests have shown about some URLs, also on the disk."""
+        for watcher in self.by_site.values():
+            watcher.plan.pages.forget(prefixes)
+        for title, saved in self._saved.items():
+            kept = {key: each for key, each in saved.demand.items() if not key.startswith(prefixes)}
+            self._saved[title] = saved._replace(demand=kept)
+        await self.save()
+
+    async def _save_periodically(self) -> None:
+        while True:
+            await asyncio.sleep(SAVE_S)
+            if self.by_site:
+                await self.save()
+
+    async def save(self) -> None:
+        """Write what should survive a restart."""
+        if (directory := self._edge.data_dir) is None or not (self._saved or self.by_site):
+            return
+        sites = dict(self._saved)
+
+        def export() -> Iterator[None]:
+            for title, watcher in [*self.by_site.items()]:
+                sites[title] = watcher.export()
+                yield
+
+        await run_in_slices(export())
+        await finish_in_thread(partial(save_sites, directory, sites))
