@@ -1,4 +1,4 @@
-"""Background requests, such as checks and prefetches, which the engine fetches like a client's miss.
+"""Background requests, such as checks and prefetches, which the engine fetches like a miss.
 
 This module turns a cache key back into a request. It skips variants that depend on a client's
 identity, sensitive URLs, URLs that the site's rules bypass or deny to anonymous clients, URLs that

@@ -24,7 +24,7 @@ PAGE, CODE, MEDIA, DATA = range(len(KINDS))
 PAGE_AGE_S_MAX: Final = 10 * 3_600
 """Age from which a page is not served stale. WordPress form tokens can expire after 12 hours."""
 RECORDS_MAX: Final = 32_768
-"""Objects with counts, per node (about 2 MB). Their kinds and patterns have a table of this size."""
+"""Objects with counts, per node (about 2 MB). Kinds and patterns have a table of this size too."""
 PRIOR_CHANGES: Final = 0.003
 """Changes per TTL of a kind without revalidations: about one a day if the TTL is 5 minutes."""
 PRIOR_WEIGHT: Final = 0.5

@@ -154,7 +154,7 @@ class SitePlan:
         if not is_site_wide:
             keys += listing.modified
         self._record_evidence("sitemap", keys[0] if keys else b"", now_s, is_site_wide=is_site_wide)
-        named = []
+        named: list[Page] = []
         for key in map(self.pages.follow_redirect, keys):
             is_new = self.pages.is_listed(key) and len(named) < UNCHANGED_MAX
             if (is_new or key in self.pages.by_key) and (page := self.pages.open(key, now_s)):

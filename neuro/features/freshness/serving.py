@@ -1,7 +1,7 @@
 """Answers the engine's query whether an expired object may be served, by rule 5 of the package.
 
 The site's watcher decides about pages, which in a cluster takes one round trip within the region.
-The staleness budget decides about everything else. Without a reply, the client waits for the origin.
+The staleness budget decides about everything else. Without a reply, the client waits.
 """
 
 from __future__ import annotations
