@@ -27,7 +27,7 @@ from bench.comparison.site import HOST, pick_page
 from bench.cpu_time import read_process_tree
 from bench.results import print_progress
 from bench.servers import count_origin, read_text
-from neuro.features.learning.checks.origin_budget import OriginBudget
+from neuro.features.freshness.budget import OriginBudget
 from neuro.util.linux_process import TEMPLATE_NAME, WORKER_NAME
 
 if TYPE_CHECKING:
@@ -174,9 +174,12 @@ class Editor:
         """Request the sitemap's pages one at a time, within the budget of a node's checks."""
         budget, slugs = OriginBudget(_ORIGIN_SHARE, time.monotonic()), sorted(self._site.slugs)
         for client, slug in zip(self._repeat(0), itertools.cycle(slugs)):
-            while not budget.may_send(began_s := time.monotonic()):
+            budget.refill(time.monotonic())
+            while budget.fill <= 0:
                 if self.stopped.wait(1):
                     return
+                budget.refill(time.monotonic())
+            began_s = time.monotonic()
             client.fetch("GET", f"/{slug}/")
             budget.charge(time.monotonic() - began_s)
 

@@ -9,7 +9,7 @@ from bench.simulation.log_clients import LogClients, looks_like_html
 from bench.simulation.prediction_annotated_trace import HORIZONS_S, Access, annotate
 from bench.simulation.scenario_simulation import Conditions, Scenario
 from bench.simulation.simulated_checks import Edit
-from neuro.features.learning.stale.change_history import PAGE
+from neuro.engine.cache.change_rates import PAGE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -10,10 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
 from neuro import native
-from neuro.features.learning.gpt.inference import OnnxModel
-from neuro.features.learning.gpt.model_file import read_pretrained
-from neuro.features.learning.sessions.object_reader import is_page
-from neuro.features.learning.stale.change_history import (
+from neuro.engine.cache.change_rates import (
     CODE,
     DATA,
     MEDIA,
@@ -21,6 +18,9 @@ from neuro.features.learning.stale.change_history import (
     CachedCopy,
     url_pattern,
 )
+from neuro.features.learning.gpt.inference import OnnxModel
+from neuro.features.learning.gpt.model_file import read_pretrained
+from neuro.features.learning.sessions.object_reader import is_page
 from neuro.util.ml_runtime_loader import MlUnavailable
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class TraceObject(NamedTuple):
     url: str
     size_bytes: int
     kind: int
-    """Index into `neuro.features.learning.stale.change_history.KINDS`."""
+    """Index into `neuro.engine.cache.change_rates.KINDS`."""
 
     def to_cached_copy(self, number: int, now_s: float, ttl_s: float) -> CachedCopy:
         """Describe a copy that is stored now. `number` is the object's index."""

@@ -121,7 +121,7 @@ class Simulation:
             limits = PrefetchParameters.from_policy(
                 PolicyConfig(origin_cost=conditions.origin_cost)
             )
-            cache.prefetch_budget.configure(replace(limits, disabled=self._disabled))
+            cache.admission.configure(replace(limits, disabled=self._disabled))
             cache.budget.set_limit(conditions.one_in if self._features.stale else 0)
         before = replace(cache.counters)
         waited = sum(self._run_interval() for _ in range(INTERVALS))
@@ -129,7 +129,7 @@ class Simulation:
         passed_s = requests[self._at - 1].at_s - requests[max(0, self._at - WINDOW - 1)].at_s
         fetches = cache.counters.fetches - before.fetches
         outdated = cache.counters.outdated - before.outdated
-        work = cache.prefetch_budget.floor * fetches
+        work = cache.admission.floor * fetches
         cost = (waited + work + outdated / cache.budget.risk_max) / WINDOW
         return Window(
             max(_WINDOW_S_MIN, passed_s),

@@ -1,7 +1,7 @@
 """Discrete-event simulation of a cache with expiry, stale serving and prefetching.
 
-It uses the production prefetch budget, refresh-ahead and staleness budget, and knows when each
-object really changes. Capacity is unlimited, so the effects of eviction are not modeled.
+It uses the production budget of origin time, admission, refresh-ahead and staleness budget, and
+knows when each object really changes. Capacity is unlimited, so eviction is not modeled.
 """
 
 from __future__ import annotations
@@ -13,19 +13,20 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
-from neuro.features.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
+from neuro.engine.cache.change_rates import PAGE, ChangeRates
+from neuro.features.freshness.budget import OriginBudget
+from neuro.features.learning.actions.admission import Admission, MovingMean, Outcomes
 from neuro.features.learning.actions.expiry import ExpiryPolicy
 from neuro.features.learning.actions.request_history import ObjectState
 from neuro.features.learning.stale.budget import StalenessBudget, StalenessState
-from neuro.features.learning.stale.change_history import PAGE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bench.simulation.prediction_annotated_trace import Request, TraceObject
-    from neuro.features.learning.actions.prefetch_budget import PrefetchRecord
+    from neuro.engine.cache.change_rates import CachedCopy
+    from neuro.features.learning.actions.admission import PrefetchRecord
     from neuro.features.learning.actions.expiry import DueRefresh
-    from neuro.features.learning.stale.change_history import CachedCopy
 
 Changes = tuple[float, ...] | None
 """Sorted times at which an object changes, or None if it changes on every request."""
@@ -33,7 +34,6 @@ PREFETCH_DELAY_S: Final = 0.5
 """Delay between a request and the start of the prefetches that it triggers."""
 TICK_REQUESTS: Final = 10
 """Requests per budget update, which models the node's bulk counting."""
-_CHANGED_WEIGHT: Final = 0.02
 
 
 @dataclass(slots=True)
@@ -77,6 +77,8 @@ class Fetch:
     waited: int = 0
     due: DueRefresh | None = None
     record: PrefetchRecord | None = None
+    is_check: bool = False
+    """Whether the plan of a site with checks has sent it, and charges it."""
 
 
 class SimulatedCache:
@@ -90,18 +92,21 @@ class SimulatedCache:
     ) -> None:
         self.counters = CacheCounters()
         self.origin = SimulatedOrigin()
-        self.prefetch_budget = PrefetchBudget()
-        self.staleness = StalenessState()
+        self.rates = ChangeRates()
+        self.origin_budget = OriginBudget(0, 0)
+        """Pays for the prefetches. A site with checks replaces it with that of its queue."""
+        self.admission = Admission(lambda _: self.origin_budget)
+        self.staleness = StalenessState(self.rates)
         self.budget = StalenessBudget(self.staleness)
-        self.refresh_ahead = ExpiryPolicy(self, self.prefetch_budget, is_covered=self._is_covered)
+        self.refresh_ahead = ExpiryPolicy(self, self.admission, is_covered=self._is_covered)
         self.predicted = Outcomes()
         self._objects, self._lifetimes_s, self._changes = objects, lifetimes_s, changes
         self._stored: dict[int, Stored] = {}
         self._handles: dict[int, Stored] = {}
         self._fetches: dict[int, Fetch] = {}
         self._completions: list[tuple[float, int]] = []
-        self._changed_share = 0.25
-        self._sent_bytes = self._misses = self._handle_count = 0
+        self._changed_share = MovingMean(1.0)
+        self._sent_bytes = self._handle_count = 0
         self._wake_s = inf
 
     def handle_request(self, request: Request) -> None:
@@ -109,7 +114,7 @@ class SimulatedCache:
         now_s, number, candidates = request.at_s, request.object_index, request.candidates
         self._catch_up(now_s)
         stored, size_bytes = self._stored.get(number), self._objects[number].size_bytes
-        fetches, has_waited = self.counters.fetches, False
+        has_waited = False
         if stored is not None and (
             self._is_fresh(stored, now_s)
             or (self._may_use_budget(request) and self._serve_stale(stored, now_s))
@@ -127,11 +132,10 @@ class SimulatedCache:
         self.counters.requests += 1
         self.counters.waits += has_waited
         self.counters.sent_bytes += size_bytes
-        self._misses += self.counters.fetches > fetches
         if self.counters.requests % TICK_REQUESTS == 0:
             self._tick(now_s)
         if candidates and not self.origin.is_busy:
-            probability_min = self.prefetch_budget.compute_probability_min(is_for_peers=False)
+            probability_min = self.admission.probability_min
             for offered, probability in candidates:
                 if probability < probability_min:
                     break
@@ -204,15 +208,15 @@ class SimulatedCache:
         return (self.origin.latency_s if is_page else BASELINE_LATENCY_S) * self.origin.factor
 
     def _estimate_transfer_bytes(self, number: int) -> int:
-        return int(self._objects[number].size_bytes * self._changed_share)
+        return int(self._objects[number].size_bytes * self._changed_share.value)
 
     def _tick(self, now_s: float) -> None:
         """Refill the budgets."""
         self.budget.record_requests(TICK_REQUESTS, now_s)
-        self.prefetch_budget.record_requests(
-            TICK_REQUESTS, self.counters.sent_bytes - self._sent_bytes, self._misses, now_s
-        )
-        self._sent_bytes, self._misses = self.counters.sent_bytes, 0
+        self.origin_budget.refill(now_s)
+        sent_bytes = self.counters.sent_bytes - self._sent_bytes
+        self.admission.mean_bytes.add(sent_bytes / TICK_REQUESTS, TICK_REQUESTS)
+        self._sent_bytes = self.counters.sent_bytes
 
     def _count(self, stored: Stored, now_s: float, count: int = 1) -> None:
         stored.hits += count
@@ -252,15 +256,10 @@ class SimulatedCache:
             stored is None
             or (not self._is_fresh(stored, now_s) and not self._may_serve_stale(stored, now_s))
         )
-        if is_needed and self.prefetch_budget.meets_threshold(
-            probability, item.size_bytes, "prefetch", is_page=item.kind == PAGE
-        ):
-            size_bytes = round(item.size_bytes * (1 if stored is None else self._changed_share))
-            record = self.prefetch_budget.try_charge(
-                probability, size_bytes, 0, "prefetch", is_page=item.kind == PAGE
-            )
-            if record is not None:
-                self._fetch(Fetch(number, record=record), now_s + PREFETCH_DELAY_S)
+        key = b"%d" % number
+        is_worthwhile = is_needed and self.admission.meets_price(key, probability, item.size_bytes)
+        if is_worthwhile and (record := self.admission.try_charge(key, probability)) is not None:
+            self._fetch(Fetch(number, record=record), now_s + PREFETCH_DELAY_S)
 
     def _fetch(self, fetch: Fetch, now_s: float) -> Fetch:
         self.counters.fetches += 1
@@ -284,9 +283,19 @@ class SimulatedCache:
             else:
                 self._wake(next_s)
 
+    def _account(self, fetch: Fetch) -> None:
+        """Charge a prefetch to the budget of origin time, or add the income of a client's fetch."""
+        latency_s = self._get_latency_s(fetch.number)
+        record = fetch.record if fetch.due is None else fetch.due.record
+        if record is not None:
+            record.payment.record_duration(latency_s)
+        elif not fetch.is_check:
+            self.origin_budget.record_client_time(latency_s)
+
     def _complete(self, fetch: Fetch, now_s: float) -> bool:
         """Store a response, and return whether it is new or has changed."""
         number, item = fetch.number, self._objects[fetch.number]
+        self._account(fetch)
         is_changed = True
         if (old := self._stored.get(number)) is not None:
             is_changed = self._has_changed(old, now_s)
@@ -297,6 +306,7 @@ class SimulatedCache:
                 served_stale=fetch.served_stale,
                 waited=min(1, fetch.waited),
             )
+            self.rates.record(old.cached, now_s, is_changed=is_changed)
             if not old.is_tracked:
                 del self._handles[old.handle]
         self._handle_count += 1
@@ -305,8 +315,8 @@ class SimulatedCache:
         self._handles[stored.handle] = stored
         size_bytes = item.size_bytes * is_changed
         if fetch.due is not None:
-            self._changed_share += (is_changed - self._changed_share) * _CHANGED_WEIGHT
-            record = fetch.due.tracked.record
+            self._changed_share.add(1 if is_changed else 0)
+            record = fetch.due.record
             self.refresh_ahead.outcomes.record_response(record, size_bytes, was_waited_for=False)
             self.refresh_ahead.track(stored.handle, now_s)
         elif fetch.record is not None:

@@ -6,10 +6,9 @@ times.
 
 from __future__ import annotations
 
-from neuro.features.learning.actions.prefetch_queue import SLOWER_BY_S, SLOWER_THAN
-
 BASELINE_LATENCY_S = 0.1
 """Latency of the unloaded origin."""
+_BUSY_FACTOR = 2.5
 _LOAD_MAX = 0.95
 
 
@@ -24,8 +23,8 @@ class SimulatedOrigin:
 
     @property
     def is_busy(self) -> bool:
-        """Whether latency is so high that a node would stop sending background requests."""
-        return BASELINE_LATENCY_S * self.factor > SLOWER_THAN * BASELINE_LATENCY_S + SLOWER_BY_S
+        """Whether latency is so high that overload protection would shed background requests."""
+        return self.factor > _BUSY_FACTOR
 
     def set_load(self, load: float) -> None:
         """Set the utilization, 0 to 1."""

@@ -106,11 +106,11 @@ class BackgroundFetcher:
         """Whether a client would wait for the origin, and the response is likely cacheable."""
         return not self.find_covered_s(key, headers)
 
-    def find_covered_s(self, key: bytes, headers: Headers) -> float:
+    def find_covered_s(self, key: bytes, headers: Headers, *, is_listed: bool = False) -> float:
         """Return the Unix time until which a prefetch would avoid no wait, or 0 if it would now."""
         request = make_anonymous_request(key)
         now_s = self._clock.wall_ms() / 1_000
-        site = self._prepare_request(request)
+        site = self._prepare_request(request, is_listed=is_listed)
         if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
             return now_s + UNFETCHABLE_S
         if (found := peek(self._engine, request, headers)) is None:
@@ -139,9 +139,11 @@ class BackgroundFetcher:
             return None
         return peek(self._engine, request, headers)
 
-    def fetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
+    def fetch(
+        self, key: bytes, headers: Headers = BROWSER_HEADERS, *, is_listed: bool = False
+    ) -> Future[FetchResult] | None:
         """Start prefetching a missing or stale object. Returns None if that is not allowed."""
-        return self._start("prefetch", key, headers)
+        return self._start("prefetch", key, headers, is_listed=is_listed)
 
     def revalidate(self, key: bytes) -> Future[FetchResult] | None:
         """Start revalidating a cached object. Returns None if that is not allowed."""
@@ -243,16 +245,20 @@ class BackgroundFetcher:
                 pinned.release()
         return chosen
 
-    def _start(self, kind: Kind, key: bytes, headers: Headers) -> Future[FetchResult] | None:
+    def _start(
+        self, kind: Kind, key: bytes, headers: Headers, *, is_listed: bool = False
+    ) -> Future[FetchResult] | None:
         request = make_anonymous_request(primary_of(key))
-        site = self._prepare_request(request, needs_prediction=kind != "peer_copy")
+        site = self._prepare_request(
+            request, needs_prediction=kind != "peer_copy", is_listed=is_listed
+        )
         if site is None or (kind != "refresh_ahead" and _is_image(site, request)):
             return None
         headers = add_user_agent(headers)
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
 
     def _prepare_request(
-        self, request: RequestInfo, *, needs_prediction: bool = True
+        self, request: RequestInfo, *, needs_prediction: bool = True, is_listed: bool = False
     ) -> Site | None:
         """Set a request's scheme, and return its site if anonymous clients may use its cache."""
         sites = self.get_sites()
@@ -261,10 +267,10 @@ class BackgroundFetcher:
             self._public = {}
         site = self._public.get(request.key)
         if site is None:
-            site = self._evaluate(request)
+            site = self._evaluate(request, is_listed=is_listed)
             if site is None:
                 return None
-            if len(request.key) <= PUBLIC_KEY_BYTES_MAX:
+            if len(request.key) <= PUBLIC_KEY_BYTES_MAX and not is_listed:
                 self._public[request.key] = site
         _set_scheme(request, site)
         if needs_prediction and not site.rules.config.prediction:

@@ -45,7 +45,6 @@ BETWEEN_BYTES_MS = 30_000
 _ORIGIN_DEFAULTS = OriginConfig()
 
 
-_BUDGET_PERCENT_MAX: Final = 50
 MODELS_DIRECTORY_NAME: Final = "models"
 """The directory of `PredictionSettings.models` within the data directory."""
 
@@ -312,30 +311,34 @@ class EdgeLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class BackgroundLimits:
+    """A node's limits on all checks, prefetches and warming. A reload can change them."""
+
+    requests_per_s_max: int = 6_400
+    bytes_per_min_max: int = 1 << 30
+
+    @classmethod
+    def from_policy(cls, policy: PolicyConfig) -> BackgroundLimits:
+        """Read the limits from `[policy]`."""
+        limits = cls()
+        if policy.prefetch_requests_max is not None:
+            limits = replace(limits, requests_per_s_max=policy.prefetch_requests_max)
+        if policy.prefetch_bytes_max is not None:
+            limits = replace(limits, bytes_per_min_max=policy.prefetch_bytes_max)
+        return limits
+
+
+@dataclass(frozen=True, slots=True)
 class PrefetchParameters:
-    """Limits on prefetch and refresh-ahead. A reload can change them."""
+    """The price of prefetch and refresh-ahead. A reload can change it."""
 
     origin_cost: float = 0.25  # Cost of one origin request, relative to one client wait.
-    extra_requests: float = 0.10  # This and `wasted_bytes` are fractions of client traffic.
-    wasted_bytes: float = 0.15
-    requests_per_s_max: float | None = None  # With None, the limit follows the client requests.
-    bytes_per_min_max: float = 1 << 30
     disabled: tuple[str, ...] = ()  # `refresh` or `prefetch`, to measure the other one alone.
 
     @classmethod
     def from_policy(cls, policy: PolicyConfig) -> PrefetchParameters:
-        """Derive the limits from `[policy]`. The budgets are inversely proportional to the cost."""
-        cost, normal = (
-            ORIGIN_COST_PRESETS.get(policy.origin_cost) or float(policy.origin_cost),
-            cls(),
-        )
-        extra, wasted = (
-            min(_BUDGET_PERCENT_MAX, int(100 * share * normal.origin_cost / cost + 0.5)) / 100
-            for share in (normal.extra_requests, normal.wasted_bytes)
-        )
-        if (bytes_max := policy.prefetch_bytes_max) is None:
-            bytes_max = int(normal.bytes_per_min_max)
-        return cls(cost, extra, wasted, policy.prefetch_requests_max, bytes_max)
+        """Read the cost from `[policy]`."""
+        return cls(ORIGIN_COST_PRESETS.get(policy.origin_cost) or float(policy.origin_cost))
 
 
 @dataclass(frozen=True, slots=True)
@@ -356,6 +359,7 @@ class EdgeSettings:
 
     listen: ListenSettings = _STANDALONE_LISTENER
     sites: tuple[SiteSettings, ...] = ()
+    background_limits: BackgroundLimits = field(default_factory=BackgroundLimits)
     lacks_revision: bool = False  # Whether `sites` is a placeholder that responds with 503.
     object_api: ObjectApiSettings = field(default_factory=ObjectApiSettings)
     limits: EdgeLimits = field(default_factory=EdgeLimits)

@@ -34,6 +34,7 @@ from neuro.engine.settings import (
     CONNECT_MS,
     FIRST_BYTE_MS,
     MODELS_DIRECTORY_NAME,
+    BackgroundLimits,
     EdgeSettings,
     ListenSettings,
     ObjectApiSettings,
@@ -138,6 +139,7 @@ def make_edge_settings(
     tokens = tokens or NodeTokens()
     edge, directories = config.edge, collect_directories(config)
     return EdgeSettings(
+        background_limits=BackgroundLimits.from_policy(config.policy),
         lacks_revision=config.lacks_revision,
         listen=_make_listen_settings(config),
         sites=_make_sites(config, known, cas or {}, directories),

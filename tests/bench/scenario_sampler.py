@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from bench.simulation.prediction_annotated_trace import HORIZONS_S, Request, Traffic
 from bench.simulation.scenario_simulation import OFF, WINDOW, Conditions, Scenario
 from neuro.config.sections.policy import ORIGIN_COST_PRESETS
-from neuro.features.learning.stale.change_history import CODE, PAGE
+from neuro.engine.cache.change_rates import CODE, PAGE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -80,17 +80,17 @@ class PolicyConfig:
     )
     prefetch_requests_max: int | None = option(
         INTEGER,
-        "Maximum number of background requests (prefetch and refresh-ahead) per second, "
+        "Maximum number of background requests (checks, prefetches and warming) per second, "
         "regardless of their expected benefit",
         reason="the budgets are the usual limit",
-        default_text="1/4 of the client requests, from 100 to 6,400",
+        default_text="6,400",
         minimum=0,
         maximum=100_000,
         is_public=True,
     )
     prefetch_bytes_max: int | None = option(
         SIZE,
-        "Maximum body bytes per minute for background requests (prefetch and refresh-ahead)",
+        "Maximum body bytes per minute for background requests (checks, prefetches and warming)",
         reason="roughly 1/10 of a gigabit link",
         default_text="`1GiB`",
         minimum=0,

@@ -12,9 +12,12 @@ from neuro.edge.feature import Feature
 from neuro.edge.parsing.parser import Parser
 from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
 from neuro.engine.fetch_report import Finding
+from neuro.engine.learned_values import LearnedValues
+from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.fetch_results import US_PER_S, FetchResults
 from neuro.features.freshness.page_comparer import PageComparer
 from neuro.features.freshness.page_views import PageViewCounter
+from neuro.features.freshness.queue import Reason
 from neuro.features.freshness.sender import Sender
 from neuro.features.freshness.serving import StaleServer
 from neuro.features.freshness.site_report import describe_site
@@ -22,10 +25,19 @@ from neuro.features.freshness.status import NodePageViews, sum_by_site
 from neuro.features.freshness.watchers import Watchers
 from neuro.telemetry.alerts import make_alerts
 from neuro.telemetry.site_metrics import SITES_MAX
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterator,
+        Container,
+        Iterator,
+        Mapping,
+        Sequence,
+    )
 
+    from neuro.config import Config
     from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
@@ -37,6 +49,7 @@ if TYPE_CHECKING:
     from neuro.features.freshness.watchers import Purges
     from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
+    from neuro.util.service import Commit
 
 PAGE_VIEWS_PATH: Final = b"/page-views"
 
@@ -53,9 +66,11 @@ class FreshnessFeature(Feature):
         self._edge = edge
         self._node = node
         self._budget: StalenessBudget | None = None
+        self._learned = LearnedValues(edge.engine)
+        self._counted_fetches = 0
         self.rates = ChangeRates()
         self.parser = Parser(cpu)
-        self.sender = Sender()
+        self.sender = Sender(edge.get_sites, cpu, edge.settings.background_limits)
         self.fetcher = BackgroundFetcher(
             edge.get_sites,
             edge.fetches.background,
@@ -95,6 +110,9 @@ class FreshnessFeature(Feature):
         async with self.parser, self.comparer, self.sender, self.watchers, self._server:
             yield
 
+    async def prepare(self, config: Config) -> Commit:
+        return lambda: self.sender.set_limits(BackgroundLimits.from_policy(config.policy))
+
     # ------------------------------------------------------------------ sites
 
     def open_site(self, _settings: SiteSettings, site: Site, /) -> Site:
@@ -112,16 +130,31 @@ class FreshnessFeature(Feature):
             self._budget.record_fetch(fetched.key, report)
         if report.is_from_peer:
             return
-        if not report.is_background:
-            client_s = report.weight * report.first_byte_us / US_PER_S
-            self.sender.open_queue(fetched.site).budget.record_client_time(client_s)
+        if not report.is_check:
+            self._record_client_time(fetched)
         if fetched.finding != Finding.UNKNOWN:
             kind = classify(report.content_type)
             previous = CachedCopy.from_key(fetched.key, kind, report.born_s, report.expires_s)
             is_changed = fetched.finding == Finding.CHANGED
             self.rates.record(previous, self._edge.clock.wall_s(), is_changed=is_changed)
 
+    def _record_client_time(self, fetched: FetchedObject) -> None:
+        """Add the income of the misses and revalidations that a report represents.
+
+        It does not tell a prefetch from a revalidation, but the engine counts all but prefetches.
+        """
+        report = fetched.report
+        count = min(report.weight, self._learned.count_demand_fetches() - self._counted_fetches)
+        if count > 0 and (budget := self.sender.open_budget(fetched.key)) is not None:
+            self._counted_fetches += count
+            budget.record_client_time(report.first_byte_us / US_PER_S, count)
+
     # ---------------------------------------------------- for other features
+
+    @property
+    def watches_all_sites(self) -> bool:
+        """Whether every site has checks."""
+        return len(self.watchers.sites) == len(self._edge.sites.titles)
 
     def use_staleness_budget(self, budget: StalenessBudget) -> None:
         """Let a budget decide about the expired objects that the watchers leave to it."""
@@ -134,6 +167,20 @@ class FreshnessFeature(Feature):
     def covers_now(self, key: bytes) -> bool:
         """Whether this expired object would be served now."""
         return self.covers(key, self._edge.clock.wall_s())
+
+    def find_partial_listing(self, key: bytes) -> Container[bytes] | None:
+        """Return the sitemap's keys if this node watches a key's site, and cannot warm them all."""
+        title = self._edge.sites.find_title(split_key(key).authority)
+        watcher = self.watchers.by_site.get(title)
+        if watcher is None:
+            return None
+        plan = watcher.plan
+        is_partial = plan.pages.is_partial or plan.queue.count(Reason.REQUIRED) > 0
+        return plan.pages.entries if is_partial else None
+
+    async def forget_urls(self, prefixes: tuple[bytes, ...]) -> None:
+        """Erase what clients' requests have shown about the keys with these prefixes."""
+        await self.watchers.forget(prefixes)
 
     def list_ignored_regions(self, key: bytes) -> list[str]:
         """Return the regions of a page whose last differences did not count as a change."""

@@ -1,4 +1,8 @@
-"""The pause that protects one origin from all background requests. No I/O and no clock."""
+"""What protects one origin from background requests. This module does no I/O and has no clock.
+
+One pause applies to all of them. Prefetches may run in parallel, but only as many as together take
+`PARALLEL_S` at the origin's recent latency. An origin that slows down therefore gets fewer.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +10,18 @@ from http import HTTPStatus
 from math import inf
 from typing import Final
 
+from neuro.engine.cache.change_rates import RECENT
+
 ERRORS_MAX: Final = 2
 """Consecutive server errors that start a pause. One may concern only its page."""
 PAUSE_S_MIN: Final = 10.0
 PAUSE_S_MAX: Final = 300.0
 """A pause doubles within this range while the first request after it fails too."""
 RETRY_AFTER_S_MAX: Final = 3_600
-_BUSY: Final = (0, HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
+PARALLEL_S: Final = 2.0
+PARALLEL_MAX: Final = 48
+"""Leaves most of a site's background requests to the revalidations that clients cause."""
+BUSY_STATUSES: Final = (0, HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 class OriginLoad:
@@ -25,10 +34,20 @@ class OriginLoad:
         self._failed_s = -inf
         self._pause_s = 0.0
         self._error_count = 0
+        self._latency_s = PARALLEL_S / 2  # The limit starts low, and rises with each fast response.
+
+    @property
+    def parallel_max(self) -> int:
+        """The number of prefetches that may be in flight."""
+        return max(1, int(PARALLEL_S / max(self._latency_s, PARALLEL_S / PARALLEL_MAX)))
+
+    def record_latency(self, latency_s: float) -> None:
+        """Record a prefetch's time to first byte."""
+        self._latency_s += (latency_s - self._latency_s) / RECENT
 
     def record_response(self, status: int, retry_after_s: int, now_s: float) -> None:
         """Start a pause if the origin is in trouble. `status` is 0 if there was no response."""
-        is_busy = status in _BUSY
+        is_busy = status in BUSY_STATUSES
         if not is_busy and status < HTTPStatus.INTERNAL_SERVER_ERROR:
             self._error_count = 0
             if now_s >= self.paused_until_s:  # Otherwise, the request was sent before the pause.

@@ -10,11 +10,13 @@ import heapq
 from dataclasses import dataclass, field
 from enum import IntEnum, auto
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
+    from asyncio import Future
     from collections.abc import Iterable
 
+    from neuro.engine.background_fetches import FetchResult
     from neuro.features.freshness.budget import OriginBudget
 
 
@@ -34,6 +36,10 @@ class Reason(IntEnum):
     """The page has no copy, or one that will soon be too old to be served."""
     ROUTINE = auto()
     """The page's own interval has passed."""
+    WARM = auto()
+    """The operator has named the URL. No budget applies."""
+    PREFETCH = auto()
+    """A client will probably request an object that is missing or about to expire."""
 
 
 HINT_RESERVE: Final = 0.5
@@ -51,7 +57,19 @@ RESERVES: Final = {
     Reason.VIEWED: OPTIONAL_RESERVE,
     Reason.ROUTINE: OPTIONAL_RESERVE,
 }
-"""The share of the budget that requests for each reason leave unspent."""
+"""The share of the budget that the checks for each reason leave unspent."""
+JOBS: Final = (Reason.WARM, Reason.PREFETCH)
+"""The reasons of the requests that are not checks. They are paid before they are queued."""
+
+
+class Job(Protocol):
+    """The part of a request that is specific to its source."""
+
+    def begin(self) -> Future[FetchResult] | None:
+        """Start the request. Returns None if that is not allowed."""
+
+    def end(self, result: FetchResult, duration_s: float, /) -> None:
+        """Receive the result, once. Its outcome is `SKIPPED` if the request was not sent."""
 
 
 @dataclass(order=True, slots=True)
@@ -64,6 +82,10 @@ class Request:
     key: bytes = field(compare=False)
     since_s: float = field(default=inf, compare=False)
     """A check is unnecessary once its page has been fetched at or after this time."""
+    deadline_s: float = field(default=inf, compare=False)
+    """The time after which a job is not worth starting."""
+    origin: str = field(default="", compare=False)
+    job: Job | None = field(default=None, compare=False)
 
 
 class RequestQueue:
@@ -82,6 +104,10 @@ class RequestQueue:
         """Return the number of queued requests with a reason."""
         return len(self._heaps.get(reason, ()))
 
+    def has(self, reason: Reason, key: bytes) -> bool:
+        """Whether a request is queued."""
+        return (reason, key) in self._requests
+
     def add(self, request: Request) -> None:
         """Queue a request. One that is queued already keeps its place."""
         queued = self._requests.setdefault((request.reason, request.key), request)
@@ -92,7 +118,7 @@ class RequestQueue:
 
     def may_pay(self, reason: Reason) -> bool:
         """Whether the budget allows a request for this reason now."""
-        return self.budget.fill > self.reserves[reason]
+        return reason in JOBS or self.budget.fill > self.reserves[reason]
 
     def pop(self, reasons: Iterable[Reason]) -> Request | None:
         """Remove the best request for the first of these reasons that the budget allows."""
@@ -102,6 +128,15 @@ class RequestQueue:
                 del self._requests[reason, request.key]
                 return request
         return None
+
+    def pop_late(self, reason: Reason, now_s: float) -> list[Request]:
+        """Remove the requests whose deadline has passed."""
+        heap = self._heaps.get(reason, [])
+        late = [request for request in heap if request.deadline_s <= now_s]
+        self._heaps[reason] = sorted(request for request in heap if request.deadline_s > now_s)
+        for request in late:
+            del self._requests[reason, request.key]
+        return late
 
     def clear(self, reasons: Iterable[Reason]) -> None:
         """Remove all requests with these reasons."""

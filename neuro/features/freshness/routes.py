@@ -60,8 +60,9 @@ class WarmRequest(RequestModel):
 @router.route("POST", "/api/v1/warm", Access.PURGE)
 async def warm(body: WarmRequest, services: Services) -> Json[WarmResult]:
     """Fetch a URL into the cache unless it is fresh, and wait up to 60 s for the result."""
-    fetcher = services.features[FreshnessFeature].fetcher
-    return Json(await warm_url(body.to_query(), services.features[Explainer], fetcher))
+    feature = services.features[FreshnessFeature]
+    explainer = services.features[Explainer]
+    return Json(await warm_url(body.to_query(), explainer, feature.fetcher, feature.sender))
 
 
 @router.route("POST", "/api/v1/warm/pages", Access.PURGE)

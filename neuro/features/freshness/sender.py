@@ -1,24 +1,47 @@
-"""Decides when the background requests of a node's sites may be sent."""
+"""Decides when the background requests of a node's sites may be sent.
+
+A site's watcher pops its checks from the site's queue, and waits in `take_turn`. The sender itself
+pops and starts the jobs, which are prefetches and the operator's warming. All of them obey the
+pause of their origin, and the node's limits on requests and bytes.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.cache.key import primary_of
+from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.features.freshness.budget import OriginBudget
-from neuro.features.freshness.origin_load import OriginLoad
-from neuro.features.freshness.queue import RequestQueue
+from neuro.features.freshness.fetch_results import US_PER_S
+from neuro.features.freshness.origin_load import BUSY_STATUSES, OriginLoad
+from neuro.features.freshness.queue import JOBS, Reason, Request, RequestQueue
+from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale
 from neuro.util.service import Service
+from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
 
     from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.engine.settings import BackgroundLimits
     from neuro.features.freshness.messages import Exchange
+    from neuro.features.freshness.queue import Job
+
+WAITING_MAX: Final = 1_024
+"""The jobs that one site may queue for each reason."""
+RETRY_S: Final = 0.25
+"""The interval at which a request that must wait is tried again."""
 
 
 @dataclass(slots=True)
@@ -28,14 +51,80 @@ class Origin:
     load: OriginLoad = field(default_factory=OriginLoad)
     checks: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(get_time_scale()))
     """Allows one check at a time, unless a benchmark replays a log faster."""
+    job_count: int = 0
+    """The jobs in flight."""
+
+    @property
+    def paused_for_s(self) -> float:
+        """The rest of its pause, or 0."""
+        return max(0.0, self.load.paused_until_s - monotonic())
+
+    @property
+    def is_full(self) -> bool:
+        """Whether another job must wait for one to end."""
+        return self.job_count >= self.load.parallel_max
+
+
+class _RateLimit:
+    """A limit on an amount per period, which the last request may exceed."""
+
+    def __init__(self, amount: float, period_s: float) -> None:
+        self._amount = amount
+        self._period_s = period_s
+        self._bucket = TokenBucket(amount / period_s)
+
+    @property
+    def is_reached(self) -> bool:
+        if not self._amount:
+            return True
+        debt_s = self._bucket.compute_debt_s(monotonic())
+        return debt_s > self._period_s * (1 - 1 / self._amount)
+
+    def charge(self, amount: float) -> None:
+        if self._amount:
+            self._bucket.charge(amount, monotonic())
 
 
 class Sender(Service):
     """The queue of each site, and the state of each origin."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, get_sites: Callable[[], SiteTable], cpu: CpuBudget, limits: BackgroundLimits
+    ) -> None:
+        self.dropped = dict.fromkeys(("twice", "full", "budget", "paused", "late"), 0)
+        """The jobs that were not sent, by cause."""
+        self._get_sites = get_sites
+        self._cpu = cpu
         self._queues: dict[str, RequestQueue] = {}
         self._origins: dict[str, Origin] = {}
+        self._waiting: dict[RequestQueue, set[str]] = {}
+        """The queues with jobs, in the order of their turns, and the origins of those jobs."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_stopped = False
+        self._limits: BackgroundLimits | None = None
+        self.set_limits(limits)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
+        self._is_stopped = True  # Requests in flight are not canceled.
+        if self._timer is not None:
+            self._timer.cancel()
+        for queue in [*self._waiting]:
+            self._drop_late(queue, inf)
+
+    def set_limits(self, limits: BackgroundLimits) -> None:
+        """Apply the node's limits on all background requests."""
+        if limits != self._limits:
+            self._limits = limits
+            self._request_limit = _RateLimit(limits.requests_per_s_max, period_s=1)
+            self._byte_limit = _RateLimit(limits.bytes_per_min_max, period_s=60)
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether the node's limits forbid another request now."""
+        return self._request_limit.is_reached or self._byte_limit.is_reached
+
+    # ----------------------------------------------------- sites and origins
 
     def open_queue(self, site: Site) -> RequestQueue:
         """Return a site's queue, which is created if necessary."""
@@ -44,35 +133,189 @@ class Sender(Service):
             self._queues[title] = RequestQueue(OriginBudget(0, monotonic()))
         return self._queues[title]
 
-    def open_origin(self, site: Site) -> Origin:
-        """Return the state of a site's origin, which is created if necessary."""
-        name = _name_origin(site)
-        if name not in self._origins:
-            self._origins[name] = Origin()
-        return self._origins[name]
+    def open_origin(self, site: Site, key: bytes = b"") -> Origin:
+        """Return the state of a site's origin, or of the one to which it routes a key."""
+        return self._open_named(_name_origin(site, key))
+
+    def open_budget(self, key: bytes) -> OriginBudget | None:
+        """Return the refilled budget of a key's site, or None if there is no such site."""
+        if (site := self._find_site(key)) is None:
+            return None
+        budget = self.open_queue(site).budget
+        budget.refill(monotonic())
+        return budget
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         """Drop the state of all other sites and origins."""
         titles = {site.rules.title for site in sites}
-        names = set(map(_name_origin, sites))
+        names = {each.url or site.rules.title for site in sites for each in site.origins.sets}
         self._queues = {title: each for title, each in self._queues.items() if title in titles}
         self._origins = {name: each for name, each in self._origins.items() if name in names}
 
+    def _find_site(self, key: bytes) -> Site | None:
+        return self._get_sites().find(split_key(primary_of(key)).authority)
+
+    def _open_named(self, name: str) -> Origin:
+        if name not in self._origins:
+            self._origins[name] = Origin()
+        return self._origins[name]
+
+    # ---------------------------------------------------------------- checks
+
     @contextlib.asynccontextmanager
-    async def take_turn(self, site: Site) -> AsyncIterator[None]:
+    async def take_turn(self, site: Site, key: bytes = b"") -> AsyncIterator[None]:
         """Wait until the origin is not paused and has no other check, and keep it that way."""
-        origin = self.open_origin(site)
+        origin = self.open_origin(site, key)
         async with origin.checks:
-            while monotonic() < origin.load.paused_until_s:
-                await asyncio.sleep(1)  # A hint may shorten the pause.
+            while origin.paused_for_s or self.is_limited:
+                await asyncio.sleep(1 if origin.paused_for_s else RETRY_S)  # A hint may end it.
+            self._request_limit.charge(1)
             yield
 
-    def record_exchange(self, site: Site, exchange: Exchange) -> None:
-        """Charge a background request to its site, and pause its origin if necessary."""
+    def record_exchange(self, site: Site, exchange: Exchange, key: bytes = b"") -> None:
+        """Charge a check to its site and to the node, and pause its origin if necessary."""
         self.open_queue(site).budget.charge(exchange.duration_s)
-        load = self.open_origin(site).load
+        self._byte_limit.charge(exchange.size_bytes)
+        load = self.open_origin(site, key).load
         load.record_response(exchange.status, exchange.retry_after_s, monotonic())
 
+    def record_remote_check(self, key: bytes, exchange: Exchange) -> None:
+        """Pause an origin here too, if a check for another node's watcher has found it busy."""
+        if (site := self._find_site(key)) is not None:
+            _record_status(self.open_origin(site, key), exchange.status, exchange.retry_after_s)
 
-def _name_origin(site: Site) -> str:
-    return next((each.url for each in site.rules.config.origins), site.rules.title)
+    # ------------------------------------------------------------------ jobs
+
+    def prefetch(self, key: bytes, job: Job, p: float, wait_s: float) -> None:
+        """Queue a prefetch that is paid for, by its probability of use, for at most `wait_s`."""
+        self._submit(Request(Reason.PREFETCH, -p, key, deadline_s=monotonic() + wait_s, job=job))
+
+    def warm(self, key: bytes, job: Job, wait_s: float) -> None:
+        """Queue a request of the operator, for at most `wait_s`."""
+        now_s = monotonic()
+        self._submit(Request(Reason.WARM, now_s, key, deadline_s=now_s + wait_s, job=job))
+
+    def find_pause_s(self, key: bytes) -> float:
+        """Return the time for which the origin of a key gets no background requests."""
+        site = self._find_site(key)
+        origin = None if site is None else self._origins.get(_name_origin(site, key))
+        return 0.0 if origin is None else origin.paused_for_s
+
+    def _submit(self, request: Request) -> None:
+        site = self._find_site(request.key)
+        if site is None or self._is_stopped:
+            self._drop(request, "late")
+            return
+        queue = self.open_queue(site)
+        request.origin = _name_origin(site, request.key)
+        if self._open_named(request.origin).paused_for_s:
+            self._drop(request, "paused")
+        elif queue.has(request.reason, request.key):
+            self._drop(request, "twice")
+        elif queue.count(request.reason) >= WAITING_MAX:
+            self._drop(request, "full")
+        else:
+            queue.add(request)
+            self._waiting.setdefault(queue, set()).add(request.origin)
+            self._start_jobs(queue)
+
+    def _start_jobs(self, queue: RequestQueue) -> None:
+        """Start or drop the best jobs of a site, as far as its origins and the node allow."""
+        origins = {name: self._open_named(name) for name in self._waiting.get(queue, ())}
+        postponed = []
+        has_started = False
+        while not self.is_limited and not all(each.is_full for each in origins.values()):
+            if (request := queue.pop(JOBS)) is None:
+                break
+            origin = origins[request.origin]
+            if origin.paused_for_s:
+                self._drop(request, "paused")
+            elif request.deadline_s <= monotonic():
+                self._drop(request, "late")
+            elif request.reason == Reason.PREFETCH and queue.budget.is_overdrawn:
+                self._drop(request, "budget")
+            elif origin.is_full:
+                postponed.append(request)
+            else:
+                has_started = True
+                self._start(request, origin)
+        for request in postponed:
+            queue.add(request)
+        if not any(map(queue.count, JOBS)):
+            self._waiting.pop(queue, None)
+        elif has_started:  # The other sites go first next time.
+            self._waiting[queue] = self._waiting.pop(queue)
+        if self._waiting and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._retry)
+
+    def _start(self, request: Request, origin: Origin) -> None:
+        assert request.job is not None
+        if (fetch := request.job.begin()) is None:
+            request.job.end(FetchResult(), 0.0)
+            return
+        origin.job_count += 1
+        self._request_limit.charge(1)
+        fetch.add_done_callback(partial(self._end, request, origin, monotonic()))
+
+    def _end(
+        self, request: Request, origin: Origin, started_s: float, fetch: asyncio.Future[FetchResult]
+    ) -> None:
+        assert request.job is not None
+        result = fetch.result()
+        origin.job_count -= 1
+        with self._cpu:
+            if result.outcome != FetchOutcome.SKIPPED:
+                self._byte_limit.charge(result.body_bytes)
+                _record_status(origin, result.status, result.retry_after_s)
+            if result.status:
+                origin.load.record_latency(result.first_byte_us / US_PER_S)
+            request.job.end(result, monotonic() - started_s)
+            for queue in [each for each, names in self._waiting.items() if request.origin in names]:
+                self._start_jobs(queue)
+
+    def _retry(self) -> None:
+        self._timer = None
+        with self._cpu:
+            for queue in [*self._waiting]:
+                self._drop_late(queue, monotonic())
+                self._start_jobs(queue)
+
+    def _drop_late(self, queue: RequestQueue, now_s: float) -> None:
+        for reason in JOBS:
+            for request in queue.pop_late(reason, now_s):
+                self._drop(request, "late")
+
+    def _drop(self, request: Request, cause: str) -> None:
+        assert request.job is not None
+        self.dropped[cause] += 1
+        request.job.end(FetchResult(), 0.0)
+
+    # --------------------------------------------------------------- reports
+
+    def count_waiting(self) -> int:
+        """Return the number of queued jobs."""
+        return sum(queue.count(reason) for queue in self._waiting for reason in JOBS)
+
+    def list_origins(self) -> list[tuple[str, int, int, float]]:
+        """Return each origin's URL, its jobs in flight, their limit, and the rest of its pause."""
+        return [
+            (name, origin.job_count, origin.load.parallel_max, origin.paused_for_s)
+            for name, origin in self._origins.items()
+        ]
+
+    def list_prefetch_fills(self) -> dict[str, float]:
+        """Return the unspent fraction of what each site's prefetches may spend."""
+        return {title: queue.budget.prefetch_fill for title, queue in self._queues.items()}
+
+
+def _record_status(origin: Origin, status: int, retry_after_s: int) -> None:
+    """Record a response, unless it is a server error that a URL of a client may have caused."""
+    if status in BUSY_STATUSES or status < HTTPStatus.INTERNAL_SERVER_ERROR:
+        origin.load.record_response(status, retry_after_s, monotonic())
+
+
+def _name_origin(site: Site, key: bytes) -> str:
+    origins = site.origins.own
+    if key and len(site.origins.sets) > 1:
+        origins = site.origins.choose(make_anonymous_request(primary_of(key)))
+    return origins.url or site.rules.title

@@ -1,29 +1,34 @@
 """Cache warming on the operator's request (`ctl warm`).
 
 A URL is fetched like a prefetch: anonymously, from the origin of its site, and in a cluster through
-the key's owner. The prefetch budgets do not apply, but the site's limit on background requests and
-the origin's connection limit do.
+the key's owner. It waits in the site's queue, and obeys the origin's pause and the node's limits.
+It is not charged to the budget, which could otherwise refuse an order or lack the time for probes.
 """
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
+from math import ceil
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro.edge.browser_headers import NAVIGATION_HEADERS, add_user_agent
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
+from neuro.features.freshness.sender import RETRY_S
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.explain_query import ExplainQuery
     from neuro.features.explain.status import Explanation
+    from neuro.features.freshness.sender import Sender
     from neuro.features.freshness.status import WarmResult
 
 TIMEOUT_S: Final = 60
-_RETRY_S: Final = 0.25
 _SUCCESSES: Final = (HTTPStatus.OK, HTTPStatus.PARTIAL_CONTENT, HTTPStatus.NOT_MODIFIED)
 _ENCODINGS: Final = {
     b"http": (b"gzip, deflate", AS_BROWSERS),
@@ -39,8 +44,27 @@ class Explainer(Protocol):
     def explain(self, query: ExplainQuery) -> Explanation: ...
 
 
+@dataclass(slots=True)
+class _WarmJob:
+    """One queued fetch. Its result is None if the URL cannot be fetched."""
+
+    start: Callable[[], asyncio.Future[FetchResult] | None]
+    result: asyncio.Future[FetchResult | None]
+
+    def begin(self) -> asyncio.Future[FetchResult] | None:
+        if self.result.done():  # The operator no longer waits.
+            return None
+        if (fetch := self.start()) is None:
+            self.result.set_result(None)
+        return fetch
+
+    def end(self, result: FetchResult, _duration_s: float) -> None:
+        if not self.result.done():
+            self.result.set_result(result)
+
+
 async def warm_url(
-    query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher
+    query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher, sender: Sender
 ) -> WarmResult:
     """Fetch the variants of a URL that browsers request, unless they are fresh in the cache."""
     result: WarmResult = {"result": "fresh", "reason": ""}
@@ -49,7 +73,7 @@ async def warm_url(
             for encodings in _ENCODINGS[query.scheme]:
                 headers = add_user_agent(NAVIGATION_HEADERS.append(ENCODING, encodings))
                 variant = replace(query, headers=headers)
-                variant_result = await _warm_variant(variant, explainer, fetcher)
+                variant_result = await _warm_variant(variant, explainer, fetcher, sender)
                 if variant_result is not None:
                     result = variant_result
                 if result["reason"]:
@@ -60,7 +84,7 @@ async def warm_url(
 
 
 async def _warm_variant(
-    query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher
+    query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher, sender: Sender
 ) -> WarmResult | None:
     """Fetch the variant that a request selects. Return None if that is unnecessary."""
     fetched = FetchResult()
@@ -80,13 +104,23 @@ async def _warm_variant(
         if was_sent:
             return _describe_status(fetched.status)
         key = report["key"]["primary"].encode("latin-1")
-        fetch = fetcher.warm(key, query.headers, is_stale=decision["cache_status"] == "STALE")
-        if fetch is None:
+        if pause_s := sender.find_pause_s(key):
+            return {"result": "failed", "reason": describe_pause(pause_s)}
+        is_stale = decision["cache_status"] == "STALE"
+        start = partial(fetcher.warm, key, query.headers, is_stale=is_stale)
+        job = _WarmJob(start, asyncio.get_running_loop().create_future())
+        sender.warm(key, job, TIMEOUT_S)
+        if (result := await job.result) is None:
             return {"result": "uncacheable", "reason": "optimized images are not warmed"}
-        fetched = await fetch
+        fetched = result
         if fetched.outcome == FetchOutcome.SKIPPED:
             # Another request is fetching the URL, or the site has too many background requests.
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(RETRY_S)
+
+
+def describe_pause(pause_s: float) -> str:
+    """Explain why a request of the operator was not sent."""
+    return f"the origin has failed or is busy; try again in {ceil(pause_s):,} s"
 
 
 def _describe_status(status: int) -> WarmResult:

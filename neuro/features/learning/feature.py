@@ -44,7 +44,13 @@ class PredictionFeature(Feature):
         self.agent = OnlineAgent(edge.data_dir, edge.access.cpu)
         self.parser = freshness.parser
         self.stale_budget = StaleRegistry(
-            edge.store.slab, self.agent, edge.access, edge.clock, edge.get_sites, edge.peers
+            edge.store.slab,
+            self.agent,
+            freshness.rates,
+            edge.access,
+            edge.clock,
+            edge.get_sites,
+            edge.peers,
         )
         freshness.use_staleness_budget(self.stale_budget)
         purges.add_listener(self)
@@ -63,8 +69,7 @@ class PredictionFeature(Feature):
             yield
 
     def on_purge_begun(self, purge: Purge) -> None:
-        """Reduce stale serving for the purged sites."""
-        self.stale_budget.record_purge(purge)
+        """Do nothing until the purge has taken effect."""
 
     def on_purge_ended(self, purge: Purge) -> None:
         """Reconsider the purged objects for prefetching."""
@@ -120,7 +125,7 @@ class PredictionFeature(Feature):
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
             "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),
             "refresh_avoided": sum(each["saved"] for each in refreshes),
-            "hits_lost": 0 if pipeline is None else pipeline.scheduler.hits_lost,
+            "hits_lost": 0 if pipeline is None else pipeline.scheduler.admission.hits_lost,
             "stale_avoided": stale["active"]["served_stale"],
             "stale_outdated": stale["active"]["outdated"],
             "stale_projected": stale["projected"]["served_stale"],

@@ -10,11 +10,14 @@ from neuro.config.cache_sizing import fit_table_bytes
 from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
+from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR
 from neuro.engine.explain_query import ExplainInvalid
 from neuro.engine.learned_values import LearnedValues
-from neuro.features.learning.actions.expiring_objects import ExpiringObjects, RefreshJob
+from neuro.features.learning.actions.expiring_objects import ExpiringObjects
 from neuro.features.learning.actions.expiry import LIFETIME_S_MAX, REDUCED_LIFETIME_S_MAX
+from neuro.features.learning.actions.listed_links import ListedLinks
 from neuro.features.learning.actions.owner_relay import Offer, RemoteRequest
+from neuro.features.learning.actions.purge_matching import PurgeMatcher
 from neuro.features.learning.actions.request_history import REFRESH
 from neuro.features.learning.actions.scheduler import PrefetchScheduler
 from neuro.features.learning.actions.speculation_rules import SpeculationRules
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
 
     from neuro.edge.service import EdgeService
     from neuro.engine.access_log_feed import AccessSubscription
-    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.cache.purge_rule import Purge, Selector
     from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.settings import PredictionSettings
     from neuro.features.learning.actions.scheduler import PrefetchJob
@@ -59,13 +62,15 @@ PARSE_WAIT_S: Final = 0.05
 """How long a tick waits for the documents that its requests have passed to the parser."""
 RECORDS_MAX: Final = 65_536
 """Access records that may wait."""
+SELECTORS_MAX: Final = 1_024
+"""Selectors of purges whose popular pages are prefetched in one tick."""
 _ADDRESS_BYTES: Final = 16
 _FORGOTTEN_HOSTS_MAX: Final = 64
 """With more hosts, all pages are forgotten, because each page is compared with each host."""
 
 
 class Pipeline(Service):
-    """Background service that runs a node's prediction, prefetch and background checks."""
+    """Background service that runs a node's prediction, prefetch and refresh-ahead."""
 
     def __init__(
         self,
@@ -88,10 +93,9 @@ class Pipeline(Service):
         self.scheduler = PrefetchScheduler(
             settings,
             store,
-            fetcher,
+            freshness,
             feed.cpu,
             clock,
-            learned,
             peers=edge.peers,
             on_prefetched=self._track_prefetched,
             on_remote_request=self._record_remote,
@@ -102,6 +106,12 @@ class Pipeline(Service):
         self.speculation = SpeculationRules(
             store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up, freshness.covers
         )
+        self._links = ListedLinks(
+            self.predictor, self.scheduler, store.slab, feed.cpu, freshness.find_partial_listing
+        )
+        self.predictor.on_parse = self._links.record_view
+        self._freshness = freshness
+        self._purged: list[Selector] = []
         self._navigation = self.predictor.navigation
         self._table_bytes = settings.table_bytes
         self._object_count_max = 0
@@ -130,6 +140,10 @@ class Pipeline(Service):
                 if url := self.predictor.objects.find(key):
                     self._navigation.postpone(url, 0, 0, 0)  # This ends any postponement.
         self.speculation.record_purge()
+        # Any client can cause an invalidation, and a site's checks fetch its own purged pages.
+        if purge.actor != INVALIDATION_ACTOR and not self._freshness.watches_all_sites:
+            self._purged += purge.selectors[: SELECTORS_MAX - len(self._purged)]
+            self._feed.activity.notify()
 
     def describe(self) -> Prediction:
         """Return the counters, budgets and state of all stages as JSON data."""
@@ -141,7 +155,7 @@ class Pipeline(Service):
         if self.predictor.is_enabled:
             outcomes = self.scheduler.outcomes
             state["next"] = {
-                **outcomes["next"].describe(outcomes["model"]),
+                **outcomes["next"].describe(outcomes["model"], outcomes["links"]),
                 **self.predictor.describe(),
             }
             state["from_model"] = outcomes["model"].describe()
@@ -185,9 +199,10 @@ class Pipeline(Service):
         Raises:
             OSError: The saved counts can be neither replaced nor deleted.
         """
+        prefixes = both_schemes(prefix.encode("latin-1", "replace"))
+        await self._freshness.forget_urls(prefixes)
         if not self.predictor.is_enabled:
             return None
-        prefixes = both_schemes(prefix.encode("latin-1", "replace"))
         await self._load_counts()
         self._discard_unread()
         self._forget_pages(prefixes)
@@ -234,7 +249,7 @@ class Pipeline(Service):
         watcher = Watcher(self._feed.activity, self._tick_s)
         is_parsing = False
         while True:
-            is_busy = is_parsing or self.scheduler.is_pending
+            is_busy = is_parsing or self.scheduler.relay.is_pending or bool(self._purged)
             combines_ticks = self._combines_ticks
             if combines_ticks:
                 await sleep_until_tick(REDUCED_TICKS * self._tick_s)
@@ -247,19 +262,10 @@ class Pipeline(Service):
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
-            await run_in_slices(self._queue_refreshes(), self._cpu)
+            await run_in_slices(self.expiring.queue_due(), self._cpu)
             is_idle = await self.parser.wait_until_idle(PARSE_WAIT_S)
             is_parsing = not is_idle
             await run_in_slices(self._finish_tick(), self._cpu)
-
-    def _queue_refreshes(self) -> Iterator[None]:
-        for due in self.expiring.list_due(self._now_s):
-            if due is not None:
-                self.scheduler.enqueue(
-                    RefreshJob(due, self.expiring), due.key, due.p, due.deadline_s
-                )
-            yield
-        self.scheduler.start_ready()
 
     def _adjust_refresh_ahead(self, *, combines_ticks: bool) -> None:
         policy = self.expiring.policy
@@ -302,7 +308,7 @@ class Pipeline(Service):
         for _ in range(0, max(1, self._records.count), BATCH_RECORDS):
             has_spare = self._cpu.get_allowance().has_spare
             self._navigation.keeps_requests = relay.has_peers and has_spare
-            self._navigation.prefetch.probability_min = self.scheduler.probability_min
+            self._navigation.prefetch.probability_min = self.scheduler.admission.probability_min
             yield from self._read_batch(self._records)
             yield from self._offer_candidates()
             for url, client in self._navigation.pop_requests():
@@ -321,9 +327,10 @@ class Pipeline(Service):
             yield from self._offer_candidates()  # Those from the links that were just parsed.
         yield from self._offer_successors(self._now_s())
         yield from self._offer_subresources()
+        yield from self._links.offer_links()
+        yield from self._offer_purged()
         self._fit_to_cache()
         yield from self.predictor.maintain(self._now_s())
-        self.scheduler.start_ready()
 
     def _fit_to_cache(self) -> None:
         """Once the cache has been full, keep the tables in proportion to its objects."""
@@ -376,6 +383,19 @@ class Pipeline(Service):
             self.scheduler.consider_subresource(key, headers)
             yield
 
+    def _offer_purged(self) -> Iterator[None]:
+        """Offer the popular pages that purges have removed from the sites without checks."""
+        if not self._purged:
+            return
+        matcher = PurgeMatcher(self._purged)
+        self._purged = []
+        for url, p in (yield from matcher.find_popular(self._navigation, self._now_s())):
+            site = self.fetcher.find_public_site(url.key)
+            if site is not None and not site.has_checks:
+                headers = self.predictor.objects.variants.get_headers(url.variant)
+                self.scheduler.consider(Offer(url.key, p, url.size_bytes, 0, "purged", headers))
+            yield
+
     def _record_object(self, url: Url, header_lines: bytes) -> None:
         self.predictor.documents.classify(url, header_lines)
         self.predictor.documents.sequences.record_request(url.key, self._now_s())
@@ -385,8 +405,7 @@ class Pipeline(Service):
         is_tracked = self.expiring.policy.adopt(handle, job.record, job.outcomes, self._now_s())
         if not is_tracked:
             job.outcomes.record_end(job.record)
-            self.scheduler.budget.settle(job.record)
-        elif job.offer.source in ("next", "model"):
+        elif job.offer.source in ("next", "model", "links"):
             self._read_prefetched_page(job.offer.key, handle)
 
     def _read_prefetched_page(self, key: bytes, handle: int) -> None:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from neuro.engine.http.headers import Headers
     from neuro.native import Object, Slab
 
-REUSE_S: Final = 1.0
+BUSY_S: Final = 1.0
 """How long a busy node does not look a page up again. A prefetch of a page that has left the cache
 in between is declined. A page that was replaced without a purge keeps its old links for that time.
 """
@@ -68,7 +68,7 @@ class CachedPages:
     def begin_batch(self, now_s: float, *, is_busy: bool) -> None:
         """Set the Unix time of the next lookups, and whether they may reuse recent ones."""
         self._now_s = now_s
-        self._reused_after_s = max(self._purged_s, now_s - REUSE_S) if is_busy else now_s
+        self._reused_after_s = max(self._purged_s, now_s - BUSY_S) if is_busy else now_s
 
     def record_purge(self) -> None:
         """Look every page up again."""

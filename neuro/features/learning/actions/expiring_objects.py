@@ -1,4 +1,4 @@
-"""Connects the checks at expiry (`neuro.features.learning.actions.expiry`) to the slab.
+"""Connects refresh-ahead (`neuro.features.learning.actions.expiry`) to the slab.
 
 It decides which objects may be refreshed in the background and estimates the transfer size. Hits
 are counted in native code, off the request path.
@@ -6,6 +6,7 @@ are counted in native code, off the request path.
 
 from __future__ import annotations
 
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
@@ -27,8 +28,6 @@ if TYPE_CHECKING:
     from neuro.native import Object, Slab
 
 _NEVER: Final = NO_DIRECT_HIT | VARIANTS | SOFT_PURGED
-_PARTIAL: Final = 206
-_ERRORS_FROM: Final = 400
 _US_PER_S: Final = 1_000_000
 
 
@@ -48,37 +47,43 @@ class ExpiringObjects:
         self._relay, self._hit_counters = scheduler.relay, scheduler.hit_counters
         self.policy = ExpiryPolicy(
             self,
-            scheduler.budget,
+            scheduler.admission,
             learner,
             objects_max=scheduler.objects_max,
             is_covered=self._is_covered,
             on_hit_count=learned.set_hit_count,
         )
 
-    def list_due(self, get_now_s: Callable[[], float]) -> Iterator[DueRefresh | None]:
-        """Track newly requested objects and yield the due checks, with None for other steps."""
+    def queue_due(self) -> Iterator[None]:
+        """Track newly requested objects and queue the due refreshes, in steps."""
+        get_now_s = self._scheduler.get_now_s
         requests_min = self._hit_counters.requests_min
         self.policy.hits_min = requests_min if requests_min > 1 else 0
         for handle in self._hit_counters.take_new():
             self.policy.track(handle, get_now_s())
-            yield None
+            yield
         now_s = get_now_s()
         while self.policy.next_due_s <= now_s:
-            yield self.policy.examine_next(get_now_s())
+            if (due := self.policy.examine_next(get_now_s())) is not None:
+                job = RefreshJob(due, self, self._scheduler.fetcher)
+                self._scheduler.sender.prefetch(due.key, job, due.record.p, due.deadline_s - now_s)
+            yield
 
-    def record_result(self, due: DueRefresh, result: FetchResult, now_s: float) -> None:
-        """Record whether a check extended the object, replaced it, failed or was not sent."""
+    def record_result(self, due: DueRefresh, result: FetchResult, duration_s: float) -> None:
+        """Record whether a refresh extended the object, replaced it, failed or was not sent."""
         policy = self.policy
+        now_s = self._scheduler.get_now_s()
         if result.outcome == FetchOutcome.SKIPPED:
             policy.record_cancelled(due)
             return
+        due.record.payment.record_duration(duration_s)
         if result.outcome == FetchOutcome.FAILED:
             policy.record_failed(due)
             return
-        self._scheduler.record_revalidation(is_changed=result.outcome == FetchOutcome.STORED)
+        self._scheduler.changed_share.add(1 if result.outcome == FetchOutcome.STORED else 0)
         policy.record_latency(due.key, result.first_byte_us / _US_PER_S)
         policy.outcomes.record_response(
-            due.tracked.record, result.body_bytes, was_waited_for=bool(result.was_awaited)
+            due.record, result.body_bytes, was_waited_for=bool(result.was_awaited)
         )
         if result.handle != due.handle:  # A 304 with new headers also replaces the object.
             policy.track(result.handle, now_s)
@@ -89,7 +94,7 @@ class ExpiringObjects:
         """Return the counters and the learned probabilities as JSON data."""
         return {
             "followed": len(self.policy),
-            "changed_share": round(self._scheduler.changed_share, 3),
+            "changed_share": round(self._scheduler.changed_share.value, 3),
             **self.policy.outcomes.describe(),
             "probabilities": self.policy.table.rows(),
         }
@@ -145,11 +150,11 @@ class ExpiringObjects:
         size_bytes, status = pinned.body_length, pinned.status
         if pinned.flags & _NEVER or key.startswith(OBJECT_PREFIX) or size_bytes is None:
             return None
-        if status >= _ERRORS_FROM or status == _PARTIAL or self._relay.find_owner(key):
+        if status >= HTTPStatus.BAD_REQUEST or status == HTTPStatus.PARTIAL_CONTENT:
             return None
-        if pinned.expires <= pinned.born:
+        if pinned.expires <= pinned.born or self._relay.find_owner(key):
             return None
-        share = self._scheduler.changed_share if pinned.etag or pinned.last_modified else 1
+        share = self._scheduler.changed_share.value if pinned.etag or pinned.last_modified else 1
         return ObjectState(
             key,
             pinned.expires,
@@ -161,19 +166,16 @@ class ExpiringObjects:
 
 
 class RefreshJob(NamedTuple):
-    """A check at expiry that is sent as a prefetch, for a site without a budget of origin time."""
+    """A refresh in its site's queue."""
 
     due: DueRefresh
     objects: ExpiringObjects
+    fetcher: BackgroundFetcher
 
-    def begin(self, fetcher: BackgroundFetcher) -> Future[FetchResult] | None:
+    def begin(self) -> Future[FetchResult] | None:
         """Start revalidating the object."""
-        return fetcher.revalidate(self.due.key)
+        return self.fetcher.revalidate(self.due.key)
 
-    def cancel(self) -> None:
-        """Refund the budget, and let the object expire normally."""
-        self.objects.policy.record_cancelled(self.due)
-
-    def end(self, result: FetchResult, now_s: float) -> None:
+    def end(self, result: FetchResult, duration_s: float) -> None:
         """Record the result."""
-        self.objects.record_result(self.due, result, now_s)
+        self.objects.record_result(self.due, result, duration_s)

@@ -2,7 +2,7 @@
 
 For each tracked object, this module records the hits per freshness lifetime. Near expiry, a table
 of observed rates gives the probability of another request. The baseline policy refreshes the object
-if those odds reach the price that `prefetch_budget` sets. The PPO agent corrects the odds from the
+if those odds reach the price that `admission` sets. The PPO agent corrects the odds from the
 object's `request_history`. If the requests are periodic, it gets a second decision for the expired
 object, shortly before the next one is due. The caller counts hits and performs the fetches.
 
@@ -20,7 +20,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
-from neuro.features.learning.actions.prefetch_budget import Outcomes
+from neuro.engine.cache.change_rates import RECORDS_MAX
+from neuro.features.learning.actions.admission import SAMPLES_MAX, MovingMean, Outcomes
 from neuro.features.learning.actions.request_history import REFRESH, REPEATS_MAX, RequestHistory
 from neuro.features.learning.ppo.learner import Learner
 from neuro.util.record_table import RecordTable
@@ -29,12 +30,10 @@ from neuro.util.scaled_clock import to_real_s
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.features.learning.actions.prefetch_budget import PrefetchBudget, PrefetchRecord
+    from neuro.features.learning.actions.admission import Admission, PrefetchRecord
     from neuro.features.learning.actions.request_history import ObjectState
     from neuro.features.learning.ppo.learner import Choice
 
-OBJECTS_MAX: Final = 16_384
-"""Objects tracked by default (about 8 MB). A node derives the number from its memory."""
 LIFETIME_S_MIN: Final = 1.5
 """Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
 LIFETIME_S_MAX: Final = 86_400.0
@@ -57,18 +56,13 @@ spreads out objects that were stored together.
 """
 LEAD_S_LEAST: Final = 0.2
 """Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
-_EXAMINED_MAX: Final = 8
-_SWEPT_MIN: Final = 1_024
-"""Size of the schedule from which it is cleaned."""
-_SWEPT_PER_OBJECT: Final = 3
-_LATENCY_WEIGHT: Final = 0.02
+_EXAMINED_MAX: Final = 4
+"""Objects that are examined for removal when one is added."""
 HITS_BUCKETS: Final = 8
 ACTIVITY_BOUNDS: Final = (0.5, 1.5, 3.0, 5.0, 8.0, 12.0)
 BEFORE_BUCKETS: Final = len(ACTIVITY_BOUNDS) + 1
 EXPIRY_CELLS: Final = HITS_BUCKETS * BEFORE_BUCKETS
 """Table cells for decisions at expiry. One cell for each number of repeated gaps follows."""
-SEEN_MAX: Final = 4_096
-"""Observations per table cell at which its counts are halved, so that it follows changes."""
 _PRIOR_WEIGHT: Final = 2.0
 """Weight of the prior, in observations."""
 
@@ -145,11 +139,7 @@ class DueRefresh:
     tracked: TrackedObject = field(repr=False)
     deadline_s: float
     """Time after which the refresh is no longer worth starting."""
-
-    @property
-    def p(self) -> float:
-        """The probability that the refresh avoids a wait."""
-        return self.tracked.record.p if self.tracked.record else 0.0
+    record: PrefetchRecord
 
 
 class ExpiryPolicy:
@@ -158,10 +148,10 @@ class ExpiryPolicy:
     def __init__(
         self,
         objects: Objects,
-        budget: PrefetchBudget,
+        admission: Admission,
         learner: Learner | None = None,
         *,
-        objects_max: int = OBJECTS_MAX,
+        objects_max: int = RECORDS_MAX,
         is_covered: Callable[[bytes], bool] = lambda _: False,
         on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None,
     ) -> None:
@@ -185,12 +175,12 @@ class ExpiryPolicy:
         """How much later than usual `examine_next` may be called. It adds to the lead time."""
         self._is_covered, self._on_hit_count = is_covered, on_hit_count
         self._objects = objects
-        self._budget = budget
+        self._admission = admission
         self._tracked: OrderedDict[bytes, TrackedObject] = OrderedDict()
         self._order: list[tuple[float, int, TrackedObject]] = []
         self._histories = RecordTable(RequestHistory, objects_max)
         """By key hash. They outlast the tracking of an object."""
-        self._mean_latency_s = 0.0
+        self._mean_latency_s = MovingMean()
         self._entered = self._swept = 0
         self._random = Random(0)
 
@@ -227,15 +217,14 @@ class ExpiryPolicy:
     def adopt(self, handle: int, record: PrefetchRecord, outcomes: Outcomes, now_s: float) -> bool:
         """Track a prefetched object until it is known whether a client used it.
 
-        The prefetch's `record` is then charged to the budget, and the result is counted in
-        `outcomes`. Returns False if the object is already gone or cannot be tracked.
+        The result is then counted in `outcomes`, and a use is refunded. Returns False if the object
+        is already gone or cannot be tracked.
         """
         state = self._objects.inspect(handle)
         if state is None or state.expires_s <= now_s or not self._objects.track(handle):
             return False
         known = self._tracked.get(state.key)
         if known is not None:
-            self._budget.record_expiry(is_page=state.is_page, was_prefetched=True)
             self._drop(known, keeps_handle=known.handle == handle)
             record.would_expire_s = known.would_expire_s
         elif len(self._tracked) >= self._objects_max:
@@ -277,9 +266,9 @@ class ExpiryPolicy:
             self._watch(tracked, now_s)
         elif tracked.is_over:
             if self._await_period(tracked, now_s):
-                return DueRefresh(state.key, tracked.handle, tracked, now_s + state.ttl_s / 2)
+                return _make_due(tracked, now_s + state.ttl_s / 2)
         elif self._end_lifetime(tracked, now_s):
-            return DueRefresh(state.key, tracked.handle, tracked, state.expires_s)
+            return _make_due(tracked, state.expires_s)
         return None
 
     def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
@@ -300,24 +289,20 @@ class ExpiryPolicy:
 
     def record_latency(self, key: bytes, latency_s: float) -> None:
         """Record the duration of a refresh, for which a client would otherwise have waited."""
-        weight = _LATENCY_WEIGHT if self._mean_latency_s else 1
-        self._mean_latency_s += (latency_s - self._mean_latency_s) * weight
+        self._mean_latency_s.add(latency_s)
         if (history := self._histories.get(hash(key))) is not None:
             history.latency_s = latency_s
             self._histories[hash(key)] = history
 
     def record_failed(self, due: DueRefresh) -> None:
-        """Record a refresh without a usable response, and charge its cost."""
-        record, due.tracked.record = due.tracked.record, None
+        """Record a refresh without a usable response, which is never refunded."""
+        due.tracked.record = None
         self.outcomes.failed += 1
-        if record is not None:
-            self._budget.settle(record)
 
     def record_cancelled(self, due: DueRefresh) -> None:
         """Record that a refresh was not sent, and refund its cost."""
-        record, due.tracked.record = due.tracked.record, None
-        if record is not None:
-            self._budget.cancel(record)
+        due.tracked.record = None
+        due.record.payment.cancel()
 
     # ------------------------------------------------------------- helpers
 
@@ -326,7 +311,7 @@ class ExpiryPolicy:
         self._entered += 1
         heapq.heappush(self._order, (due_s, self._entered, tracked))
         # An outdated entry would otherwise keep its object in memory for up to a day.
-        if len(self._order) > len(self._tracked) * 5 // 4 + _SWEPT_MIN:
+        if len(self._order) > len(self._tracked) * 5 // 4 + _EXAMINED_MAX:
             self._order = [each for each in self._order if self._is_current(each[0], each[2])]
             self._order = [*{each[2]: each for each in self._order}.values()]  # One per object.
             heapq.heapify(self._order)
@@ -336,7 +321,7 @@ class ExpiryPolicy:
 
     def _sweep(self) -> None:
         """Drop a few objects that have left the cache, and from which nothing can be learned."""
-        for _ in range(_SWEPT_PER_OBJECT if len(self._order) >= _SWEPT_MIN else 0):
+        for _ in range(min(_EXAMINED_MAX, len(self._order))):
             self._swept = (self._swept + 1) % len(self._order)
             due_s, _, tracked = self._order[self._swept]
             if tracked.forecasts or tracked.record or tracked.would_expire_s:
@@ -435,7 +420,7 @@ class ExpiryPolicy:
             `forecast`, with the choice if there was one.
         """
         state, p = tracked.state, self.table.probability(forecast.cell) * forecast.benefit
-        price = self._budget.compute_price(state.size_bytes, "refresh", is_page=state.is_page)
+        price = self._admission.compute_price(state.key, state.size_bytes, "refresh")
         if price == inf or (p < CERTAIN_PROBABILITY and self._is_covered(state.key)):
             return forecast
         odds = p / (1 - p)
@@ -443,9 +428,7 @@ class ExpiryPolicy:
         choice = self.learner.decide(features, log(odds), price, baseline_acts=baseline_acts)
         if choice.acts:
             p = max(p, price / (1 + price))  # The policy expects at least to break even.
-            tracked.record = self._budget.try_charge(
-                p, state.size_bytes, would_expire_s, is_page=state.is_page
-            )
+            tracked.record = self._admission.try_charge(state.key, p, would_expire_s)
             if tracked.record is None:  # The budget would have stopped the other policy too.
                 choice = choice._replace(baseline_acts=False, learned_acts=False, acts=False)
         return _Forecast(forecast.cell, forecast.until_s, choice, forecast.benefit)
@@ -489,7 +472,7 @@ class ExpiryPolicy:
             self.table.record_outcome(cell, was_requested=requested_s <= until_s)
             if choice is not None:
                 history = self._histories.get(hash(tracked.state.key))
-                latency_s = (history and history.latency_s) or self._mean_latency_s
+                latency_s = (history and history.latency_s) or self._mean_latency_s.value
                 self.learner.observe(choice, benefit * (requested_s <= until_s), latency_s)
         tracked.forecasts = ()
 
@@ -507,13 +490,11 @@ class ExpiryPolicy:
         tracked.would_expire_s = record.would_expire_s
         (tracked.outcomes or self.outcomes).record_end(record)
         tracked.outcomes = None
-        self._budget.settle(record)
 
     def _record_miss(self, tracked: TrackedObject, now_s: float) -> None:
         """Charge a client miss that would have been a hit without refresh-ahead."""
-        self._budget.record_expiry(is_page=tracked.state.is_page, was_prefetched=False)
         if tracked.would_expire_s > now_s:
-            self._budget.record_lost_hits()
+            self._admission.record_lost_hit(tracked.state.key)
         tracked.would_expire_s = 0
 
     def _lead_s(self, state: ObjectState, now_s: float) -> float:
@@ -548,6 +529,11 @@ class ExpiryPolicy:
             self._tracked.move_to_end(key)
             key, tracked = next(iter(self._tracked.items()))
         self._drop(tracked)
+
+
+def _make_due(tracked: TrackedObject, deadline_s: float) -> DueRefresh:
+    assert tracked.record is not None
+    return DueRefresh(tracked.state.key, tracked.handle, tracked, deadline_s, tracked.record)
 
 
 # The probability of another request is learned from observation. It needs no client history and
@@ -599,7 +585,7 @@ class RefreshTable:
         """
         self._seen[cell] += 1
         self._requested[cell] += was_requested
-        if self._seen[cell] >= SEEN_MAX:
+        if self._seen[cell] >= SAMPLES_MAX:
             self._seen[cell] /= 2
             self._requested[cell] /= 2
 

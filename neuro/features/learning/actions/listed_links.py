@@ -1,99 +1,93 @@
-"""Queues the uncached pages that visitors are likely to open next, if the sitemap lists them.
+"""Offers the uncached pages that visitors are likely to open next, if the sitemap lists them.
 
-This matters where a site exceeds the budget or the cache. GPT-2 ranks the links of each viewed
-page, and the budget decides how far down the ranking the checks get before the visitor moves on.
+This matters where a site exceeds the budget of its checks or the cache. A link alone never permits
+a request, because it may be an action. Only the node that watches a site knows its sitemap.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from itertools import filterfalse
-from math import log2
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
-from neuro.features.learning.checks.queue import Check, Reason
-from neuro.util.scaled_clock import get_time_scale, to_real_s, to_traffic_s
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Container, Iterator
 
     from neuro.engine.cpu_budget import CpuBudget
-    from neuro.features.learning.checks.site_checker import SiteChecker
+    from neuro.features.learning.actions.scheduler import PrefetchScheduler
     from neuro.features.learning.predictor import Predictor
-    from neuro.native import Slab
+    from neuro.native import Slab, Url
 
-VIEWS_MAX: Final = 8
-"""A site's newest views that are ranked in one tick. The checks could not serve more."""
-QUEUED_MAX: Final = 128
-HALF_LIFE_S: Final = 3.0
-"""Queue time that halves the priority of a link, because its visitor may have clicked already."""
-PARSE_WAIT_S: Final = 1.0
-DEADLINE_S: Final = 30.0
-"""Queue time after which the visitor has probably moved on."""
-PROBABILITY_MIN: Final = 0.01
+VIEWS_MAX: Final = 32
+"""The newest views whose links are ranked in one tick."""
 
 
 class _View(NamedTuple):
-    key_hash: int
+    page: Url
     handle: int
-    at_s: float
+    client: int
 
 
 class ListedLinks:
     """The page views whose links have yet to be ranked."""
 
-    def __init__(self, predictor: Predictor, slab: Slab, cpu: CpuBudget) -> None:
-        self._predictor, self._slab, self._cpu = predictor, slab, cpu
-        self._views: dict[SiteChecker, deque[_View]] = {}
+    def __init__(
+        self,
+        predictor: Predictor,
+        scheduler: PrefetchScheduler,
+        slab: Slab,
+        cpu: CpuBudget,
+        find_listing: Callable[[bytes], Container[bytes] | None],
+    ) -> None:
+        """`find_listing` returns the sitemap of a key's site, if some of its pages are uncached."""
+        self._predictor = predictor
+        self._scheduler = scheduler
+        self._slab = slab
+        self._cpu = cpu
+        self._find_listing = find_listing
+        self._views: deque[_View] = deque(maxlen=VIEWS_MAX)
 
-    def __bool__(self) -> bool:
-        return bool(self._views)
+    def record_view(self, page: Url, handle: int, client: int) -> None:
+        """Record the first view of a version of a page, whose parsing has been started."""
+        if page.is_document and self._find_listing(page.key) is not None:
+            add_view = partial(self._views.append, _View(page, handle, client))
+            is_parsing = self._predictor.documents.call_when_parsed(handle, add_view)
+            if not is_parsing:
+                add_view()
 
-    def record_view(self, checker: SiteChecker, key_hash: int, handle: int, now_s: float) -> None:
-        """Record a person's view of a cached page."""
-        if checker.has_uncached_pages:
-            views = self._views.setdefault(checker, deque(maxlen=VIEWS_MAX * get_time_scale()))
-            views.append(_View(key_hash, handle, now_s))
-
-    def queue_links(self, now_s: float) -> Iterator[None]:
-        """Rank and queue the links of the pages that have been parsed, in steps."""
-        by_site, self._views = self._views, {}
-        for checker, views in by_site.items():
-            yield from self._queue_site(
-                checker, {each.handle: each for each in views}.values(), now_s
-            )
-
-    def _queue_site(
-        self, checker: SiteChecker, views: Iterable[_View], now_s: float
-    ) -> Iterator[None]:
-        predictor, queue, found = self._predictor, checker.plan.queue, []
+    def offer_links(self) -> Iterator[None]:
+        """Let GPT-2 rank the links of the viewed pages, and offer the listed ones, in steps."""
+        predictor = self._predictor
         with_model = not self._cpu.get_allowance().is_scarce
-        for view in views:
-            if (links := predictor.documents.get_links(view.handle)) is None:
-                if abs(now_s - view.at_s) < PARSE_WAIT_S:
-                    self.record_view(checker, *view)
-                continue
-            uncached = filterfalse(self._is_cached, links.list_first(COUNTED_LINKS_MAX))
-            missing = {key for key in uncached if key in checker.listing.entries}
-            for key in missing:  # Only known URLs are candidates.
+        found = []
+        for _ in range(len(self._views)):
+            view = self._views.popleft()
+            missing = self._list_missing(view)
+            for key in missing:  # Only known URLs are ranked.
                 predictor.objects.add(key, is_document=True)
-            if missing and (
-                pages := predictor.navigation.predict_pages([view.key_hash], with_model)
-            ):
-                found.append((view.at_s, missing, pages))
+            history = [view.page.key_hash]
+            if missing and (pages := predictor.navigation.predict_pages(history, with_model)):
+                found.append((view, missing, pages))
             yield
         yield from predictor.model.predict_in_steps([pages for _, _, pages in found])
-        deadline_s = now_s + to_real_s(DEADLINE_S)
-        for viewed_s, missing, pages in found:
-            # Raising the priority of newer links is equivalent to lowering that of all others.
-            recency = to_traffic_s(viewed_s) / HALF_LIFE_S
-            for url, p in pages.rank(PROBABILITY_MIN):
+        for view, missing, pages in found:
+            headers = predictor.objects.variants.get_headers(view.page.variant)
+            for url, p in pages.rank(self._scheduler.admission.probability_min):
                 if url.key in missing:
-                    queue.add(Check(Reason.LINK, -log2(p) - recency, url.key, deadline_s))
+                    offer = Offer(url.key, p, url.size_bytes, view.client, "links", headers)
+                    self._scheduler.consider(offer)
             yield
-        queue.truncate(Reason.LINK, QUEUED_MAX)
-        checker.wake()
+
+    def _list_missing(self, view: _View) -> set[bytes]:
+        links = self._predictor.documents.get_links(view.handle)
+        listing = self._find_listing(view.page.key)
+        if links is None or listing is None:
+            return set()
+        uncached = (key for key in links.list_first(COUNTED_LINKS_MAX) if not self._is_cached(key))
+        return {key for key in uncached if key in listing}
 
     def _is_cached(self, key: bytes) -> bool:
         if (pinned := self._slab.acquire(key, touch=False)) is not None:

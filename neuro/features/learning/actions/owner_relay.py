@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 import msgpack
 
 from neuro.edge.browser_headers import BROWSER_HEADERS, HEADER_BYTES_MAX
+from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache import EntryMalformed, EntryMeta, Outcome
 from neuro.engine.cache.key import KEY_BYTES_MAX, SITE_PREFIXES, primary_of, with_nonce
@@ -42,11 +43,9 @@ if TYPE_CHECKING:
 PATH: Final = b"/prefetch"
 ITEMS_MAX: Final = 1_024
 """Items of each kind per tick and direction. Each takes about 20 us."""
-URL_BYTES_MAX: Final = 2_048
-"""Longer keys are not passed on."""
 LEARNING_PEERS_MAX: Final = 4
 """Peers that learn from this node's requests, nearest first."""
-MESSAGE_BYTES_MAX: Final = 3 * ITEMS_MAX * (URL_BYTES_MAX + HEADER_BYTES_MAX + 128)
+MESSAGE_BYTES_MAX: Final = 3 * ITEMS_MAX * (URL_LENGTH_MAX + HEADER_BYTES_MAX + 128)
 _COUNT_MAX: Final = 2**32 - 1
 
 
@@ -63,14 +62,17 @@ class Offer(NamedTuple):
     headers: Headers = BROWSER_HEADERS
     """The request headers that select the variant."""
 
+    @property
+    def is_listed(self) -> bool:
+        """Whether the sitemap lists the URL, which is then no secret."""
+        return self.source == "links"
+
 
 class Hits(NamedTuple):
     """The requests that a node has served from its copy of an object."""
 
     key: bytes
     requests: int
-    size_bytes: int
-    """Body size of one of the responses."""
 
 
 class RemoteRequest(NamedTuple):
@@ -96,7 +98,7 @@ class Message(NamedTuple):
 _Item = TypeVar("_Item", Offer, Hits, RemoteRequest)
 # The types of each item's fields in a message.
 _OFFER_TYPES: Final = (bytes, float, int, int, str, bytes)
-_HITS_TYPES: Final = (bytes, int, int)
+_HITS_TYPES: Final = (bytes, int)
 _REQUEST_TYPES: Final = (bytes, int, int, int, bool, bool)
 
 
@@ -176,10 +178,9 @@ class OwnerRelay(Service):
         self._find_owner = peers.find_site_owner if peers else lambda _: None
         self._seed = secrets.token_bytes(8)  # Each node prefers other peers among the near ones.
         self._requests: list[RemoteRequest] = []
-        self._requested: dict[int, int] = {}  # The size of a response, by handle.
+        self._requested: set[int] = set()  # Handles.
         self._outgoing: defaultdict[int, Message] = defaultdict(lambda: Message([], [], []))
         self._sending: dict[int, asyncio.Task[None]] = {}
-        self._balance = self._balance_bytes = 0
         self._received: list[Offer] = []
         self._on_request = on_request
         if peers is not None:
@@ -191,7 +192,7 @@ class OwnerRelay(Service):
 
     def pass_offer(self, owner: int, offer: Offer) -> None:
         """Add a candidate to the next message to its owner."""
-        if len(offer.key) <= URL_BYTES_MAX:
+        if len(offer.key) <= URL_LENGTH_MAX:
             client = self._make_pseudonym(offer.client) if offer.client else 0
             _add_offer(self._outgoing[owner].offers, offer._replace(client=client))
 
@@ -203,7 +204,7 @@ class OwnerRelay(Service):
 
     def pass_request(self, url: Url, client: int) -> None:
         """Add a request to the next messages to the nearest peers, unless they are full."""
-        if len(self._requests) >= ITEMS_MAX or len(url.key) > URL_BYTES_MAX:
+        if len(self._requests) >= ITEMS_MAX or len(url.key) > URL_LENGTH_MAX:
             return
         request = RemoteRequest(
             key=url.key,
@@ -217,31 +218,17 @@ class OwnerRelay(Service):
 
     def record_accesses(self, block: bytes) -> None:
         """Select the objects whose hits the next `flush` sends. Others keep theirs until later."""
-        room = round((ITEMS_MAX - len(self._requested)) * self._cpu.get_allowance().share)
-        if room > 0 and self.has_peers:
+        free_count = round((ITEMS_MAX - len(self._requested)) * self._cpu.get_allowance().share)
+        if free_count > 0 and self.has_peers:
             count = len(block) // RECORD_BYTES
-            for index in range(0, count, ceil(count / room)):
-                _, _, _, size_bytes, handle, *_ = RECORD.unpack_from(block, index * RECORD_BYTES)
-                self._requested[handle] = size_bytes
-
-    def balance(self, requests: int, size_bytes: int) -> tuple[int, int]:
-        """Return the traffic that refills this node's budget, given the traffic that it has served.
-
-        A request counts at the owner of its key, which pays for prefetching it.
-        """
-        self._balance += requests
-        self._balance_bytes += size_bytes
-        if self._balance <= 0:
-            return 0, 0
-        due = (self._balance, max(0, self._balance_bytes))
-        self._balance = self._balance_bytes = 0
-        return due
+            for index in range(0, count, ceil(count / free_count)):
+                _, _, _, _, handle, *_ = RECORD.unpack_from(block, index * RECORD_BYTES)
+                self._requested.add(handle)
 
     def flush(self) -> Iterator[None]:
         """Build the pending messages in steps, and send them. One for a slow peer waits."""
         for _ in range(len(self._requested)):
-            handle, size_bytes = self._requested.popitem()
-            self._pass_hits(handle, size_bytes)
+            self._pass_hits(self._requested.pop())
             yield
         self._pass_requests()
         for node in self._outgoing.keys() - self._sending.keys():
@@ -276,7 +263,7 @@ class OwnerRelay(Service):
             requests.extend(self._requests[:free_count])
         self._requests.clear()
 
-    def _pass_hits(self, handle: int, size_bytes: int) -> None:
+    def _pass_hits(self, handle: int) -> None:
         pinned = self._slab.pin(handle) if handle else None
         if pinned is None:
             return
@@ -287,13 +274,11 @@ class OwnerRelay(Service):
         if (owner := self.find_owner(key)) is None:
             return
         hits = self._outgoing[owner].hits
-        if len(hits) >= ITEMS_MAX or len(key) > URL_BYTES_MAX:
+        if len(hits) >= ITEMS_MAX or len(key) > URL_LENGTH_MAX:
             return
         requests = self._hit_counters.take(handle)
         if requests:
-            hits.append(Hits(key, requests, size_bytes))
-            self._balance -= requests
-            self._balance_bytes -= requests * size_bytes
+            hits.append(Hits(key, requests))
 
     async def _send(self, node: int, message: Message) -> None:
         assert self._peers is not None
@@ -327,9 +312,7 @@ class OwnerRelay(Service):
         for request in message.requests:
             self._on_request(request)
             yield
-        for key, requests, size_bytes in message.hits:
-            self._balance += requests
-            self._balance_bytes += requests * size_bytes
+        for key, requests in message.hits:
             if handle := self._find_original(key):
                 self._hit_counters.add(handle, requests)
             yield

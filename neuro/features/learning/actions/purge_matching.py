@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import heapq
 import math
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
@@ -16,26 +15,21 @@ if TYPE_CHECKING:
     from neuro.native import Navigation, Url
 
 CLIENTS_MIN: Final = 3
-POPULAR_MAX: Final = 100
-_PROBABILITY_MAX: Final = 0.95
 
 
 class PurgeMatcher:
     """The selectors of several purges."""
 
     def __init__(self, selectors: Sequence[Selector]) -> None:
-        self.keys = {key for each in selectors for key in each.urls()}
+        self._keys = {key for each in selectors for key in each.urls()}
         self._prefixes = tuple({prefix for each in selectors for prefix in each.prefixes()})
         self._tags = {crc32(each.text) for each in selectors if each.kind is SelectorKind.TAG}
 
-    @property
-    def has_only_urls(self) -> bool:
-        """Whether `keys` are all that match."""
-        return not (self._prefixes or self._tags)
-
     def matches(self, key: bytes, tags: Collection[int]) -> bool:
         """Whether a page is purged. `tags` are the CRC-32 values of its tags."""
-        return key in self.keys or key.startswith(self._prefixes) or not self._tags.isdisjoint(tags)
+        return (
+            key in self._keys or key.startswith(self._prefixes) or not self._tags.isdisjoint(tags)
+        )
 
     def find_popular(
         self, navigation: Navigation, now_s: float
@@ -43,7 +37,7 @@ class PurgeMatcher:
         """Find the purged pages that several clients have requested, in one step per page.
 
         Returns:
-            The most popular ones, each with the probability of a request within its TTL.
+            Each one with the probability of a request within its TTL, the most popular first.
         """
         rates = {}
         for page in navigation.urls.list_shared(only_pages=True):
@@ -53,7 +47,7 @@ class PurgeMatcher:
                     rates[page] = rate
             yield
         return [
-            (page, min(-math.expm1(-rates[page] * page.ttl_s), _PROBABILITY_MAX))
-            for page in heapq.nlargest(POPULAR_MAX, rates, key=rates.__getitem__)
+            (page, -math.expm1(-rates[page] * page.ttl_s))
+            for page in sorted(rates, key=rates.__getitem__, reverse=True)
             if navigation.urls.find(page.key_hash) is page  # It may have been erased.
         ]

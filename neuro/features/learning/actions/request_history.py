@@ -42,10 +42,8 @@ The front page of a quiet site often has such a pause.
 """
 BUSY_HITS: Final = 16
 """Hits in a lifetime after which a pause is not chance, but the end of the demand."""
-PERIOD_TTLS_MIN: Final = 1.25
-PERIOD_TTLS_MAX: Final = 16.0
 PERIOD_TOLERANCE_TTLS: Final = 0.25
-"""Gaps within this range that differ by less than the tolerance count as a period."""
+"""Gaps that differ by less than this count as a period, unless they are as close to one TTL."""
 REPEATS_MAX: Final = 4
 
 
@@ -96,7 +94,7 @@ class RequestHistory:
         """Count a lifetime that had requests, of which the last was at `requested_s`."""
         gap = abs(requested_s - self.requested_s) / state.ttl_s if self.activity else 0.0
         is_repeat = (
-            PERIOD_TTLS_MIN <= gap <= PERIOD_TTLS_MAX
+            1 + PERIOD_TOLERANCE_TTLS <= gap <= HISTORY_LIFETIMES
             and abs(gap - self.gap) < PERIOD_TOLERANCE_TTLS
         )
         self.repeats = min(REPEATS_MAX, self.repeats + 1) if is_repeat else 0

@@ -38,8 +38,8 @@ from urllib.parse import unquote_to_bytes
 from neuro import native
 from neuro.edge.background_fetcher import name_of
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
-from neuro.features.learning.actions.cached_pages import CachedPages
-from neuro.features.learning.candidates.page_reader import KNOWN_VISITS
+from neuro.features.learning.actions.cached_pages import BUSY_S, RESULTS_MAX, CachedPages
+from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX, KNOWN_VISITS
 from neuro.telemetry.access_records import OPEN_FLAG
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, run_in_slices
@@ -71,8 +71,6 @@ DELTA_PROBABILITIES_MIN: Final = (0.02, 0.031, 0.031, 0.031)
 guess costs less if it is sent as a delta, and if it does not delay a likelier page. It costs the
 same CPU time, so reduced learning uses the higher values.
 """
-HOVER_LINKS_MAX: Final = 256
-"""The links of a page that are examined for the hover rule."""
 LINK_BYTES_MAX: Final = 2_048
 """Limit on the hover links of one page, which the browser downloads for each view."""
 BUDGET_BYTES: Final = 128 << 10
@@ -92,16 +90,13 @@ BATCH_MAX: Final = 128
 BATCH_WAIT_S: Final = 0.15
 """A little more than the interval of those batches."""
 BUSY_BATCH: Final = 8
-BUSY_MS: Final = 1_000
-"""How long the node counts as busy after `BUSY_BATCH` queries at once, or scarce CPU time."""
+"""Queries at once from which the node counts as busy for `BUSY_S`, as with scarce CPU time."""
 REUSE_S: Final = 10.0
 """A busy node reuses a page's links, and its rules for the start of a visit, for this long. If a
 listed page has expired by then, its prefetch is declined.
 """
-REUSED_MAX: Final = 4_096
 WAITING_MAX: Final = 1_024
 """Queries that wait until their page is parsed. Further ones are served without its links."""
-MODEL_POLL_S: Final = 0.02
 MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
 
@@ -364,7 +359,7 @@ class SpeculationRules(Service):
     def _update_busy(self, query_count: int, now_ms: int) -> None:
         if query_count >= BUSY_BATCH or self._cpu.is_reduced or self._cpu.get_allowance().is_scarce:
             self._busy_ms = now_ms
-        self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
+        self._is_busy = abs(now_ms - self._busy_ms) / 1_000 < BUSY_S
 
     def _begin_lookups(self) -> None:
         if (sites := self._fetcher.get_sites()) is not self._sites:
@@ -388,7 +383,7 @@ class SpeculationRules(Service):
                 self._waits_until_s = time.monotonic() + MODEL_WAIT_S
             if time.monotonic() >= self._waits_until_s:
                 return
-            await asyncio.sleep(MODEL_POLL_S)
+            await asyncio.sleep(BATCH_WAIT_S)
 
     def _complete(self, views: list[_View], predictions: list[NextPages]) -> Iterator[None]:
         """Run the model and send the rules, in steps."""
@@ -517,7 +512,7 @@ class SpeculationRules(Service):
         reused_key = (key, id(rules.headers))
         reused[reused_key] = rules
         reused.move_to_end(reused_key)
-        while len(reused) > REUSED_MAX or _get_oldest(reused).until_s < now_s:
+        while len(reused) > RESULTS_MAX or _get_oldest(reused).until_s < now_s:
             reused.popitem(last=False)
 
     def _record_view(self, client: int, visitor_id: int, key: bytes, now_us: int) -> _Visitor:
@@ -597,7 +592,7 @@ class SpeculationRules(Service):
         objects = self._predictor.objects
         references = []
         size_bytes = 0
-        for link in links.list_first(HOVER_LINKS_MAX):
+        for link in links.list_first(COUNTED_LINKS_MAX):
             page = self._cached.find(link, view.headers, may_be_stale=may_be_stale)
             if page is None:
                 continue

@@ -5,14 +5,9 @@ stale response takes one token, which is refunded if revalidation finds the obje
 limit therefore holds however wrong the estimates are; they only affect how many waits are avoided.
 In a cluster, the bucket is the sum of the nodes' balances (`budget_pool`).
 
-Two policies can spend the budget: the baseline, which estimates change rates per site, content kind
-and object, and the PPO agent (`neuro.features.learning`), which observes `change_history`. Every
-revalidation scores both, and the better one decides. Neither overrides the following rule.
-
-An improbable change or a purge suggests a deployment or an edit. Older objects of that kind are
-then revalidated before serving, until several turn out unchanged. For the pages of a site with
-background checks, `neuro.features.learning.checks.site_plan` applies that rule and estimates the
-risk.
+Two policies can spend the budget: the baseline, which is a threshold on the estimate of
+`ChangeRates`, and the PPO agent (`neuro.features.learning`), which observes `change_history`. Every
+revalidation scores both, and the better one decides.
 
 Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 """
@@ -23,20 +18,13 @@ from dataclasses import dataclass
 from math import exp, expm1, inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX
 from neuro.features.learning.ppo.learner import Learner
-from neuro.features.learning.stale.change_history import (
-    DATA,
-    DURATION,
-    KINDS,
-    PAGE,
-    PAGE_AGE_S_MAX,
-    ChangeHistory,
-    ChangeTables,
-)
-from neuro.util.record_table import RecordTable
+from neuro.features.learning.stale.change_history import DURATION, describe_history
 
 if TYPE_CHECKING:
-    from neuro.features.learning.stale.change_history import CachedCopy
+    from neuro.engine.cache.change_rates import CachedCopy, ChangeRates
+    from neuro.features.learning.ppo.learner import Choice
     from neuro.features.learning.status.policy import StaleTally
 
 PROJECTED_ONE_IN: Final = 1_000
@@ -51,33 +39,8 @@ CAPACITY_MIN: Final = 10.0
 SPARE_TOKENS: Final = 32
 CAPACITY_WINDOW_S: Final = 600.0
 """The bucket holds this period's income, so that savings cannot pay for a later burst."""
-HISTORIES_MAX: Final = 32_768
-"""Per-object histories kept (about 1.3 MB). Other objects use the rate of their kind."""
-
-_KIND_WEIGHT: Final = 1.0
-_OWN_WEIGHT: Final = 0.5
-"""Prior weights, in changes: of the site's rate for a kind, and of a kind's rate for an object."""
-_REMEMBERED: Final = 2_048
-_OWN_REMEMBERED: Final = 64
-"""Revalidations after which a rate's history is halved."""
-_VOLATILE: Final = 2
-"""Consecutive changes after which an object is not served stale until it is unchanged once."""
-_UNLIKELY: Final = 0.25
-_SUSPICION: Final = 3
-"""Unchanged revalidations needed to clear the suspicion from an improbable change or a purge."""
-_DEPLOY: Final = 10
-"""Suspicion that indicates a deployment (about 4 improbable changes in a row). Older objects are
-then never served stale.
-"""
 _LATENCY_FLOOR_S: Final = 0.05
 """Added to origin latencies before they are compared, since smaller differences do not matter."""
-_LATENCY_RATIO_MAX: Final = 4.0
-_LATENCY_SAMPLES: Final = 256
-_TOUCH_REVALIDATIONS: Final = 30
-_TOUCHES_MAX: Final = 10.0
-"""Burst of purges or POSTs that raise suspicion; after that, one per 30 revalidations does."""
-_BACKOFF_MAX: Final = 8
-"""That interval grows up to this factor while constant edits leave the other objects unchanged."""
 
 
 @dataclass(slots=True)
@@ -117,86 +80,25 @@ class Balance(NamedTuple):
     """Tokens that the node has just deducted from `level`, for the receiver."""
 
 
-@dataclass(slots=True)
-class _Rate:
-    changes: float = 0.0
-    watched_s: float = 0.0
-    revalidations: int = 0
-    in_a_row: int = 0
-
-    def estimate(self, prior: float, weight: float) -> float:
-        """Return the changes per second, as the mean of a gamma posterior."""
-        return (self.changes + weight) / (self.watched_s + weight / prior)
-
-    def record(self, age_s: float, remembered: int, *, is_changed: bool) -> None:
-        if is_changed:
-            self.changes += 1
-            self.watched_s += age_s / 2
-        else:
-            self.watched_s += age_s
-        self.revalidations += 1
-        if self.revalidations >= remembered:
-            self.changes /= 2
-            self.watched_s /= 2
-            self.revalidations //= 2
-
-
-@dataclass(slots=True)
-class _Suspicion:
-    """Suspicion that the cached objects of one content kind have changed."""
-
-    since_s: float = 0.0
-    raised_s: float = 0.0
-    """When `weight` last rose. Revalidations that ended earlier say nothing about the cause."""
-    weight: int = 0
-    deployed_s: float = -1.0
-
-
-@dataclass(slots=True)
-class _EditLimit:
-    """Token bucket for the edits that raise suspicion. Revalidations refill it."""
-
-    tokens: float = _TOUCHES_MAX
-    backoff: int = 1
-    taken_s: float = 0.0
-
-    def refill(self) -> None:
-        self.tokens = min(_TOUCHES_MAX, self.tokens + 1 / _TOUCH_REVALIDATIONS / self.backoff)
-
-    def take(self, now_s: float) -> bool:
-        if 0 <= now_s - self.taken_s < 1:  # Part of the same edit.
-            return True
-        if self.tokens < 1:
-            return False
-        self.tokens -= 1
-        self.taken_s = now_s
-        self.backoff = min(_BACKOFF_MAX, self.backoff + 1) if self.tokens < 1 else 1
-        return True
-
-
 class StalenessState:
-    """State shared by a node's staleness budgets: the learned policy and the change histories."""
+    """State shared by a node's staleness budgets: the learned policy and the change rates."""
 
-    def __init__(self, learner: Learner | None = None) -> None:
+    def __init__(self, rates: ChangeRates, learner: Learner | None = None) -> None:
+        self.rates = rates
         self.learner = learner or Learner(DURATION)
-        self.tables = ChangeTables()
-        self.histories = RecordTable(_Rate, HISTORIES_MAX)
-        self._latency_s = 0.0
+        self._latency_sum_s = 0.0
         self._latency_count = 0
-        self.last_tag_purge = (0, 0.0)
-        """Its number and time. It may affect any site, so each budget reads it when it is used."""
 
-    def record_tag_purge(self, now_s: float) -> None:
-        """Record a purge that counts as an edit of every site."""
-        number, _ = self.last_tag_purge
-        self.last_tag_purge = (number + 1, now_s)
+    def record_latency(self, latency_s: float) -> None:
+        """Record the duration of a revalidation."""
+        self._latency_sum_s += latency_s
+        self._latency_count += 1
 
     def weigh_latency(self, latency_s: float) -> float:
-        """Record an origin latency, and return its ratio to the node's mean, from 1/4 to 4."""
-        self._latency_count = min(_LATENCY_SAMPLES, self._latency_count + 1)
-        self._latency_s += (latency_s - self._latency_s) / self._latency_count
-        ratio = (latency_s + _LATENCY_FLOOR_S) / (self._latency_s + _LATENCY_FLOOR_S)
-        return min(_LATENCY_RATIO_MAX, max(1 / _LATENCY_RATIO_MAX, ratio))
+        """Return the benefit of avoiding a wait, from 0 to 2. It is 1 at the node's mean."""
+        mean_s = self._latency_sum_s / max(1, self._latency_count) + _LATENCY_FLOOR_S
+        wait_s = latency_s + _LATENCY_FLOOR_S
+        return 2 * wait_s / (wait_s + mean_s)
 
 
 class StalenessBudget:
@@ -212,14 +114,6 @@ class StalenessBudget:
         self.peer_balances: dict[int, Balance] = {}
         """The last known balance of each peer."""
         self._peer_level = self._peer_income = 0.0
-        self._history = ChangeHistory(node.tables)
-        self._site = _Rate()
-        # Per kind, the rates of objects never revalidated, never changed, and changed.
-        self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
-        self._suspicions = [_Suspicion() for _ in KINDS]
-        self._purges = _EditLimit()
-        self._writes = _EditLimit()
-        self._last_tag_purge = node.last_tag_purge
         self._level = 0.0
         self._recent_income = 0.0
         self._paid_s = 0.0
@@ -230,8 +124,7 @@ class StalenessBudget:
     def set_limit(self, one_in: int) -> None:
         """Allow 1 in `one_in` responses to be outdated; 0 deactivates the budget.
 
-        A new value starts with `CAPACITY_MIN` tokens and resets the counters, but keeps the learned
-        change rates.
+        A new value starts with `CAPACITY_MIN` tokens and resets the counters.
         """
         if one_in == self._limit:
             return
@@ -303,16 +196,11 @@ class StalenessBudget:
         """Whether an expired object may be served at once while it is revalidated.
 
         The estimated probability that it has changed must be below a limit that falls as the budget
-        is spent. The result is False if the budget is empty, the object expired too long ago, or it
-        predates a suspected edit or deployment. The token may be at a peer; see `can_pay`.
+        is spent. The result is False if the budget is empty, or the object expired too long ago.
+        The token may be at a peer; see `can_pay`.
         """
         price = self._price(cached, now_s, self._level + self._peer_level)
-        if price == inf:
-            return False
-        if not self._node.learner.is_learned_active:
-            return self._find_risk(cached, now_s) < 1 / price
-        features, prior = self._history.describe(cached, now_s)
-        return self._node.learner.decide(features, prior, price, baseline_acts=False).acts
+        return price < inf and self._decide(cached, now_s, price).acts
 
     def charge(self, count: int = 1) -> None:
         """Deduct `count` responses served stale from the budget, assuming that they were outdated.
@@ -331,17 +219,16 @@ class StalenessBudget:
         served_stale: int = 0,
         waited: int = 0,
         latency_s: float = 0.0,
-        checked_s: float | None = None,
     ) -> None:
         """Settle the budget with the result of a revalidation, and score and train both policies.
 
-        An inactive budget counts what it would have done for the clients that waited.
+        An inactive budget counts what it would have done for the clients that waited. The caller
+        records the result in the change rates afterward.
 
         Args:
             served_stale: Responses that were charged for this object.
             waited: Clients that waited, although their requests allow a stale response.
             latency_s: How long the revalidation took.
-            checked_s: When it ended, if not at `now_s`.
         """
         if waited and not self.is_active and self.may_serve_stale(cached, now_s):
             served_stale = waited
@@ -352,48 +239,8 @@ class StalenessBudget:
         level = self._level + self._peer_level + served_stale if had_client else 0
         price = self._price(cached, now_s, level)
         self._settle(served_stale, is_changed=is_changed)
-        age_s = now_s - cached.born_s
-        if age_s <= 0:
-            return
-        self._purges.refill()
-        self._writes.refill()
-        if cached.born_s <= self._suspicions[cached.kind].deployed_s and is_changed:
-            return  # A deployment says nothing about this object's rate.
-        self._observe(cached, now_s, price, latency_s, is_changed=is_changed)
-        histories = self._node.histories
-        own = histories.get(cached.url_hash)
-        if own is None or not own.in_a_row:
-            self._update_suspicion(cached, now_s, checked_s or now_s, is_changed=is_changed)
-        if own is None or own.in_a_row < _VOLATILE:
-            for rate in (self._site, self._find_kind(cached, own)):
-                rate.record(age_s, _REMEMBERED, is_changed=is_changed)
-        own = own or _Rate()
-        own.record(age_s, _OWN_REMEMBERED, is_changed=is_changed)
-        own.in_a_row = own.in_a_row + 1 if is_changed else 0
-        histories[cached.url_hash] = own
-
-    def record_edit(self, url_hash: int | None, now_s: float, *, is_purge: bool) -> None:
-        """Record a purge or a write request such as POST, which suggests that the site was edited.
-
-        Older pages and data responses are then not served stale until several revalidations find no
-        change.
-
-        Args:
-            url_hash: Hash of the affected URL, or None if there is no single one.
-            is_purge: Purges have their own limit, because any client can send write requests.
-        """
-        self._apply_tag_purge()
-        if url_hash is not None:
-            own = self._node.histories.get(url_hash)
-            if own is not None:
-                own.changes += 1
-                self._node.histories[url_hash] = own
-        limit = self._purges if is_purge else self._writes
-        is_admitted = limit.take(now_s)
-        if is_admitted:
-            for suspicion in (self._suspicions[PAGE], self._suspicions[DATA]):
-                suspicion.since_s = suspicion.raised_s = now_s
-                suspicion.weight = max(suspicion.weight, _SUSPICION)
+        if now_s > cached.born_s:
+            self._observe(self._decide(cached, now_s, price), latency_s, is_changed=is_changed)
 
     # ------------------------------------------------------------- helpers
 
@@ -406,14 +253,9 @@ class StalenessBudget:
     def _capacity(self) -> float:
         return max(CAPACITY_MIN, self._recent_income + self._peer_income)
 
-    def _apply_tag_purge(self) -> None:
-        if self._last_tag_purge != self._node.last_tag_purge:
-            self._last_tag_purge = self._node.last_tag_purge
-            self.record_edit(None, self._last_tag_purge[1], is_purge=True)
-
     def _refill(self, tokens: float) -> None:
-        room = self._capacity - self._peer_level - self._level
-        self._level += min(tokens, max(0.0, room))
+        free = self._capacity - self._peer_level - self._level
+        self._level += min(tokens, max(0.0, free))
 
     def _settle(self, count: int, *, is_changed: bool) -> None:
         if is_changed:
@@ -422,70 +264,29 @@ class StalenessBudget:
             self.tally.confirmed += count
             self._refill(count)
 
-    def _observe(
-        self, cached: CachedCopy, now_s: float, price: float, latency_s: float, *, is_changed: bool
-    ) -> None:
-        learner = self._node.learner
-        features, prior = self._history.describe(cached, now_s)
-        baseline_acts = self._find_risk(cached, now_s) < 1 / price
-        choice = learner.decide(features, prior, price, baseline_acts=baseline_acts)
+    def _decide(self, cached: CachedCopy, now_s: float, price: float) -> Choice:
+        levels = self._node.rates.list_levels(cached)
+        risk = -expm1(-levels[-1].rate * max(0.0, now_s - cached.born_s))
+        is_known = levels[0].counts.revalidations > 0
+        features, prior = describe_history(cached, levels, now_s)
+        baseline_acts = is_known and risk < 1 / price
+        return self._node.learner.decide(features, prior, price, baseline_acts=baseline_acts)
+
+    def _observe(self, choice: Choice, latency_s: float, *, is_changed: bool) -> None:
+        self._node.record_latency(latency_s)
         benefit = self._node.weigh_latency(latency_s)
         # The score uses the price at a full budget. Higher prices only ration the budget, and would
         # let a single outdated response decide which policy is in effect.
-        learner.observe(
+        self._node.learner.observe(
             choice._replace(price=1 / self.risk_max),
             0.0 if is_changed else benefit,
             latency_s if self.is_active else 0.0,
         )
-        self._history.record(cached, now_s, prior, is_changed=is_changed)
 
     def _price(self, cached: CachedCopy, now_s: float, level: float) -> float:
         """Return the cost of an outdated response in waits; infinite if no policy may risk one."""
-        self._apply_tag_purge()
         # Only pages have form tokens. The TTL of other objects does not count toward the limit.
         age_s = now_s - (cached.born_s if cached.kind == PAGE else cached.expires_s)
         if level < 1 or age_s > PAGE_AGE_S_MAX:
             return inf
-        suspicion = self._suspicions[cached.kind]
-        suspected_s = suspicion.since_s if suspicion.weight else suspicion.deployed_s
-        is_suspected = cached.born_s <= suspected_s if cached.risk is None else cached.risk >= 1
-        if is_suspected:
-            return inf
         return max(1.0, self._capacity / level) / self.risk_max
-
-    def _find_kind(self, cached: CachedCopy, own: _Rate | None) -> _Rate:
-        never_revalidated, never_changed, changed = self._kinds[cached.kind]
-        if own is None:
-            return never_revalidated
-        return changed if own.changes > 0 else never_changed
-
-    def _find_risk(self, cached: CachedCopy, now_s: float) -> float:
-        if cached.risk is not None:
-            return cached.risk
-        own = self._node.histories.get(cached.url_hash)
-        if not self._site.watched_s or (own is not None and own.in_a_row >= _VOLATILE):
-            return float("inf")
-        rate = (self._site.changes + 1) / self._site.watched_s
-        rate = self._find_kind(cached, own).estimate(rate, _KIND_WEIGHT)
-        if own is not None:
-            rate = own.estimate(rate, _OWN_WEIGHT)
-        return -expm1(-rate * max(0.0, now_s - cached.born_s))
-
-    def _update_suspicion(
-        self, cached: CachedCopy, now_s: float, checked_s: float, *, is_changed: bool
-    ) -> None:
-        suspicion = self._suspicions[cached.kind]
-        is_suspected = suspicion.weight > 0 and cached.born_s <= suspicion.since_s
-        if not is_changed:
-            if is_suspected and checked_s >= suspicion.raised_s:
-                suspicion.weight -= 1
-        elif self._find_risk(cached, now_s) < _UNLIKELY:
-            if is_suspected:
-                self._purges.backoff = self._writes.backoff = 1
-            else:
-                suspicion.since_s = now_s
-            suspicion.raised_s = max(suspicion.raised_s, checked_s)
-            suspicion.weight += _SUSPICION
-            if suspicion.weight >= _DEPLOY:
-                suspicion.deployed_s = now_s
-                suspicion.weight = 0

@@ -10,12 +10,11 @@ The work is charged to the CPU budget of learning, and is the last that a node g
 
 from __future__ import annotations
 
-import re
-import time
+import sys
 from collections import OrderedDict
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from neuro import native
@@ -23,10 +22,10 @@ from neuro.config.sites.rules import StaleRule
 from neuro.edge.sites.condition_encoding import PathMode
 from neuro.edge.sites.rule_table import ConditionList
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
-from neuro.engine.cache import Outcome
+from neuro.engine.cache import EntryMeta, Outcome
+from neuro.engine.cache.change_rates import RECORDS_MAX, CachedCopy, classify, read_content_type
 from neuro.engine.cache.http_messages import SOFT_PURGED
-from neuro.engine.cache.key import SITE_PREFIXES, primary_of, target_of
-from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind
+from neuro.engine.cache.key import SITE_PREFIXES, primary_of
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.internal_request_info import (
     make_anonymous_request,
@@ -39,15 +38,7 @@ from neuro.features.learning.stale.budget import (
     Tally,
 )
 from neuro.features.learning.stale.budget_pool import BudgetPool
-from neuro.features.learning.stale.change_history import (
-    CODE,
-    DATA,
-    DURATION,
-    MEDIA,
-    PAGE,
-    CachedCopy,
-    url_pattern,
-)
+from neuro.features.learning.stale.change_history import DURATION
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -59,7 +50,7 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.engine.cache import SharedCachePolicy
-    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.queries import Query
     from neuro.features.learning.ppo.agent import OnlineAgent
     from neuro.features.learning.status.policy import Stale, StaleBudget
@@ -68,27 +59,11 @@ if TYPE_CHECKING:
 
 SAMPLED_MAX: Final = 32
 """Most access records sampled per block to attribute requests to sites."""
-ENTRIES_MAX: Final = 16_384
-"""Entries in the table of pending stale responses (4 MB)."""
 SHOWN_MAX: Final = 20
 _SHORT_TTL_S: Final = 3
-_HASH_RANGE: Final = 1 << 16
-_KINDS: Final = (
-    (PAGE, (b"text/html", b"application/xhtml")),
-    (CODE, (b"text/css", b"text/javascript", b"application/javascript", b"font/")),
-    (MEDIA, (b"image/", b"audio/", b"video/")),
-)
-_CONTENT_TYPE: Final = re.compile(rb"\ncontent-type:[ \t]*([^\r]*)", re.IGNORECASE)
+"""With a remaining lifetime up to this, the engine must report a revalidation at once."""
 _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
-
-
-class RiskEstimator(Protocol):
-    """The part of `neuro.features.learning.checks.site_plan.SitePlan` that a budget needs."""
-
-    def estimate_risk(
-        self, key: bytes, born_s: float, now_s: float, *, is_invalidated: bool = False
-    ) -> float | None: ...
 
 
 @dataclass(slots=True)
@@ -101,6 +76,7 @@ class _PendingStale:
     count: int = 0
     is_withheld: bool = False
     """Whether clients must wait until a revalidation confirms the object."""
+    is_short_lived: bool = False
 
 
 class Coverage(NamedTuple):
@@ -108,6 +84,8 @@ class Coverage(NamedTuple):
 
     budget: StalenessBudget
     born_s: int
+    is_short_lived: bool
+    """Whether it has expired soon after its arrival, as the next response probably will."""
 
 
 class StaleRegistry:
@@ -117,17 +95,16 @@ class StaleRegistry:
         self,
         slab: Slab,
         agent: OnlineAgent,
+        rates: ChangeRates,
         feed: AccessFeed,
         clock: Clock,
         get_sites: Callable[[], SiteTable],
         peers: PeerService | None = None,
     ) -> None:
-        self.staleness = StalenessState(agent.learner(DURATION))
+        self.staleness = StalenessState(rates, agent.learner(DURATION))
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
         self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
-        self.plans: dict[str, RiskEstimator] = {}
-        """The plans of the sites that have background checks, by title."""
         self.slab = slab
         self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
         self._feed = feed
@@ -140,10 +117,6 @@ class StaleRegistry:
     def now_s(self) -> float:
         """Current Unix time in seconds."""
         return self.clock.wall_ms() / _MS_PER_S
-
-    def to_unix_s(self, monotonic_us: int) -> float:
-        """Convert a time of the engine to Unix seconds."""
-        return self.now_s - (time.monotonic() - monotonic_us / _US_PER_S)
 
     def open(
         self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
@@ -199,20 +172,6 @@ class StaleRegistry:
         finally:
             pinned.release()
 
-    def record_purge(self, purge: Purge) -> None:
-        """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
-        readily.
-
-        A purge suggests that related pages have changed too. A tag purge affects every site.
-        """
-        is_invalidation = purge.actor == INVALIDATION_ACTOR
-        for selector in purge.selectors:
-            site = self.find_site(selector.text)
-            if site and not (site.has_checks and is_invalidation):
-                site.record_edit(selector.urls(), is_purge=True)
-        if any(selector.kind is SelectorKind.TAG for selector in purge.selectors):
-            self.staleness.record_tag_purge(self.now_s)
-
     def describe(self) -> Stale:
         """Return the results of active budgets and the projections of inactive ones, as JSON."""
         active, projected = Tally(), Tally()
@@ -245,19 +204,18 @@ class StaleRegistry:
     def decide(self, query: Query, *, may_wait: bool = True) -> None:
         """Reply whether an expired object may be served. An empty reply means that it may not."""
         with self._feed.cpu:
-            is_bot = query.payload.startswith(b"1")
             key = query.payload[1:]
             now_s = self.now_s
             site = self.find_site(query.request.key) if self._is_sampled(key) else None
-            coverage = site.find_coverage(key, now_s, is_bot=is_bot) if site else None
+            coverage = site.find_coverage(key, now_s) if site else None
             if site is None or coverage is None:
                 query.reply()
                 return
-            budget, born_s = coverage
+            budget, born_s, is_short_lived = coverage
             if budget.can_pay:
                 site.charge(key, budget, born_s, is_for_peer=query.request.is_from_node)
                 # A late refund could miss a response that has expired again by then.
-                may_batch = budget.has_spare_tokens and now_s - born_s > _SHORT_TTL_S
+                may_batch = budget.has_spare_tokens and not is_short_lived
                 query.reply(b"spare" if may_batch else b"scarce")
             elif may_wait:
                 self.pool.request_tokens(budget, partial(self.decide, query, may_wait=False))
@@ -272,7 +230,7 @@ class StaleRegistry:
     def _is_sampled(self, key: bytes) -> bool:
         """Whether the CPU budget allows work on an object."""
         share = self._feed.cpu.get_allowance(is_protected=True).share
-        return hash(key) % _HASH_RANGE < share * _HASH_RANGE
+        return hash(key) % sys.maxsize < share * sys.maxsize
 
     def _count(self, block: bytes) -> bytes:
         """Refill the budgets from a sample of access records.
@@ -318,13 +276,10 @@ class SiteStaleness:
         Args:
             one_in: Limit for paths without their own rule; 0 disables it.
             should_project: Whether to project the effect of a budget if none is active. This is
-                true if the node predicts, which checks also require.
+                true if the node predicts.
         """
         self._registry = registry
         self._policy = policy
-        self.title = config.title
-        self.has_checks = should_project and config.has_checks
-        """If so, only editors' requests count as edits, and not every unsafe request."""
         self._rules = ConditionList(config.stale, PathMode.BROAD)
         rules = [(rule.path, rule.outdated_max) for rule in config.stale]
         rules.append(((), one_in))  # The site's default.
@@ -362,17 +317,6 @@ class SiteStaleness:
             budget.record_requests(1, self._registry.now_s)
         budget.charge()
 
-    def record_edit(self, keys: Iterable[bytes], *, is_purge: bool) -> None:
-        """Record a purge or modification, after which objects are revalidated, not served stale.
-
-        Args:
-            keys: The affected cache keys. Empty if they are not known, as for a purge by tag.
-        """
-        url_hashes: list[int | None] = [hash(key) for key in keys]
-        for url_hash in url_hashes or [None]:
-            for budget in filter(None, self._budgets):
-                budget.record_edit(url_hash, self._registry.now_s, is_purge=is_purge)
-
     def record_fetch(self, primary_key: bytes, report: FetchReport) -> None:
         """Learn from a fetch whether the content had changed, and retain the response."""
         if (budget := self.find_budget(primary_key)) is None:
@@ -392,13 +336,15 @@ class SiteStaleness:
             # A peer's stale response may have been soft-purged, which its copy does not show.
             if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
                 self._withhold(pinned.key, pinned.born, budget)
+            if budget.is_active and pinned.expires - self._registry.now_s <= _SHORT_TTL_S:
+                self._track(pinned.key, pinned.born, budget).is_short_lived = True
             # The budget can serve an expired object only if the slab does not evict it first.
             if pinned.state == "live":
                 pinned.set_retained(budget.is_active and self._is_eligible(pinned))
         finally:
             pinned.release()
 
-    def find_coverage(self, key: bytes, at_s: float, *, is_bot: bool = False) -> Coverage | None:
+    def find_coverage(self, key: bytes, at_s: float) -> Coverage | None:
         """Return how an expired object could be served stale at `at_s`, or None if it cannot."""
         budget = self.find_budget(key) if self.is_active else None
         if budget is None or not budget.is_active:
@@ -406,34 +352,33 @@ class SiteStaleness:
         if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
             return None
         try:
-            if at_s < pinned.expires or pinned.needs_revalidation or not self._is_eligible(pinned):
+            if at_s < pinned.expires or not self._may_serve(pinned):
                 return None
-            born_s = pinned.born
             cached = _read_cached_copy(pinned)
-            is_purged = bool(pinned.flags & SOFT_PURGED)
+            coverage = Coverage(budget, pinned.born, self._is_short_lived(pinned))
         finally:
             pinned.release()
-        if is_bot and self.has_checks and cached.kind == PAGE:
-            return None  # The budget is kept for people.
-        cached = self._add_risk(key, cached, at_s, is_purged=is_purged)
-        pending = self._find_pending(key, born_s)
-        if pending is not None and pending.is_withheld:
-            return None
-        return Coverage(budget, born_s) if budget.may_serve_stale(cached, at_s) else None
+        return coverage if budget.may_serve_stale(cached, at_s) else None
 
     def applies_to(self, pinned: Object) -> bool:
         """Whether an active budget could serve an object once it has expired."""
         budget = self.find_budget(pinned.key)
-        return budget is not None and budget.is_active and self._is_eligible(pinned)
+        return budget is not None and budget.is_active and self._may_serve(pinned)
 
-    def _add_risk(
-        self, key: bytes, cached: CachedCopy, at_s: float, *, is_purged: bool
-    ) -> CachedCopy:
-        """Add the estimate of the site's checks. Only they can clear a soft-purged page."""
-        if (plan := self._registry.plans.get(self.title)) is None:
-            return cached._replace(risk=1.0) if is_purged else cached
-        risk = plan.estimate_risk(primary_of(key), cached.born_s, at_s, is_invalidated=is_purged)
-        return cached._replace(risk=risk)
+    def _may_serve(self, pinned: Object) -> bool:
+        if pinned.flags & SOFT_PURGED or pinned.needs_revalidation:
+            return False
+        pending = self._find_pending(pinned.key, pinned.born)
+        is_withheld = pending is not None and pending.is_withheld
+        return not is_withheld and self._is_eligible(pinned)
+
+    def _is_short_lived(self, pinned: Object) -> bool:
+        """Use the lifetime that `Age` has left. Only its report has the time of a 304 response."""
+        pending = self._find_pending(pinned.key, pinned.born)
+        if pending is not None and pending.is_short_lived:
+            return True
+        arrived_s = max(pinned.born, EntryMeta.from_bytes(pinned.meta).response_time_s)
+        return pinned.expires - arrived_s <= _SHORT_TTL_S
 
     def _is_eligible(self, pinned: Object) -> bool:
         stored = (
@@ -456,7 +401,7 @@ class SiteStaleness:
         pending = self._find_pending(key, born_s) or _PendingStale(born_s, budget.tally)
         table[hash(key)] = pending
         table.move_to_end(hash(key))
-        if len(table) > ENTRIES_MAX:
+        if len(table) > RECORDS_MAX:
             table.popitem(last=False)
         return pending
 
@@ -476,18 +421,15 @@ class SiteStaleness:
                 served_stale = pending.count
         if is_changed and budget.is_active and (pending is not None or not report.handle):
             self._withhold(key, born_s, budget)
-        cached = _make_cached_copy(
-            key, report.content_type, born_s, report.expires_s, report.size_bytes
-        )
+        kind = classify(report.content_type)
         budget.learn(
-            self._add_risk(key, cached, self._registry.now_s, is_purged=bool(report.is_purged)),
+            CachedCopy.from_key(key, kind, born_s, report.expires_s, report.size_bytes),
             # Whole seconds, like `born_s`. Otherwise a change would seem later than the new copy.
             self._registry.clock.wall_s(),
             is_changed=is_changed,
             served_stale=served_stale,
             waited=report.weight if report.has_waited else 0,
             latency_s=report.first_byte_us / _US_PER_S,
-            checked_s=self._registry.to_unix_s(report.ended_us),
         )
 
 
@@ -495,25 +437,7 @@ def _has_no_conditions(rule: StaleRule) -> bool:
     return rule == StaleRule(outdated_max=rule.outdated_max)
 
 
-def _read_content_type(pinned: Object) -> bytes:
-    found = _CONTENT_TYPE.search(b"\n" + pinned.headers)
-    return found[1] if found else b""
-
-
-def _classify(content_type: bytes) -> int:
-    content_type = content_type.lower()
-    return next((kind for kind, starts in _KINDS if content_type.startswith(starts)), DATA)
-
-
 def _read_cached_copy(pinned: Object) -> CachedCopy:
-    content_type = _read_content_type(pinned)
+    kind = classify(read_content_type(pinned.headers))
     size_bytes = pinned.body_length or 0
-    return _make_cached_copy(pinned.key, content_type, pinned.born, pinned.expires, size_bytes)
-
-
-def _make_cached_copy(
-    key: bytes, content_type: bytes, born_s: int, expires_s: int, size_bytes: int
-) -> CachedCopy:
-    key = primary_of(key)
-    pattern = url_pattern(target_of(key))
-    return CachedCopy(hash(key), _classify(content_type), born_s, expires_s, pattern, size_bytes)
+    return CachedCopy.from_key(pinned.key, kind, pinned.born, pinned.expires, size_bytes)

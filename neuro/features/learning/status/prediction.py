@@ -129,23 +129,23 @@ class PrefetchOrigin(TypedDict):
     """The limits on prefetching from one origin."""
 
     url: str
-    window: Annotated[float, "Concurrent prefetches allowed"]
+    window: Annotated[int, "Concurrent prefetches allowed"]
     paused_for_s: int
 
 
 class FetchQueue(TypedDict):
-    """The prefetch queue."""
+    """The prefetches and the warming in the queues of all sites."""
 
     waiting: int
     running: int
-    held: int
+    held: Annotated[int, "Waiting requests that the node's limits on requests or bytes hold back"]
     rejected: Annotated[
         dict[str, int],
         "Dropped prefetches by reason",
         Counter(
             "prediction_rejected",
             "Prefetches dropped from the queue: `twice` (duplicate), `full`, `client` (per-client"
-            " limit), `paused` (origin backoff) or `late`",
+            " limit), `budget`, `paused` (origin backoff) or `late`",
             by="reason",
         ),
     ]
@@ -201,16 +201,16 @@ _OUTCOMES = Nested(Outcomes, by="kind")
 
 
 class Prediction(TypedDict):
-    """Prefetch results and the remaining prefetch budgets."""
+    """Prefetch results and the remaining budget."""
 
     enabled: Annotated[bool, "If false, all other fields are absent"]
     threshold: NotRequired[
         Annotated[
             float,
-            "Minimum expected benefit of a prefetch; rises as the budgets run out",
+            "Minimum expected benefit of a prefetch; rises as `budget` runs out",
             Gauge(
                 "prediction_threshold",
-                "Minimum expected benefit of a prefetch; rises as the prefetch budgets run out",
+                "Minimum expected benefit of a prefetch; rises as the budget runs out",
             ),
         ]
     ]
@@ -221,15 +221,12 @@ class Prediction(TypedDict):
             Counter("prediction_hits_lost"),
         ]
     ]
-    budgets: NotRequired[
+    budget: NotRequired[
         Annotated[
-            dict[str, float],
-            "Remaining share of each budget, 0 to 1",
-            Gauge(
-                "prediction_budget_ratio",
-                "Remaining share of each prefetch budget, 0 to 1",
-                by="kind",
-            ),
+            float,
+            "Remaining share of the origin time that prefetches may spend, 0 to 1, for the site "
+            "with the least left",
+            Gauge("prediction_budget_ratio"),
         ]
     ]
     refresh: NotRequired[Annotated[Refresh, _OUTCOMES.series("refresh")]]

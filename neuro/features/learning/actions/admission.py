@@ -1,0 +1,202 @@
+"""Admission of prefetches by expected benefit.
+
+An object is admitted if its odds of use, `p / (1 - p)`, reach its price: the threshold for the
+request, plus `policy.origin_cost` for each multiple of the mean object size.
+
+It is then paid from its site's budget of origin time, which belongs to `neuro.features.freshness`.
+The threshold rises as that budget drains, so it settles where spending equals income. Expected
+refunds do not lower it: in dense traffic, the budget would then stay empty and reject good and poor
+candidates alike.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from math import inf
+from typing import TYPE_CHECKING, Final, Literal
+
+from neuro.features.learning.status.prediction import Outcomes as OutcomesDocument
+from neuro.telemetry.stat_declarations import copy_stats
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.engine.settings import PrefetchParameters
+    from neuro.features.learning.freshness_interface import Budget, Payment
+
+Reason = Literal["refresh", "prefetch"]
+"""Reason for a background fetch: the object is about to expire, or is predicted to be requested."""
+THRESHOLD_MIN: Final = 0.05
+"""Threshold with a full budget, unless `policy.origin_cost` is higher."""
+THRESHOLD_EMPTY: Final = 40.0
+"""Threshold with an empty budget: a probability of 97.5%. If many candidates exceeded it, the rest
+of the budget would go to the first ones instead of the best.
+"""
+SAMPLES_MAX: Final = 4_096
+"""Observations that an estimate remembers, so that it follows changes."""
+
+
+@dataclass(slots=True)
+class MovingMean:
+    """The mean of about the last `SAMPLES_MAX` samples. The first replaces the initial value."""
+
+    value: float = 0.0
+    count: int = 0
+
+    def add(self, sample: float, count: int = 1) -> None:
+        """Record `count` samples with this mean."""
+        self.count = min(self.count + count, max(SAMPLES_MAX, count))
+        self.value += (sample - self.value) * count / self.count
+
+
+@dataclass(slots=True)
+class PrefetchRecord:
+    """One admitted prefetch, until it is known whether a client has used the object."""
+
+    p: float
+    payment: Payment
+    would_expire_s: float
+    """Time until which clients would have had hits without this prefetch."""
+    size_bytes: int = 0
+    was_used: bool = False
+    saved: int = 0
+    """Misses that this prefetch avoided."""
+    on_saved: Callable[[], None] | None = None
+
+    def record_hit(self, now_s: float, lifetime_s: float) -> None:
+        """Record a hit on the prefetched object, whose TTL is `lifetime_s`.
+
+        If the object would have expired without the prefetch, that has avoided a miss and is
+        refunded.
+        """
+        self.was_used = True
+        if now_s < self.would_expire_s:
+            return
+        self.saved += 1
+        self.would_expire_s = now_s + lifetime_s
+        self.payment.record_use()
+        if self.on_saved is not None:
+            self.on_saved()
+
+
+class Admission:
+    """The price of a node's prefetches and refreshes."""
+
+    def __init__(self, open_budget: Callable[[bytes], Budget | None]) -> None:
+        """`open_budget` returns the budget of a key's site."""
+        self.disabled: tuple[str, ...] = ()
+        """The reasons for which nothing is admitted."""
+        self.floor = THRESHOLD_MIN
+        """Minimum threshold, which represents the configured cost of an origin request."""
+        self.mean_bytes = MovingMean()
+        """The size of the objects that clients request."""
+        self.hits_lost = 0
+        self._open_budget = open_budget
+
+    def configure(self, parameters: PrefetchParameters) -> None:
+        """Apply the configured cost of an origin request."""
+        self.floor = parameters.origin_cost
+        self.disabled = parameters.disabled
+
+    @property
+    def probability_min(self) -> float:
+        """The probability that the smallest prefetch needs with a full budget."""
+        return 1.0 if "prefetch" in self.disabled else self.floor / (1 + self.floor)
+
+    def compute_threshold(self, fill: float) -> float:
+        """Return the price of a request, which rises exponentially as a budget drains."""
+        growth: float = (THRESHOLD_EMPTY / THRESHOLD_MIN) ** (1 - max(0.0, fill))
+        return max(self.floor, THRESHOLD_MIN * growth)
+
+    def compute_price(self, key: bytes, size_bytes: int, reason: Reason) -> float:
+        """Return the odds of use from which a transfer of this size is worthwhile."""
+        if reason in self.disabled or (budget := self._open_budget(key)) is None:
+            return inf
+        return self.compute_threshold(budget.prefetch_fill) + self._price_size(size_bytes)
+
+    def meets_price(self, key: bytes, p: float, size_bytes: int) -> bool:
+        """Whether to prefetch an object that is used with probability `p` while it is fresh."""
+        return _reaches(p, self.compute_price(key, size_bytes, "prefetch"))
+
+    def meets_lowest_price(self, p: float, size_bytes: int) -> bool:
+        """Whether a node with a full budget would admit a prefetch."""
+        return _reaches(p, self.floor + self._price_size(size_bytes))
+
+    def try_charge(self, key: bytes, p: float, would_expire_s: float = 0) -> PrefetchRecord | None:
+        """Pay for a prefetch that a policy has chosen. Returns None if the budget is spent.
+
+        Args:
+            would_expire_s: When the cached copy expires without this prefetch, if there is one.
+        """
+        budget = self._open_budget(key)
+        payment = None if budget is None else budget.prepay()
+        return None if payment is None else PrefetchRecord(p, payment, would_expire_s)
+
+    def record_lost_hit(self, key: bytes) -> None:
+        """Charge for a miss that occurs because an object was fetched, and has expired, early."""
+        self.hits_lost += 1
+        if (budget := self._open_budget(key)) is not None:
+            budget.record_lost_hit()
+
+    def _price_size(self, size_bytes: int) -> float:
+        mean_bytes = self.mean_bytes.value
+        return self.floor * (size_bytes / mean_bytes if mean_bytes else 1)
+
+
+def _reaches(p: float, price: float) -> bool:
+    return price < inf and p >= price * (1 - p)
+
+
+# Prefetch statistics for the status API.
+
+
+@dataclass(slots=True)
+class Outcomes:
+    """Cumulative prefetch results. Objects that are still fresh may be neither used nor wasted."""
+
+    fetched: int = 0
+    """Usable responses, including 304s."""
+    confirmed: int = 0
+    """Responses that were 304s."""
+    late: int = 0
+    """Responses for which a client was already waiting."""
+    failed: int = 0
+    """Origin requests without a usable response."""
+    used: int = 0
+    wasted: int = 0
+    saved: int = 0
+    """Client misses avoided."""
+    fetched_bytes: int = 0
+    used_bytes: int = 0
+    wasted_bytes: int = 0
+
+    def record_response(
+        self, record: PrefetchRecord | None, size_bytes: int, *, was_waited_for: bool
+    ) -> None:
+        """Count a usable prefetch response. `size_bytes` is 0 for a 304."""
+        self.fetched += 1
+        if not size_bytes:
+            self.confirmed += 1
+        if was_waited_for:
+            self.late += 1
+        self.fetched_bytes += size_bytes
+        if record is not None:
+            record.size_bytes = size_bytes
+
+    def record_end(self, record: PrefetchRecord) -> None:
+        """Count a prefetch as used or wasted once its object is expired, evicted or refreshed."""
+        self.saved += record.saved
+        if record.was_used:
+            self.used += 1
+            self.used_bytes += record.size_bytes
+        else:
+            self.wasted += 1
+            self.wasted_bytes += record.size_bytes
+
+    def describe(self, *others: Outcomes) -> OutcomesDocument:
+        """Return the prefetch counters by name, with those of `others` added."""
+        counts = {
+            name: count + sum(getattr(other, name) for other in others)
+            for name, count in asdict(self).items()
+        }
+        return copy_stats(OutcomesDocument, counts)
