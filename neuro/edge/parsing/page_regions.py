@@ -10,10 +10,13 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter, defaultdict
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
 from neuro.edge.parsing.content_decoding import decode_start
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 PAGE_BYTES_MAX: Final = 1 << 20
 """Limit on a page, with and without its content coding. Mirrored in staleness_budget.zig."""
@@ -32,6 +35,15 @@ _LABEL: Final = re.compile(rb"""\s(?:name|class|id)=["']?([a-zA-Z_-]{1,40})(?![a
 _FIELD_NAME: Final = re.compile(rb"""\sname=["']?([\w-]{1,40})""", re.IGNORECASE)
 _HIDDEN: Final = re.compile(rb"""\stype=["']?hidden\b""", re.IGNORECASE)
 _SCRIPT_TEXT: Final = re.compile(rb"/script[^/]*/#text")
+_URL_ATTRIBUTE: Final = re.compile(
+    rb"""\s(?:data-)?(?:src|srcset|href|poster|action)=(?:"([^"]*)|'([^']*)|([^\s>]*))""",
+    re.IGNORECASE,
+)
+_ASSET_TAG: Final = re.compile(
+    rb"""<script\s|<link(?=\s)[^>]*\srel=["']?(?:stylesheet|modulepreload)""", re.IGNORECASE
+)
+_AUTHORITY: Final = re.compile(rb"\A(?:https?:)?//[^/?]*")
+_START_TAG: Final = re.compile(rb"<[a-zA-Z]")
 _VOID: Final = frozenset(b"area base br col embed hr img input link meta source track wbr".split())
 _OPTIONAL_END: Final = frozenset(b"dd dt li option p td th tr".split())
 _RAW_TEXT: Final = {
@@ -54,6 +66,12 @@ class Difference(NamedTuple):
     total_count: int
     size_bytes: int
     """The size of those that differ."""
+    has_varying_url: bool
+    """Whether a URL differs although it has the same file name, as with a signature."""
+    has_other_asset_url: bool
+    """Whether a script or stylesheet has a URL that only one version of the page has."""
+    has_other_asset_name: bool
+    """The same for its file name. A URL that only has another version number does not count."""
 
 
 class Comparison(NamedTuple):
@@ -61,6 +79,8 @@ class Comparison(NamedTuple):
 
     differences: list[Difference]
     page_bytes: int
+    is_restructured: bool = False
+    """Whether regions have moved or too many differ. Only differences in URLs are listed then."""
 
 
 class _Region(NamedTuple):
@@ -74,6 +94,13 @@ class _Region(NamedTuple):
 
 
 _Token = tuple[_Region, bytes]
+
+
+class _OtherAssets(NamedTuple):
+    """The URLs and file names of the scripts and stylesheets that only one version has."""
+
+    urls: set[bytes]
+    names: set[bytes]
 
 
 class _OpenElements:
@@ -118,7 +145,7 @@ def compare_pages(
     """Compare the first `old_bytes` of `data` with the rest.
 
     Raises:
-        ValueError: A version is invalid or too large, too many regions differ, or some have moved.
+        ValueError: A version is invalid or too large.
     """
     old_page = _decode_page(data[:old_bytes], old_coding)
     new_page = _decode_page(data[old_bytes:], new_coding)
@@ -129,10 +156,13 @@ def compare_pages(
     old, new = _group(old_tokens), _group(new_tokens)
     differing = {region for region in {*old, *new} if old[region] != new[region]}
     has_moved = _exclude(old_tokens, differing) != _exclude(new_tokens, differing)
-    if len(differing) > DIFFERENCES_MAX or has_moved:
-        raise ValueError("the structure has changed")
-    differences = [_describe(region, old[region], new[region]) for region in sorted(differing)]
-    return Comparison(differences, page_bytes)
+    assets = _compare_assets(old_tokens, new_tokens)
+    differences = [_describe(each, old[each], new[each], assets) for each in sorted(differing)]
+    if len(differences) <= DIFFERENCES_MAX and not has_moved:
+        return Comparison(differences, page_bytes)
+    in_urls = [each for each in differences if each.has_other_asset_url or each.has_varying_url]
+    in_urls.sort(key=lambda each: not each.has_other_asset_url)
+    return Comparison(in_urls[:DIFFERENCES_MAX], page_bytes, is_restructured=True)
 
 
 def _decode_page(body: bytes, coding: bytes | None) -> bytes:
@@ -199,7 +229,30 @@ def _exclude(tokens: list[_Token], regions: set[_Region]) -> list[_Token]:
     return [(region, text) for region, text in tokens if region not in regions]
 
 
-def _describe(region: _Region, old_texts: list[bytes], new_texts: list[bytes]) -> Difference:
+def _compare_assets(old_tokens: list[_Token], new_tokens: list[_Token]) -> _OtherAssets:
+    old = _find_urls((text for _, text in old_tokens), _ASSET_TAG)
+    new = _find_urls((text for _, text in new_tokens), _ASSET_TAG)
+    return _OtherAssets(old ^ new, _find_file_names(old) ^ _find_file_names(new))
+
+
+def _find_urls(texts: Iterable[bytes], tag: re.Pattern[bytes]) -> set[bytes]:
+    """Return the URLs, without fragments, in the attributes of the tags that match."""
+    urls = set()
+    for text in filter(tag.match, texts):
+        for alternatives in _URL_ATTRIBUTE.findall(text):
+            urls.add(b"".join(alternatives).replace(b"&#038;", b"&").partition(b"#")[0])
+    return urls
+
+
+def _find_file_names(urls: set[bytes]) -> set[bytes]:
+    """Return the last path segments."""
+    paths = (_AUTHORITY.sub(b"", url).partition(b"?")[0] for url in urls)
+    return {path.rstrip(b"/").rpartition(b"/")[2] for path in paths} - {b""}
+
+
+def _describe(
+    region: _Region, old_texts: list[bytes], new_texts: list[bytes], assets: _OtherAssets
+) -> Difference:
     old, new = _select_content(old_texts), _select_content(new_texts)
     if len(old) == len(new):
         replaced = _list_replaced(region, old, new)
@@ -209,6 +262,9 @@ def _describe(region: _Region, old_texts: list[bytes], new_texts: list[bytes]) -
         removed, added = _subtract(old, new), _subtract(new, old)
         changed_count = max(len(removed), len(added))
         size_bytes = max(sum(map(len, removed)), sum(map(len, added)))
+    old_urls, new_urls = _find_urls(old, _START_TAG), _find_urls(new, _START_TAG)
+    varying_names = _find_file_names(old_urls - new_urls) & _find_file_names(new_urls - old_urls)
+    asset_urls = (old_urls ^ new_urls) & assets.urls
     return Difference(
         region=region.number,
         name=region.name.partition(b"/")[2].decode(),
@@ -216,6 +272,9 @@ def _describe(region: _Region, old_texts: list[bytes], new_texts: list[bytes]) -
         changed_count=changed_count,
         total_count=max(len(old), len(new)),
         size_bytes=size_bytes,
+        has_varying_url=bool(varying_names),
+        has_other_asset_url=bool(asset_urls),
+        has_other_asset_name=bool(_find_file_names(asset_urls) & assets.names),
     )
 
 

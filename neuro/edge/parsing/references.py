@@ -15,7 +15,13 @@ SEGMENTS_MAX: Final = 1_024
 """Segments read from one manifest. Later ones are predicted by numbering."""
 CPU_S_MAX: Final = 0.5
 """CPU time after which a document ends the worker. A long page takes about 10 ms."""
-TASK_CPU_S_MAX: Final = {"robots": 2.0, "sitemap": 10.0, "compare": 3.0}
+TASK_CPU_S_MAX: Final = {
+    "robots": 2.0,
+    "sitemap": 10.0,
+    "feed-links": 2.0,
+    "feed": 3.0,
+    "compare": 3.0,
+}
 """The same limit for the worker's other tasks. A sitemap with 50,000 URLs takes about 1.5 s."""
 MEDIA_URL: Final = re.compile(
     r"[^?]*\.(?:ts|m4[sav]|mp[34]|cmf[vat]|aac|[ae]c3|webm|(?:web)?vtt|jpe?g|png|gif|webp|avif)"

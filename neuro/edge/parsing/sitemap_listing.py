@@ -1,4 +1,4 @@
-"""The worker's tasks that select from robots.txt and a sitemap what a node may request."""
+"""The worker's tasks that select from robots.txt, sitemaps and feeds what a node may request."""
 
 from __future__ import annotations
 
@@ -8,23 +8,28 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.edge.parsing import robots
 from neuro.edge.parsing.content_decoding import decode_start
-from neuro.edge.parsing.references import URL_LENGTH_MAX
+from neuro.edge.parsing.feeds import find_feed_urls, parse_feed
+from neuro.edge.parsing.references import DOCUMENT_BYTES_MAX, URL_LENGTH_MAX
 from neuro.edge.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, Entry, parse_sitemap
-from neuro.util.url_encoding import encode_url
+from neuro.util.url_encoding import HTTP_URL, encode_url
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
+    from collections.abc import Iterable, Sequence
 
 FILES_MAX: Final = 256
 """Files of one site. WordPress lists 2,000 pages in each."""
 ENTRIES_MAX: Final = 100_000
 """Entries that are read from one file: twice the protocol's limit."""
+SKIPPED_MAX: Final = 20
+"""Unused entries that are reported with their reason."""
+SHOWN_LENGTH_MAX: Final = 200
+"""Characters of a URL in a message."""
 BLOCK_URLS: Final = 256
 """URLs that the node processes without yielding, in about 1 ms."""
 BLOCK_BYTES_MAX: Final = BLOCK_URLS * (URL_LENGTH_MAX + 16)
 _BLOCKS_BYTES_MAX: Final = 3 << 19  # Leaves space for one more block in the worker's result.
 _URL: Final = re.compile(
-    rb"(https?)://([a-z0-9._-]{1,253}|\[[0-9a-f:.]{2,45}\])(:[0-9]{1,5})?(/[!\"$-~]*)?",
+    rb"(https?)://([a-z0-9._-]{1,253}|\[[0-9a-f:.]{2,45}\])(:[0-9]{1,5})?([/?][!\"$-~]*)?",
     re.IGNORECASE,
 )
 _DOT_SEGMENT: Final = re.compile(rb"/(?:\.|%2e){1,2}(?:/|\Z)", re.IGNORECASE)
@@ -40,14 +45,20 @@ class Url(NamedTuple):
 
 
 class FileEntries(NamedTuple):
-    """The usable entries of one file."""
+    """The entries of one file."""
 
-    sitemaps: list[bytes]
-    blocks: list[bytes]
+    sitemaps: Sequence[tuple[bytes, int]] = ()
+    """The URLs of further files, each with a hash of its lastmod, or 0 if that has no time."""
+    blocks: Sequence[bytes] = ()
     """Compressed lines, each with a hash of lastmod or 0, a space, and the URL of a page."""
+    skipped: Sequence[tuple[str, str]] = ()
+    """The first entries that are not used, each with the reason."""
+    skipped_count: int = 0
     foreign_base: bytes = b""
     """The scheme and authority of the first entry that is not on one of the site's hosts."""
     is_truncated: bool = False
+    feed_hash: int = 0
+    """A hash of the URLs and dates of all entries of a feed, including the skipped ones."""
 
 
 def split_url(url: bytes) -> Url | None:
@@ -61,7 +72,7 @@ def split_url(url: bytes) -> Url | None:
     host = match[2].lower()
     port = match[3] or b""
     authority = host if port == _DEFAULT_PORTS[scheme] else host + port
-    return Url(scheme + b"://" + authority, host, match[4] or b"/")
+    return Url(scheme + b"://" + authority, host, b"/" + (match[4] or b"").removeprefix(b"/"))
 
 
 def list_robots(
@@ -72,7 +83,16 @@ def list_robots(
     for url in _read_robots(data, coding).sitemaps:
         absolute = base.decode() + url if url.startswith("/") else url
         entries.append(Entry(absolute, is_sitemap=True))
-    return _select(entries, set(hosts), robots.Robots(b""))
+    return _Selection(hosts, robots.Robots(b"")).select(entries)
+
+
+def list_feed_links(
+    data: bytes, coding: bytes | None, hosts: Iterable[bytes], url: bytes
+) -> FileEntries:
+    """Return as `sitemaps` the feeds that the page at `url` names. Raises ValueError."""
+    urls = find_feed_urls(url.decode(), decode_start(data, coding, DOCUMENT_BYTES_MAX))
+    entries = [Entry(each, is_sitemap=True) for each in urls]
+    return _Selection(hosts, robots.Robots(b"")).select(entries)
 
 
 def list_sitemap(
@@ -82,65 +102,113 @@ def list_sitemap(
     robots_data: bytes,
     robots_coding: bytes | None,
 ) -> FileEntries:
-    """Return the further sitemaps, and the pages without a query that robots.txt allows.
+    """Return the further sitemaps, and the pages that robots.txt allows.
 
     Raises:
         ValueError: The data is not a sitemap, or is too large.
     """
+    selection = _Selection(hosts, _read_robots(robots_data, robots_coding))
+    return selection.select(parse_sitemap(_decode_file(data, coding)))
+
+
+def list_feed(
+    data: bytes,
+    coding: bytes | None,
+    hosts: Iterable[bytes],
+    robots_data: bytes,
+    robots_coding: bytes | None,
+) -> FileEntries:
+    """Like `list_sitemap`, but skip URLs with a query, such as the diffs in a wiki's feed."""
+    items = parse_feed(_decode_file(data, coding))
+    selection = _Selection(hosts, _read_robots(robots_data, robots_coding), allows_query=False)
+    listing = selection.select(Entry(item.url, str(item.content_hash)) for item in items)
+    dated_urls = repr([(item.url, item.date) for item in items])
+    return listing._replace(feed_hash=zlib.crc32(dated_urls.encode()))
+
+
+def _decode_file(data: bytes, coding: bytes | None) -> bytes:
     data = decode_start(data, coding, BYTES_MAX + 1)
     if data.startswith(GZIP_MAGIC):
         data = decode_start(data, b"gzip", BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
         raise ValueError(f"larger than {BYTES_MAX >> 20} MiB")
-    return _select(parse_sitemap(data), set(hosts), _read_robots(robots_data, robots_coding))
+    if not data.strip():
+        raise ValueError("the body is empty")
+    return data
 
 
 def _read_robots(data: bytes, coding: bytes | None) -> robots.Robots:
     return robots.Robots(decode_start(data, coding, robots.BYTES_MAX))
 
 
-def _select(entries: Iterable[Entry], hosts: Container[bytes], rules: robots.Robots) -> FileEntries:
-    """Return the entries that are on the site's hosts and may be requested, up to the limits."""
-    sitemaps: list[bytes] = []
-    blocks: list[bytes] = []
-    blocks_bytes = 0
-    lines: list[bytes] = []  # The pages of the next block.
-    foreign_base = b""
-    is_truncated = False
-    for count, entry in enumerate(entries):
-        if count == ENTRIES_MAX or len(sitemaps) == FILES_MAX or blocks_bytes > _BLOCKS_BYTES_MAX:
-            is_truncated = True
-            break
-        url = _parse_url(entry.url)
+class _Selection:
+    """The entries of one file that are on the site's hosts and may be requested."""
+
+    def __init__(
+        self, hosts: Iterable[bytes], rules: robots.Robots, *, allows_query: bool = True
+    ) -> None:
+        self._hosts = set(hosts)
+        self._rules = rules
+        self._allows_query = allows_query
+        self._sitemaps: list[tuple[bytes, int]] = []
+        self._blocks: list[bytes] = []
+        self._blocks_bytes = 0
+        self._lines: list[bytes] = []  # The pages of the next block.
+        self._skipped: list[tuple[str, str]] = []
+        self._skipped_count = 0
+        self._foreign_base = b""
+
+    def select(self, entries: Iterable[Entry]) -> FileEntries:
+        is_truncated = False
+        for count, entry in enumerate(entries):
+            is_full = len(self._sitemaps) == FILES_MAX or self._blocks_bytes > _BLOCKS_BYTES_MAX
+            if is_full or count == ENTRIES_MAX:
+                is_truncated = True
+                break
+            self._add(entry)
+        if self._lines:
+            self._end_block()
+        return FileEntries(
+            self._sitemaps,
+            self._blocks,
+            self._skipped,
+            self._skipped_count,
+            self._foreign_base,
+            is_truncated,
+        )
+
+    def _add(self, entry: Entry) -> None:
+        # Existing escapes keep their case, as in a browser that follows the site's links.
+        is_short = len(entry.url) <= URL_LENGTH_MAX
+        url = split_url(encode_url(entry.url).encode()) if is_short else None
+        lastmod_hash = zlib.crc32(entry.lastmod.encode())
         if url is None:
-            continue
-        if url.host not in hosts:
-            foreign_base = foreign_base or url.base
+            is_absolute = HTTP_URL.match(entry.url)
+            self._skip(entry, "invalid or too long" if is_absolute else "not an absolute HTTP URL")
+        elif url.host not in self._hosts:
+            self._foreign_base = self._foreign_base or url.base
+            self._skip(entry, "not on a host of this site")
         elif entry.is_sitemap:
-            sitemaps.append(url.base + url.target)
-        elif _may_request(url.target, rules):
-            lastmod_hash = zlib.crc32(entry.lastmod.encode())
-            lines.append(b"%d %b%b" % (lastmod_hash, url.base, url.target))
-        if len(lines) == BLOCK_URLS:
-            blocks.append(_compress_block(lines))
-            blocks_bytes += len(blocks[-1])
-            lines.clear()
-    if lines:
-        blocks.append(_compress_block(lines))
-    return FileEntries(sitemaps, blocks, foreign_base, is_truncated)
+            has_time = ":" in entry.lastmod  # A date would not show the second edit of a day.
+            self._sitemaps.append((url.base + url.target, lastmod_hash if has_time else 0))
+        elif _DOT_SEGMENT.search(url.target.partition(b"?")[0]):
+            self._skip(entry, "has a dot segment")
+        elif b"?" in url.target and not self._allows_query:
+            self._skip(entry, "a feed's entry with a query")
+        elif not self._rules.allows(url.target):
+            self._skip(entry, "disallowed by robots.txt")
+        else:
+            self._lines.append(b"%d %b%b" % (lastmod_hash, url.base, url.target))
+            if len(self._lines) == BLOCK_URLS:
+                self._end_block()
 
+    def _skip(self, entry: Entry, reason: str) -> None:
+        self._skipped_count += 1
+        if len(self._skipped) < SKIPPED_MAX:
+            self._skipped.append((entry.url[:SHOWN_LENGTH_MAX], reason))
 
-def _parse_url(text: str) -> Url | None:
-    if len(text) > URL_LENGTH_MAX:
-        return None
-    return split_url(encode_url(text).encode())
-
-
-def _may_request(target: bytes, rules: robots.Robots) -> bool:
-    if b"?" in target or _DOT_SEGMENT.search(target):
-        return False
-    return rules.allows(target)
-
-
-def _compress_block(lines: list[bytes]) -> bytes:
-    return zlib.compress(b"\n".join(lines), level=3)
+    def _end_block(self) -> None:
+        block = zlib.compress(b"\n".join(self._lines), level=3)
+        self._blocks.append(block)
+        self._blocks_bytes += len(block)
+        self._lines.clear()

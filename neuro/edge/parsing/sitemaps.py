@@ -7,17 +7,25 @@ from __future__ import annotations
 
 import codecs
 import io
+import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 from xml.parsers import expat
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
 BYTES_MAX: Final = 50 << 20
 """The protocol's limit for one uncompressed sitemap."""
 GZIP_MAGIC: Final = b"\x1f\x8b"
 _DEPTH_MAX: Final = 16
+_RECORD_DEPTH_MAX: Final = 2
+"""Elements around a record. An item of RSS has `rss` and `channel`."""
 _STEP_BYTES: Final = 1 << 20
+_REPAIRS_MAX: Final = 500_000
+_CDATA_OR_BARE_AMPERSAND: Final = re.compile(
+    rb"<!\[CDATA\[.*?(?:\]\]>|\Z)|&(?!(?:amp|lt|gt|quot|apos|#[0-9]{1,8}|#x[0-9a-fA-F]{1,8});)",
+    re.DOTALL,
+)
 
 
 class Entry(NamedTuple):
@@ -26,6 +34,13 @@ class Entry(NamedTuple):
     url: str
     lastmod: str = ""
     is_sitemap: bool = False
+
+
+class XmlRecord(NamedTuple):
+    """An element, with the texts of its children by their names without a namespace."""
+
+    name: str
+    fields: dict[str, str]
 
 
 def parse_sitemap(data: bytes) -> Iterator[Entry]:
@@ -42,30 +57,48 @@ def parse_sitemap(data: bytes) -> Iterator[Entry]:
 
 
 def _parse_xml(data: bytes) -> Iterator[Entry]:
-    found: list[Entry] = []
+    for name, fields in read_xml_records(data, ("urlset", "sitemapindex"), ("url", "sitemap")):
+        if "loc" in fields:
+            yield Entry(fields["loc"], fields.get("lastmod", ""), is_sitemap=name == "sitemap")
+
+
+def read_xml_records(
+    data: bytes, roots: Sequence[str], names: Sequence[str]
+) -> Iterator[XmlRecord]:
+    """Yield the elements with one of `names`. An unescaped `&` is accepted.
+
+    Raises:
+        ValueError: The data is not XML with one of `roots`, or has a DOCTYPE.
+    """
+    data = data.removeprefix(codecs.BOM_UTF8).lstrip()
+    data = _CDATA_OR_BARE_AMPERSAND.sub(_escape_ampersand, data, count=_REPAIRS_MAX)
+    expected = " or ".join(f"<{root}>" for root in roots)
+    found: list[XmlRecord] = []
     path: list[str] = []  # The names of the open elements.
-    fields: dict[str, str] = {}  # Those of the current entry.
-    text: list[str] = []  # The pieces of the current element's text.
+    fields: dict[str, str] = {}  # Those of the current record.
+    text: list[str] = []  # The pieces of the current field's text.
 
     def reject(*_: object) -> None:
-        raise ValueError("not a sitemap: expected <urlset> or <sitemapindex>, without a DOCTYPE")
+        raise ValueError(f"expected {expected}, without a DOCTYPE")
 
-    def start(name: str, _: object) -> None:
+    def start(name: str, attributes: dict[str, str]) -> None:
+        is_field = bool(path) and path[-1] in names
         path.append(name.rpartition(":")[2])
-        text.clear()
-        if path[0] not in ("urlset", "sitemapindex") or len(path) > _DEPTH_MAX:
+        if path[0] not in roots or len(path) > _DEPTH_MAX:
             reject()
+        if is_field:
+            text.clear()
+            if attributes.get("rel", "alternate") == "alternate":  # Atom's links have no text.
+                text.append(attributes.get("href", ""))
 
     def end(_: str) -> None:
-        match path:
-            case [_, "url" | "sitemap", "loc" | "lastmod" as name]:
-                fields[name] = "".join(text).strip()
-            case [root, _]:
-                if "loc" in fields:
-                    is_sitemap = root != "urlset"
-                    found.append(Entry(fields["loc"], fields.get("lastmod", ""), is_sitemap))
-                fields.clear()
-        path.pop()
+        name = path.pop()
+        if path and path[-1] in names:
+            if value := "".join(text).strip():
+                fields.setdefault(name, value)
+        elif name in names and len(path) <= _RECORD_DEPTH_MAX:
+            found.append(XmlRecord(name, fields.copy()))
+            fields.clear()
 
     parser = expat.ParserCreate()
     parser.buffer_text = True
@@ -78,6 +111,10 @@ def _parse_xml(data: bytes) -> Iterator[Entry]:
         try:
             parser.Parse(data[at : at + _STEP_BYTES], is_last)
         except (expat.ExpatError, LookupError) as error:  # The latter is an unknown encoding.
-            raise ValueError(f"expected an XML sitemap or a list of URLs ({error})") from error
+            raise ValueError(f"expected XML with {expected} ({error})") from error
         yield from found
         found.clear()
+
+
+def _escape_ampersand(match: re.Match[bytes]) -> bytes:
+    return b"&amp;" if match[0] == b"&" else match[0]

@@ -28,7 +28,7 @@ from neuro.edge.parsing.html_references import Markup, find_references, parse_ma
 from neuro.edge.parsing.manifests import read_manifest
 from neuro.edge.parsing.page_regions import compare_pages
 from neuro.edge.parsing.references import CPU_S_MAX, DOCUMENT_BYTES_MAX, TASK_CPU_S_MAX, References
-from neuro.edge.parsing.sitemap_listing import list_robots, list_sitemap
+from neuro.edge.parsing.sitemap_listing import list_feed, list_feed_links, list_robots, list_sitemap
 from neuro.util.worker_jobs import serve_jobs
 
 if TYPE_CHECKING:
@@ -40,6 +40,8 @@ RECENT_MAX: Final = 64
 _TASKS: Final[dict[str, Callable[..., object]]] = {
     "robots": list_robots,
     "sitemap": list_sitemap,
+    "feed-links": list_feed_links,
+    "feed": list_feed,
     "compare": compare_pages,
 }
 

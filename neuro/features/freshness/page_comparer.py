@@ -4,19 +4,15 @@ The sandboxed worker finds the regions that differ, and `volatile_regions` says 
 change. A page that cannot be compared, for any reason, counts as changed. The result affects only
 what the node learns: the cache always has the newer response.
 
-The saved file has hashes of element paths, but no URLs or content.
+Nothing is saved, because one or two comparisons learn a region again.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
-import struct
-import zlib
-from collections import OrderedDict
 from collections.abc import Callable
-from functools import partial
+from http import HTTPStatus
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -24,7 +20,6 @@ from neuro.edge.parsing.page_regions import (
     DIFFERENCES_MAX,
     NAME_LENGTH_MAX,
     PAGE_BYTES_MAX,
-    TOKENS_MAX,
     Comparison,
     Difference,
 )
@@ -33,45 +28,43 @@ from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
 from neuro.features.freshness.volatile_regions import (
-    REGIONS_MAX,
     VolatileRegions,
-    Volatility,
     put_newest,
 )
-from neuro.util.atomic_files import replace_file
 from neuro.util.service import Service, run_tasks
-from neuro.util.tasks import finish_in_thread
 from neuro.util.worker_process import WorkerUnavailable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
-    from pathlib import Path
 
     from neuro.edge.parsing.parser import Parser
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.native import Slab
     from neuro.util.clock import Clock
 
-_log = logging.getLogger("neuro.learning")
-
-FILE_NAME: Final = "regions.bin"
-FORMAT: Final = b"neurocache-regions-1\n"
-SAVE_INTERVAL_S: Final = 60.0
-SITES_MAX: Final = 512
+SITES_MAX: Final = 4_096
 PAGES_MAX: Final = 8_192
 """Pages whose last comparison is kept. A typical one takes 500 bytes."""
 NAMES_MAX: Final = 8
 """Ignored regions of one page that `ctl explain` shows."""
 PAIR_GAP_S_MAX: Final = 5.0
 """Time from the end of one rendering to the request for the second."""
-_RECORD: Final = struct.Struct("<IIId?")
-"""The hashes of a site's title and of a region, and the members of `Volatility`."""
 _NAME: Final = re.compile(rf"[!-~]{{0,{NAME_LENGTH_MAX}}}")
 _US_PER_S: Final = 1_000_000
-_OK: Final = 200
 
-OnCompared = Callable[[FetchReport, bool], None]
-"""Gets the report with the final finding, and whether the page needs a second rendering."""
+
+class PageTraits(NamedTuple):
+    """What a comparison has shown about a page, apart from whether it has changed."""
+
+    needs_second_rendering: bool = False
+    has_new_assets: bool = False
+    """Whether its scripts or stylesheets have other URLs, apart from those that always differ."""
+    has_varying_urls: bool | None = None
+    """Whether a URL differs at each rendering, and may thus expire. None without a comparison."""
+
+
+OnCompared = Callable[[FetchReport, PageTraits], None]
+"""Gets the report with the final finding."""
 
 
 class Fetch(NamedTuple):
@@ -93,38 +86,34 @@ class _Job(NamedTuple):
 
 class _LastComparison(NamedTuple):
     hidden_regions: tuple[int, ...] = ()
+    url_regions: tuple[int, ...] = ()
     ignored_names: tuple[str, ...] = ()
 
 
 class _FirstRendering(NamedTuple):
     report: FetchReport
-    ignored_regions: list[int]
+    differing_regions: set[int]
+    ignored_regions: set[int]
 
 
 class PageComparer(Service):
     """The queue of a node's comparisons, and what they have learned."""
 
-    def __init__(
-        self, slab: Slab, parser: Parser, cpu: CpuBudget, clock: Clock, data_dir: Path | None
-    ) -> None:
+    def __init__(self, slab: Slab, parser: Parser, cpu: CpuBudget, clock: Clock) -> None:
         self._slab = slab
         self._parser = parser
         self._cpu = cpu
         self._clock = clock
-        self._file = None if data_dir is None else data_dir / FILE_NAME
-        self._sites: dict[int, VolatileRegions] = {}
-        self._pages: OrderedDict[int, _LastComparison] = OrderedDict()
+        self._sites: dict[str, VolatileRegions] = {}
+        self._pages: dict[int, _LastComparison] = {}  # By hash of the key.
         self._first_renderings: dict[int, _FirstRendering] = {}  # By slab handle.
         self._jobs: asyncio.Queue[_Job] = asyncio.Queue()
         self._queued_bytes = 0
         self._purged_s = 0.0
-        self._saved = FORMAT
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        self._load()
-        async with run_tasks(self._run, self._save_periodically):
+        async with run_tasks(self._run):
             yield
-        await self._save()
 
     def submit(self, fetch: Fetch) -> None:
         """Call `fetch.on_compared`, which happens at once unless the worker is needed."""
@@ -137,7 +126,7 @@ class PageComparer(Service):
             self._jobs.put_nowait(job)
 
     def record_purge(self) -> None:
-        """Record a purge or an edit. The renderings before and after it do not form a pair."""
+        """Record a purge or a hint. An edit may lie between the renderings before and after it."""
         self._purged_s = monotonic()
 
     def list_ignored(self, key: bytes) -> list[str]:
@@ -148,13 +137,14 @@ class PageComparer(Service):
     def _make_job(self, fetch: Fetch) -> _Job | None:
         """Copy both versions for the worker, or return None if they cannot be compared now."""
         report = fetch.report
-        if self._queued_bytes > QUEUE_BYTES_MAX:
+        # Clients cause the other fetches, and must not fill the queue for the checks.
+        if self._queued_bytes > (2 * QUEUE_BYTES_MAX if report.is_check else QUEUE_BYTES_MAX):
             return None
         if not (pinned := self._slab.pin(report.handle)):
             return None
         try:
             size_bytes = pinned.body_length or 0
-            if pinned.status != _OK or not 0 < size_bytes <= PAGE_BYTES_MAX:
+            if pinned.status != HTTPStatus.OK or not 0 < size_bytes <= PAGE_BYTES_MAX:
                 return None
             if not is_resident(pinned, 0, size_bytes):
                 return None
@@ -178,9 +168,8 @@ class PageComparer(Service):
             await asyncio.sleep(0)
 
     async def _compare(self, job: _Job) -> Comparison | None:
-        # Clients cause the other fetches, and must not use up the allowance of the checks.
-        allowance = self._cpu.get_allowance(is_protected=bool(job.fetch.report.is_check))
-        if allowance.is_scarce or monotonic() > job.queued_s + QUEUE_TIMEOUT_S:
+        is_late = monotonic() > job.queued_s + QUEUE_TIMEOUT_S
+        if not job.fetch.report.is_check and (is_late or self._cpu.get_allowance().is_scarce):
             return None
         try:
             result = await self._parser.run_task("compare", job.bodies, *job.arguments)
@@ -191,130 +180,127 @@ class PageComparer(Service):
     def _conclude(self, fetch: Fetch, comparison: Comparison | None) -> None:
         """Learn from a comparison, if there is one, and pass on the fetch's final finding."""
         report = fetch.report
-        now_s = self._clock.wall_s()
         first = self._first_renderings.pop(report.previous_handle, None)
-        last = self._pages.get(hash(fetch.key))
-        if last is not None and report.finding != Finding.UNKNOWN:
-            names = () if comparison is None else last.ignored_names
-            self._pages[hash(fetch.key)] = _LastComparison(hidden_regions=(), ignored_names=names)
-        has_result = comparison is not None and comparison.page_bytes != 0
-        if not report.is_check and not has_result:
-            fetch.on_compared(report, False)
+        if first is not None and not _is_second_rendering(first.report, report):
+            first = None
+        if comparison is None:
+            self._conclude_without_comparison(fetch)
+            return
+        if not comparison.page_bytes and first is None:  # The bytes are the same.
+            self._remember(fetch.key, comparison, [])
+            fetch.on_compared(report, PageTraits(has_varying_urls=False))
             return
 
-        site = self._open_site(zlib.crc32(fetch.site_title.encode()))
-        ignored: list[Difference] = []
-        if comparison is not None:
-            was_wrong = False
-            if first is not None and self._is_pair(first.report, report):
-                was_wrong = site.learn_pair(comparison, first.ignored_regions, now_s)
-            elif last is not None:
-                site.learn_repeated(comparison, last.hidden_regions, now_s)
-            ignored = site.list_ignored(comparison, now_s, includes_visible=fetch.has_checks)
+        now_s = self._clock.wall_s()
+        site = self._open_site(fetch.site_title)
+        last = self._pages.get(hash(fetch.key), _LastComparison())
+        has_ignored_edit = False
+        if first is None:
+            site.learn_repeated(comparison, last.hidden_regions, now_s)
+        else:
+            site.learn_pair(self._exclude_edits(comparison, first, report), now_s)
+            has_ignored_edit = site.forget_constant(first.ignored_regions, comparison, now_s)
+        ignored = site.list_ignored(comparison, includes_visible=fetch.has_checks)
+        if comparison.differences or first is None:
             self._remember(fetch.key, comparison, ignored)
-            is_changed = was_wrong or len(ignored) < len(comparison.differences)
-            report = report._replace(finding=Finding.CHANGED if is_changed else Finding.UNCHANGED)
 
-        needs_second = _admit_second_rendering(site, fetch, comparison, first, now_s)
+        changes = [each for each in comparison.differences if each not in ignored]
+        is_changed = bool(changes) or comparison.is_restructured or has_ignored_edit
+        report = report._replace(finding=Finding.CHANGED if is_changed else Finding.UNCHANGED)
+        needs_second = False
+        if first is None and _may_render_again(fetch) and site.needs_test(comparison, now_s):
+            needs_second = site.admit_second_rendering(now_s)
         if needs_second:
-            self._record_first_rendering(report, ignored)
-        fetch.on_compared(report, needs_second)
+            self._record_first_rendering(report, comparison.differences, ignored)
+        has_new_assets = any(_has_new_asset(each, site, last) for each in changes)
+        has_varying_urls = any(
+            each.has_varying_url and (each in ignored or each.region in site.url_regions)
+            for each in comparison.differences
+        )
+        fetch.on_compared(report, PageTraits(needs_second, has_new_assets, has_varying_urls))
 
-    def _record_first_rendering(self, report: FetchReport, ignored: list[Difference]) -> None:
-        visible_regions = [each.region for each in ignored if not each.is_hidden]
-        first = _FirstRendering(report, visible_regions)
+    def _conclude_without_comparison(self, fetch: Fetch) -> None:
+        """Request a second rendering of a site's first page, so that its regions are known."""
+        report = fetch.report
+        if report.finding != Finding.UNKNOWN:
+            self._pages.pop(hash(fetch.key), None)
+        is_first_page = not report.previous_handle and fetch.site_title not in self._sites
+        needs_second = is_first_page and _may_render_again(fetch)
+        if needs_second:
+            self._open_site(fetch.site_title)
+            self._record_first_rendering(report, [], [])
+        fetch.on_compared(report, PageTraits(needs_second))
+
+    def _record_first_rendering(
+        self, report: FetchReport, differences: list[Difference], ignored: list[Difference]
+    ) -> None:
+        differing_regions = {each.region for each in differences}
+        ignored_regions = {each.region for each in ignored if not each.is_hidden}
+        first = _FirstRendering(report, differing_regions, ignored_regions)
         put_newest(self._first_renderings, report.handle, first, SITES_MAX)
 
-    def _is_pair(self, first: FetchReport, second: FetchReport) -> bool:
-        is_purged = second.is_purged or self._purged_s >= _find_start_s(first)
-        is_immediate = _find_gap_s(first, second) <= PAIR_GAP_S_MAX
-        return _is_rendering(second) and is_immediate and not is_purged
+    def _exclude_edits(
+        self, comparison: Comparison, first: _FirstRendering, second: FetchReport
+    ) -> Comparison:
+        """After a purge or a hint, keep only the regions that have differed twice in a row.
+
+        Discarding the pair instead would let a stream of hints prevent all learning.
+        """
+        if not second.is_purged and self._purged_s < _find_start_s(first.report):
+            return comparison
+        kept = [each for each in comparison.differences if each.region in first.differing_regions]
+        return comparison._replace(differences=kept)
 
     def _remember(self, key: bytes, comparison: Comparison, ignored: list[Difference]) -> None:
-        if comparison.differences:
-            hidden = tuple(each.region for each in comparison.differences if each.is_hidden)
-            names = tuple(each.name for each in ignored[:NAMES_MAX])
-            put_newest(self._pages, hash(key), _LastComparison(hidden, names), PAGES_MAX)
+        differences = comparison.differences
+        if differences:
+            last = _LastComparison(
+                hidden_regions=tuple(each.region for each in differences if each.is_hidden),
+                url_regions=tuple(each.region for each in differences if each.has_varying_url),
+                ignored_names=tuple(each.name for each in ignored[:NAMES_MAX]),
+            )
+            put_newest(self._pages, hash(key), last, PAGES_MAX)
+        elif (previous := self._pages.get(hash(key))) is not None:
+            self._pages[hash(key)] = _LastComparison(ignored_names=previous.ignored_names)
 
-    def _open_site(self, number: int) -> VolatileRegions:
-        site = self._sites.get(number) or VolatileRegions()
-        put_newest(self._sites, number, site, SITES_MAX)
+    def _open_site(self, title: str) -> VolatileRegions:
+        site = self._sites.get(title) or VolatileRegions()
+        put_newest(self._sites, title, site, SITES_MAX)
         return site
-
-    # --------------------------------------------------------- persistence
-
-    def _load(self) -> None:
-        """Read the saved regions. If the file is missing or unusable, they are learned again."""
-        if self._file is None:
-            return
-        try:
-            with self._file.open("rb") as file:
-                if file.read(len(FORMAT)) != FORMAT:
-                    return
-                data = file.read(SITES_MAX * REGIONS_MAX * _RECORD.size)
-            for site_number, region, *volatility in _RECORD.iter_unpack(data):
-                site = self._open_site(site_number)
-                put_newest(site.regions, region, Volatility(*volatility), REGIONS_MAX)
-        except (OSError, struct.error):
-            return
-        self._saved = FORMAT + data
-
-    async def _save_periodically(self) -> None:
-        while True:
-            await asyncio.sleep(SAVE_INTERVAL_S)
-            await self._save()
-
-    async def _save(self) -> None:
-        data = FORMAT + b"".join(
-            _RECORD.pack(number, region, *volatility)
-            for number in sorted(self._sites)
-            for region, volatility in self._sites[number].regions.items()
-        )
-        if self._file is None or data == self._saved:
-            return
-        try:
-            await finish_in_thread(partial(replace_file, self._file, data))
-            self._saved = data
-        except OSError as error:
-            fields = {"file": str(self._file), "reason": str(error)}
-            _log.warning("volatile regions not saved", extra=fields)
 
 
 def decode_comparison(value: Any) -> Comparison:
     """Validate the worker's result. Raises ValueError."""
     match value:
-        case [list(rows), int(page_bytes)] if len(rows) <= DIFFERENCES_MAX:
-            return Comparison([_decode_difference(row) for row in rows], page_bytes)
+        case [list(rows), int(page_bytes), bool(is_restructured)] if len(rows) <= DIFFERENCES_MAX:
+            differences = [_decode_difference(row) for row in rows]
+            return Comparison(differences, page_bytes, is_restructured)
     raise ValueError("malformed result")
 
 
 def _decode_difference(row: Any) -> Difference:
     match row:
-        case [int(region), str(name), bool(), int(changed_count), int(), int()]:
-            is_in_range = 0 <= region < 1 << 32 and 0 <= changed_count <= TOKENS_MAX
-            if is_in_range and _NAME.fullmatch(name):
+        case [int(), str(name), bool(), int(), int(), int(), bool(), bool(), bool()]:
+            if _NAME.fullmatch(name):
                 return Difference(*row)
     raise ValueError("malformed result")
 
 
-def _admit_second_rendering(
-    site: VolatileRegions,
-    fetch: Fetch,
-    comparison: Comparison | None,
-    first: _FirstRendering | None,
-    now_s: float,
-) -> bool:
-    """Decide whether a page is requested again at once, and charge the site's limits if so."""
-    report = fetch.report
-    if not (fetch.has_checks and _is_rendering(report) and report.handle):
-        return False
-    if first is not None and _find_gap_s(first.report, report) <= PAIR_GAP_S_MAX:
-        return False  # This is the second rendering.
-    if comparison is not None:
-        return site.admit_test(comparison, now_s)
-    if report.previous_handle:
-        return False
-    return site.admit_sample(fetch.key)
+def _has_new_asset(change: Difference, site: VolatileRegions, last: _LastComparison) -> bool:
+    if change.has_other_asset_name:
+        return True
+    # Two immediate renderings can agree on a version that is the time in seconds.
+    always_differs = change.region in site.url_regions or change.region in last.url_regions
+    return change.has_other_asset_url and not always_differs
+
+
+def _may_render_again(fetch: Fetch) -> bool:
+    return fetch.has_checks and _is_rendering(fetch.report) and bool(fetch.report.handle)
+
+
+def _is_second_rendering(first: FetchReport, second: FetchReport) -> bool:
+    gap_s = _find_start_s(second) - first.ended_us / _US_PER_S
+    return _is_rendering(second) and gap_s <= PAIR_GAP_S_MAX
 
 
 def _read_coding(header_lines: bytes) -> bytes | None:
@@ -327,7 +313,3 @@ def _is_rendering(report: FetchReport) -> bool:
 
 def _find_start_s(report: FetchReport) -> float:
     return (report.ended_us - report.first_byte_us) / _US_PER_S
-
-
-def _find_gap_s(first: FetchReport, second: FetchReport) -> float:
-    return _find_start_s(second) - first.ended_us / _US_PER_S

@@ -1,86 +1,66 @@
-"""Reads the pages that a site lists as public, from robots.txt and its sitemaps.
+"""Reads the pages that a site lists as public, and reports how that list changes.
 
-The engine downloads the files from the site's origin, anonymously and without the cache. The
-sandboxed worker parses them (`neuro.edge.parsing.sitemap_listing`). Its results are kept, so a
-later read sends conditional requests and parses only the files that have changed.
+Every probe is one read:
+
+1. Every `SEARCH_INTERVAL_S`, search for the sitemaps: `checks.sitemap`, those in robots.txt, or
+   /sitemap.xml.
+2. Request the first sitemap, and the files that are new or whose lastmod in an index has changed.
+3. Request other files in rotation, for as long as the caller allows.
+4. Without a sitemap, request the feed that the front page names instead.
+
+Only a file whose bytes have changed is parsed and compared. A file that fails keeps its entries.
 """
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
-import re
-import zlib
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field, replace
-from functools import cache
-from http import HTTPStatus
+from dataclasses import dataclass, field
+from itertools import chain, islice
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
-from urllib.parse import urljoin
-from weakref import WeakKeyDictionary
+from typing import TYPE_CHECKING, Final
 
-from neuro.edge.browser_headers import OWN_AGENT
 from neuro.edge.parsing import robots
 from neuro.edge.parsing.sitemap_listing import (
-    BLOCK_BYTES_MAX,
     BLOCK_URLS,
     FILES_MAX,
+    SKIPPED_MAX,
     FileEntries,
     Url,
     split_url,
 )
-from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
-from neuro.engine.http.headers import Headers
-from neuro.features.freshness.listed_pages import ListedPages
-from neuro.util.key_parts import split_key
-from neuro.util.url_encoding import encode_url
-from neuro.util.worker_process import WorkerUnavailable
+from neuro.features.freshness.listed_pages import (
+    KEY_BYTES_MAX,
+    URLS_MAX,
+    EntryChanges,
+    ListedPages,
+    PageDecoder,
+    adopt_base,
+)
+from neuro.features.freshness.sitemap_files import (
+    Content,
+    Download,
+    FileLoader,
+    FileUnusable,
+    Problem,
+    State,
+    compute_digest,
+    describe_problem,
+    format_url,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Collection
 
-    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.parsing.parser import Parser
     from neuro.edge.sites.site import Site
-    from neuro.edge.sites.site_rules import SiteRules
 
-URLS_MAX: Final = 200_000
-KEY_BYTES_MAX: Final = 24 << 20
-"""Limit on the keys of one sitemap, and on the results that are kept for its files."""
-READ_BYTES_MAX: Final = 128 << 20
-READ_S_MAX: Final = 180.0
-"""Time for the requests and the parsing of one read, without the waits for a permit."""
-ROBOTS_TTL_S: Final = 600.0
-REDIRECTS_MAX: Final = 5
-"""RFC 9309 section 2.3.1.2."""
-BASES_MAX: Final = 4
-"""Schemes and hosts of one site whose files are kept."""
-_HEADERS: Final = Headers(
-    (
-        (b"User-Agent", OWN_AGENT),
-        (b"Accept", b"*/*"),
-        (b"Accept-Encoding", b"gzip"),
-    )
-)
-_REDIRECTS: Final = (301, 302, 303, 307, 308)
-_OVERLOADS: Final = (0, 408, 429, 502, 503, 504)
-_LINE: Final = re.compile(rb'([0-9]{1,10}) (https?://[^/]+)(/[!"$->@-~]*)')
+__all__ = ["Download", "Sitemap", "SitemapReader", "State"]
 
-State = Literal["found", "missing", "truncated", "invalid", "foreign", "unavailable"]
-
-
-@dataclass(slots=True)
-class Permit:
-    """The permission for one origin request. The reader fills in the response."""
-
-    status: int = 0
-    """0 if there was no response."""
-    retry_after_s: int = 0
-
-
-AcquirePermit = Callable[[], AbstractAsyncContextManager[Permit]]
+SEARCH_INTERVAL_S: Final = 600.0
+"""Time for which robots.txt, a redirect, a missing file and a lastmod in an index are trusted."""
+COMPLETE_S_MAX: Final = 3.0
+"""Origin time after which a complete read leaves the rest of the rotation to later reads."""
+READ_S_MAX: Final = 60.0
+"""Elapsed time after which a read leaves new and changed files to the next one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,324 +70,394 @@ class Sitemap:
     state: State
     detail: str
     """A sentence for the operator."""
-    pages: Mapping[bytes, int] = field(default_factory=dict)
-    """A hash of lastmod, or 0, by primary cache key, in the order of the sitemap.
-
-    This is the same object as before if no entry has changed, or if the state is `unavailable`.
-    """
+    pages: Collection[bytes] = ()
+    """Primary cache keys in the sitemap's order. This is the same object until one comes or goes."""
     listed_base: bytes = b""
     """The scheme and authority of the first page as it is listed, or empty without pages."""
+    added: list[bytes] = field(default_factory=list)
+    """Like `removed` and `modified`, this refers to the previous read, and is empty at first."""
+    removed: list[bytes] = field(default_factory=list)
+    modified: list[bytes] = field(default_factory=list)
+    """The pages with another lastmod, except those that also had one at the read before."""
+    has_changed: bool = False
+    """Whether one of these lists has a page, or any entry of the feed differs."""
+    skipped: list[tuple[str, str]] = field(default_factory=list)
+    """The first entries that are not used, each with the reason."""
+    skipped_count: int = 0
 
 
-class _Unusable(Exception):
-    """One file cannot be used. If `ends_read`, no further request should be sent."""
-
-    def __init__(self, state: State, url: Url, problem: str, *, ends_read: bool = False) -> None:
-        super().__init__(problem)
-        self.result = Sitemap(state, f"{(url.base + url.target)[:200].decode()} {problem}.")
-        self.ends_read = ends_read
-
-
-class _File(NamedTuple):
-    """A downloaded sitemap. `url` is its location after redirects."""
+@dataclass(slots=True, eq=False)
+class _File:
+    """A sitemap or a feed, and what its last requests have shown."""
 
     url: Url
-    validators: Headers
-    digest: bytes
-    listing: FileEntries | str
-    """The entries, or why the file is invalid."""
+    is_feed: bool = False
+    is_due: bool = True
+    """Whether it is new, or its lastmod has changed since it was requested."""
+    requested_s: float = 0.0
+    lastmod_hash: int = 0
+    has_lastmod_changed: bool = False
+    """Whether the last read of its index has changed `lastmod_hash`."""
+    is_lastmod_usable: bool = False
+    location: Url | None = None
+    """Its URL after redirects. Temporary ones count too, because WordPress uses one."""
+    etag: bytes | None = None
+    digest: bytes = b""
+    problem: Problem | None = None
+    entries: FileEntries = FileEntries()  # noqa: RUF009  (it is immutable)
+    children: dict[Url, int] = field(default_factory=dict)
+    """The files that it names, with the hashes of their lastmod."""
+    modified_keys: Collection[bytes] = ()
+    """The pages whose lastmod has changed at its last read."""
 
+    @property
+    def is_absent(self) -> bool:
+        """Whether it has nothing to use, and a prompt retry would not change that."""
+        may_recover = self.problem is not None and self.problem.state == "unavailable"
+        return not (self.is_due or self.entries.blocks or self.children or may_recover)
 
-@dataclass(slots=True)
-class _Known:
-    """What the previous read of a site has found."""
+    @property
+    def needs_polling(self) -> bool:
+        """Whether its index cannot show when to request it.
 
-    robots: tuple[bytes, bytes | None] = (b"", None)
-    """The body of robots.txt and its content coding."""
-    robots_expires_s: float = 0.0
-    roots: list[Url] = field(default_factory=list)
-    foreign_base: bytes = b""
-    files: dict[Url, _File] = field(default_factory=dict)
-    blocks: list[bytes] = field(default_factory=list)
-    sitemap: Sitemap = Sitemap("missing", "")
-    """The pages of `blocks`."""
+        A request after a modification shows whether that lastmod changes at every request.
+        """
+        if self.problem is not None:
+            return not self.is_absent
+        return not self.is_lastmod_usable or bool(self.modified_keys)
+
+    def set_lastmod(self, lastmod_hash: int) -> None:
+        """Apply a read of its index. A lastmod that changes twice in a row may be the time."""
+        has_changed = lastmod_hash != self.lastmod_hash and bool(self.lastmod_hash)
+        is_repeated = has_changed and self.has_lastmod_changed
+        if lastmod_hash != self.lastmod_hash and not is_repeated:
+            self.is_due = True
+        if has_changed or not lastmod_hash:
+            self.is_lastmod_usable = bool(lastmod_hash) and not is_repeated
+        elif not self.is_lastmod_usable:
+            self.is_lastmod_usable = True
+            self.is_due = True
+        self.lastmod_hash = lastmod_hash
+        self.has_lastmod_changed = has_changed
 
 
 class SitemapReader:
-    """Reader of the sitemaps of a node's sites."""
+    """Reader of one site's sitemaps. Only one read may be in progress.
 
-    def __init__(self, fetcher: BackgroundFetcher, parser: Parser) -> None:
-        self._fetcher = fetcher
-        self._parser = parser
-        self._known: WeakKeyDictionary[SiteRules, dict[bytes, _Known]] = WeakKeyDictionary()
+    Args:
+        base: A scheme and an authority of the site.
 
-    async def read(self, site: Site, base: bytes, permit: AcquirePermit) -> Sitemap:
-        """Return the listed pages without a query that robots.txt allows.
+    Raises:
+        ValueError: `base` is invalid.
+    """
+
+    def __init__(self, site: Site, base: bytes, parser: Parser, download: Download) -> None:
+        front_page = split_url(base)
+        if front_page is None:
+            raise ValueError(f"invalid base URL {base!r}")
+        self._front_page = front_page
+        self._configured = site.rules.config.checks.sitemap.encode()
+        self._decoder = PageDecoder(site, front_page)
+        self._loader = FileLoader(self._decoder.hosts, parser, download)
+        self._next_search_s = 0.0
+        self._robots = Content(front_page, b"", None, None)
+        self._robots_entries = FileEntries()
+        self._roots: list[Url] = []
+        self._files: dict[Url, _File] = {}  # The roots, and then the files that they name.
+        self._first_omitted: Url | None = None
+        self._feed: _File | None = None
+        self._pages = ListedPages(0)
+        self._table_blocks: list[bytes] = []  # The source of `_pages`.
+        self._changes = EntryChanges()
+        self._is_first_read = True
+
+    async def read(self, *, is_complete: bool, time_s_max: float) -> Sitemap:
+        """Request the files that may have changed, and return the pages.
 
         Args:
-            base: A scheme and an authority of the site. Pages on that host get its scheme and port.
-                Those on another exact host of the site stay as they are listed.
-            permit: Wraps each origin request.
+            is_complete: Whether to request all files without a usable lastmod, and to search for
+                a missing sitemap now.
+            time_s_max: The origin time after which the rotation ends, unless `is_complete`.
         """
-        if (root := split_url(base)) is None:
-            return Sitemap("unavailable", "The site has no valid host name.")
-        bases = self._known.setdefault(site.rules, {})
-        known = bases[base] = bases.pop(base, _Known())
-        if len(bases) > BASES_MAX:
-            del bases[next(iter(bases))]
+        failure = None
         try:
-            sitemap = await _Read(self._fetcher, self._parser, site, root, permit, known).run()
-        except _Unusable as error:
-            sitemap = error.result
-        if not sitemap.pages:
-            known.robots_expires_s = 0.0  # The operator may be correcting it.
-        if sitemap.state == "unavailable":
-            return replace(known.sitemap, state=sitemap.state, detail=sitemap.detail)
-        return sitemap
+            await self._request_files(is_complete=is_complete, time_s_max=time_s_max)
+        except FileUnusable as error:
+            failure = error.problem
+        return await self._report(failure)
 
+    # ------------------------------------------------------------ requests
 
-class _Read:
-    """One read of a site's files."""
+    async def _request_files(self, *, is_complete: bool, time_s_max: float) -> None:
+        if is_complete:
+            time_s_max = max(time_s_max, COMPLETE_S_MAX)
+        origin_s_max = self._loader.origin_s + time_s_max
+        is_search = monotonic() >= self._next_search_s or (is_complete and not self._list_roots())
+        if is_search:
+            await self._search_sitemaps()
+        if roots := self._list_roots():
+            roots[0].is_due = True
+            await self._read_sitemaps(origin_s_max)
+        if self._list_roots() or self._configured:
+            self._set_feed(None)
+        elif is_search:
+            self._set_feed(await self._search_feed())
+        if is_search:
+            self._next_search_s = monotonic() + SEARCH_INTERVAL_S
+        if self._feed is not None and not self._feed.is_absent:
+            await self._read_file(self._feed)
 
-    def __init__(
-        self,
-        fetcher: BackgroundFetcher,
-        parser: Parser,
-        site: Site,
-        root: Url,
-        permit: AcquirePermit,
-        known: _Known,
-    ) -> None:
-        self._fetcher, self._parser, self._permit = fetcher, parser, permit
-        self._rules, self._root, self._known = site.rules, root, known
-        exact_hosts = (host.encode() for host in site.rules.config.hosts if "*" not in host)
-        self._hosts = {root.host, *exact_hosts}
-        self._problems: list[Sitemap] = []
-        self._spent_s = 0.0
-        self._received_bytes = 0
+    def _list_roots(self) -> list[_File]:
+        """Return the sitemaps that were found or have not been requested yet."""
+        files = (self._files[url] for url in self._roots if url in self._files)
+        return [file for file in files if not file.is_absent]
 
-    async def run(self) -> Sitemap:
-        known = self._known
-        if monotonic() >= known.robots_expires_s:
-            await self._read_robots()
-        listings = await self._read_files()
-        blocks = [block for each in listings for block in each.blocks]
-        if blocks != known.blocks:
-            known.blocks, known.sitemap = blocks, await self._collect_pages(blocks)
-        if not known.sitemap.pages:
-            return self._explain_absence(listings)
-        if self._problems:
-            return replace(known.sitemap, state="truncated", detail=self._problems[0].detail)
-        return known.sitemap
-
-    def _explain_absence(self, listings: list[FileEntries]) -> Sitemap:
-        bases = filter(None, (*(each.foreign_base for each in listings), self._known.foreign_base))
-        if failures := [each for each in self._problems if each.state == "unavailable"]:
-            return failures[0]
-        if base := next(bases, b"").decode():
-            return Sitemap("foreign", f"The sitemap is for {base}, which is not this site.")
-        detail = "The sitemap lists no URL without a query that robots.txt allows."
-        return self._problems[0] if self._problems else Sitemap("invalid", detail)
+    async def _search_sitemaps(self) -> None:
+        await self._read_robots()
+        location = self._robots.url
+        if self._configured:
+            self._roots = [self._loader.resolve(location, self._configured)]
+        else:
+            named = self._list_children(location, self._robots_entries)
+            self._roots = [*named] or [location._replace(target=b"/sitemap.xml")]
+        for file in list(self._files.values()):
+            file.location = None
+            if file.is_absent or (file.problem and file.problem.state != "unavailable"):
+                self._files[file.url] = _File(file.url)
+                self._changes.needs_new_table = True
+        self._link_files()
 
     async def _read_robots(self) -> None:
-        known, url = self._known, self._root._replace(target=b"/robots.txt")
-        listing = FileEntries([], [])
-        content: tuple[bytes, bytes | None] = b"", None
+        url = self._front_page._replace(target=b"/robots.txt")
         try:
-            url, headers, body = await self._download(url, None)
-        except _Unusable as error:
-            if error.result.state != "missing":  # RFC 9309 sections 2.3.1.3 and 2.3.1.4.
+            content = await self._loader.download(url)
+        except FileUnusable as error:
+            if error.problem.state != "missing":  # RFC 9309 sections 2.3.1.3 and 2.3.1.4.
                 raise
-        else:
-            content = (body or b"")[: robots.BYTES_MAX], headers.get(b"content-encoding")
-            if isinstance(parsed := await self._parse("robots", url, *content, url.base), str):
-                raise _Unusable("invalid", url, f"is invalid: {parsed}")
-            listing = parsed
-        kept = known.files.items() if content == known.robots else ()
-        known.files = {each: file for each, file in kept if not isinstance(file.listing, str)}
-        known.robots, known.robots_expires_s = content, monotonic() + ROBOTS_TTL_S
-        known.roots = self._list_children(url, listing) or [url._replace(target=b"/sitemap.xml")]
-        known.foreign_base = listing.foreign_base
+            content = None
+        content = content or Content(url, b"", None, None)
+        content = content._replace(body=content.body[: robots.BYTES_MAX])
+        if content.body != self._robots.body:
+            self._robots_entries = await self._loader.parse("robots", content, content.url.base)
+            for file in self._list_files():  # The rules may allow other pages.
+                file.etag = None
+                file.digest = b""
+                file.is_due = True
+        self._robots = content
 
-    async def _read_files(self) -> list[FileEntries]:
-        urls, files, listings = [*self._known.roots], dict[Url, _File](), list[FileEntries]()
-        seen, block_count, kept_bytes = set(urls), 0, 0
-        for count, url in enumerate(urls):  # The list grows.
-            if (
-                count == FILES_MAX
-                or (block_count - count) * BLOCK_URLS > URLS_MAX  # A file's last block is partial.
-                or kept_bytes > KEY_BYTES_MAX
-                or self._received_bytes > READ_BYTES_MAX
-                or self._spent_s > READ_S_MAX
-            ):
-                self._add_problem("truncated", url, "was skipped: the sitemap is too large or slow")
-                break
-            if (file := await self._try_read_file(url)) is None:
-                continue
-            files[url] = file
-            if isinstance(listing := file.listing, str):
-                self._add_problem("invalid", url, f"is invalid: {listing}")
-                continue
-            if listing.is_truncated:
-                self._add_problem("truncated", url, "has too many entries")
-            listings.append(listing)
-            block_count += len(listing.blocks)
-            kept_bytes += sum(map(len, listing.blocks + listing.sitemaps))
-            if len(urls) <= FILES_MAX:
-                urls += [
-                    each for each in self._list_children(file.url, listing) if each not in seen
-                ]
-                seen.update(urls)
-        self._known.files = files
-        return listings
-
-    def _add_problem(self, state: State, url: Url, problem: str) -> None:
-        self._problems.append(_Unusable(state, url, problem).result)
-
-    def _list_children(self, parent: Url, listing: FileEntries) -> list[Url]:
-        urls = filter(None, map(split_url, listing.sitemaps))
-        return [*dict.fromkeys(_move(url, parent) for url in urls if url.host in self._hosts)]
-
-    async def _try_read_file(self, url: Url) -> _File | None:
-        previous = self._known.files.get(url)
+    async def _search_feed(self) -> Url | None:
         try:
-            return await self._read_file(url, previous)
-        except _Unusable as error:
+            page = await self._loader.download(self._front_page)
+            assert page is not None
+            links = await self._loader.parse("feed-links", page, page.url.base + page.url.target)
+        except FileUnusable as error:
             if error.ends_read:
                 raise
-            self._problems.append(error.result)
-            return previous if error.result.state == "unavailable" else None
+            return None
+        return next(iter(self._list_children(page.url, links)), None)
 
-    async def _read_file(self, url: Url, previous: _File | None) -> _File | None:
-        location, headers, body = await self._download(url, previous)
-        if body is None:
-            return previous
-        digest = (await asyncio.to_thread(hashlib.sha256, body)).digest()
-        if previous is not None and previous.digest == digest:
-            listing = previous.listing
-        else:
-            coding = headers.get(b"content-encoding")
-            listing = await self._parse("sitemap", url, body, coding, *self._known.robots)
-        if isinstance(listing, str) and b"<html" in body[:1_024].lower():
-            raise _Unusable("missing", url, "is an HTML page")
-        # Last-Modified is often the date of the newest entry, which a removal does not advance.
-        validators = Headers((b"If-None-Match", tag) for tag in headers.get_all(b"etag")[:1])
-        return _File(location, validators, digest, listing)
+    def _set_feed(self, url: Url | None) -> None:
+        feed = self._feed
+        if feed is not None and feed.url == url:
+            feed.is_due = True
+        elif feed is not None or url is not None:
+            self._feed = None if url is None else _File(url, is_feed=True)
+            self._changes.needs_new_table = True
 
-    async def _download(
-        self, url: Url, previous: _File | None
-    ) -> tuple[Url, Headers, bytes | None]:
-        """Return the final URL, the headers, and the body unless `previous` is still current."""
-        for _ in range(REDIRECTS_MAX + 1):
-            validators = previous.validators if previous and previous.url == url else Headers()
-            result = await self._request(url, _HEADERS.extend(validators))
-            status, headers = result.status, Headers.from_bytes(result.header_lines)
-            if status in _REDIRECTS:
-                url = self._follow(url, headers.get(b"location") or b"")
-            elif status == HTTPStatus.NOT_MODIFIED and validators:
-                return url, headers, None
-            else:
-                _require_body(url, result)
-                return url, headers, result.body
-        raise _Unusable("missing", url, "redirects too often")
-
-    async def _request(self, url: Url, headers: Headers) -> FetchResult:
-        async with self._permit() as permit:
-            started_s, result = monotonic(), None
-            if (started := self._fetcher.download(url.base + url.target, headers)) is not None:
-                result = await started
-                permit.status, permit.retry_after_s = result.status, result.retry_after_s
-                self._received_bytes += result.body_bytes
-            self._spent_s += monotonic() - started_s
-        if result is None:
-            raise _Unusable("unavailable", url, "is denied or redirected by the site's rules")
-        return result
-
-    def _follow(self, url: Url, location: bytes) -> Url:
-        try:
-            joined = urljoin((url.base + url.target).decode(), location[:2_048].decode())
-            found = split_url(encode_url(joined).encode())
-        except ValueError:
-            found = None
-        if found is None:
-            raise _Unusable("invalid", url, "redirects to an invalid URL")
-        if found.host not in self._hosts:
-            problem = f"redirects to {found.base.decode()}, which is not this site"
-            raise _Unusable("foreign", url, problem)
-        return found
-
-    async def _parse(
-        self, task: str, url: Url, body: bytes, coding: bytes | None, *arguments: object
-    ) -> FileEntries | str:
+    async def _read_sitemaps(self, origin_s_max: float) -> None:
         started_s = monotonic()
+        requested: set[_File] = set()
+        while monotonic() < started_s + READ_S_MAX:
+            due = (each for each in self._files.values() if each.is_due and each not in requested)
+            file = next(due, None)
+            if file is None:
+                break
+            requested.add(file)
+            await self._read_file(file)
+        for file in self._list_rotation(requested):
+            if self._files.get(file.url) is file:  # An index may have dropped it meanwhile.
+                await self._read_file(file)
+            if self._loader.origin_s >= origin_s_max or monotonic() > started_s + READ_S_MAX:
+                break
+
+    def _list_rotation(self, requested: set[_File]) -> list[_File]:
+        """Return the files that need polling and at most one other, the oldest request first."""
+        files = [file for file in self._files.values() if file not in requested]
+        files.sort(key=lambda file: file.requested_s)
+        # A removal often does not advance the lastmod in an index.
+        if files and monotonic() >= files[0].requested_s + SEARCH_INTERVAL_S:
+            return [file for file in files if file.needs_polling or file is files[0]]
+        return [file for file in files if file.needs_polling]
+
+    async def _read_file(self, file: _File) -> None:
         try:
-            value = await self._parser.run_task(task, body, coding, [*self._hosts], *arguments)
-            return decode_listing(value)
-        except WorkerUnavailable as error:
-            problem = f"was not read, because the parser worker {error}"
-            raise _Unusable("unavailable", url, problem, ends_read=True) from error
-        except ValueError as error:
-            return str(error)
-        finally:
-            self._spent_s += monotonic() - started_s
+            await self._update_file(file)
+        except FileUnusable as error:
+            if error.ends_read:
+                raise
+            file.problem = error.problem
+            file.location = None
+        file.is_due = False
+        file.requested_s = monotonic()
+        for url, lastmod_hash in file.children.items():
+            if url in self._files:
+                self._files[url].set_lastmod(lastmod_hash)
 
-    async def _collect_pages(self, blocks: list[bytes]) -> Sitemap:
-        pages, listed_base = ListedPages(min(URLS_MAX, BLOCK_URLS * len(blocks))), b""
-        for block in blocks:
-            find_prefix = cache(self._find_key_prefix)
-            for base, path, lastmod in decode_block(block):
-                if len(pages) == URLS_MAX or pages.key_bytes > KEY_BYTES_MAX:
-                    detail = f"Only the first {len(pages):,} pages of the sitemap are used."
-                    return Sitemap("truncated", detail, pages, listed_base)
-                if prefix := find_prefix(base):
-                    listed_base = listed_base or base
-                    pages.add(prefix + path, lastmod)
-            await asyncio.sleep(0)
-        detail = f"The sitemap lists {len(pages):,} page{'s' * (len(pages) != 1)}."
-        return Sitemap("found", detail, pages, listed_base)
+    async def _update_file(self, file: _File) -> None:
+        content = await self._loader.download(file.location or file.url, file.etag)
+        digest = file.digest if content is None else await compute_digest(content.body)
+        if content is None or digest == file.digest:
+            file.modified_keys = ()
+        else:
+            task = "feed" if file.is_feed else "sitemap"
+            rules = self._robots
+            entries = await self._loader.parse(task, content, rules.body, rules.coding)
+            await self._replace_entries(file, entries, self._list_children(content.url, entries))
+        if content is not None:
+            file.location = content.url
+            file.etag = content.etag
+        file.digest = digest
+        file.problem = None
 
-    def _find_key_prefix(self, base: bytes) -> bytes:
-        """Return the part of a cache key before the path, or b"" for another site's host."""
-        if (url := split_url(base)) is None or url.host not in self._hosts:
-            return b""
-        _, scheme, authority, _ = split_key(_move(url, self._root).base)
-        return self._rules.table.make_key(scheme, authority, b"/").removesuffix(b"/")
+    # ------------------------------------------------------------- entries
 
+    async def _replace_entries(
+        self, file: _File, entries: FileEntries, children: dict[Url, int]
+    ) -> None:
+        if self._is_first_read:
+            self._changes.needs_new_table = True
+        else:
+            await self._compare_entries(file, entries)
+        for url in file.children.keys() - children.keys():
+            if url in self._files and not entries.is_truncated:
+                await self._compare_entries(self._files[url], FileEntries())
+        file.entries = entries
+        file.children = children
+        self._link_files()
 
-def decode_listing(value: Any) -> FileEntries:
-    """Validate the worker's result for one file. Raises ValueError."""
-    match value:
-        case [list(sitemaps), list(blocks), bytes(base), bool(is_truncated)] if all(
-            isinstance(each, bytes) for each in sitemaps + blocks
-        ):
-            return FileEntries(sitemaps, blocks, base if split_url(base) else b"", is_truncated)
-    raise ValueError("malformed result")
+    async def _compare_entries(self, file: _File, entries: FileEntries) -> None:
+        """Record how a file's new entries differ from its current ones."""
+        same = set(file.entries.blocks).intersection(entries.blocks)
+        collect = self._decoder.collect_lastmods
+        old = await collect(block for block in file.entries.blocks if block not in same)
+        new = await collect(block for block in entries.blocks if block not in same)
+        changes = self._changes
+        modified = dict.fromkeys(key for key, value in new.items() if old.get(key, value) != value)
+        changes.modified += [key for key in modified if key not in file.modified_keys]
+        file.modified_keys = modified
+        if old.keys() != new.keys():
+            changes.needs_new_table = True
+            changes.entered.update((key, new[key]) for key in new if key not in old)
+            if not entries.is_truncated:
+                changes.left.update((key, old[key]) for key in old if key not in new)
+        if file.digest and entries.feed_hash != file.entries.feed_hash:
+            changes.has_feed_changed = True
 
+    def _link_files(self) -> None:
+        """Keep the files that the roots lead to, up to the limits, and add the new ones."""
+        urls = list(self._roots)
+        seen = set(urls)
+        files: dict[Url, _File] = {}
+        url_count = 0  # A lower bound, because the last block of a file is partial.
+        kept_bytes = 0
+        self._first_omitted = None
+        for url in urls:  # The list grows.
+            if len(files) == FILES_MAX or url_count >= URLS_MAX or kept_bytes > KEY_BYTES_MAX:
+                self._first_omitted = url
+                break
+            file = self._files.get(url) or _File(url)
+            files[url] = file
+            url_count += BLOCK_URLS * len(file.entries.blocks[1:])
+            kept_bytes += sum(map(len, file.entries.blocks))
+            kept_bytes += sum(len(child) for child, _ in file.entries.sitemaps)
+            urls += [child for child in file.children if child not in seen]
+            seen.update(file.children)
+        if self._files.keys() - files.keys():
+            self._changes.needs_new_table = True
+        self._files = files
 
-def decode_block(block: bytes) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield the unchecked base URL, the path and the hash of lastmod of each page in a block."""
-    try:
-        text = zlib.decompressobj().decompress(block, BLOCK_BYTES_MAX)
-    except zlib.error:
-        return
-    for line in text.split(b"\n", BLOCK_URLS - 1):
-        if match := _LINE.fullmatch(line):
-            yield match[2], match[3], int(match[1]) & 0xFFFF_FFFF
+    def _list_children(self, parent: Url, entries: FileEntries) -> dict[Url, int]:
+        children = {}
+        for text, lastmod_hash in entries.sitemaps:
+            url = split_url(text)
+            if url is not None and url.host in self._decoder.hosts:
+                children[adopt_base(url, parent)] = lastmod_hash
+        return children
 
+    def _list_files(self) -> list[_File]:
+        files = list(self._files.values())
+        return files if self._feed is None else [*files, self._feed]
 
-def _move(url: Url, other: Url) -> Url:
-    """Give a URL the scheme and the port of another one on the same host."""
-    return Url(other.base, url.host, url.target) if url.host == other.host else url
+    # -------------------------------------------------------------- result
 
+    async def _report(self, failure: Problem | None) -> Sitemap:
+        """Apply the recorded changes to the table of pages, and return the result of a read."""
+        old_pages = self._pages
+        changes = self._changes
+        listings = [file.entries for file in self._list_files()]
+        if changes.needs_new_table:
+            await self._rebuild_table(listings)
+        pages = self._pages
+        added = [key for key in changes.entered if key in pages and key not in old_pages]
+        removed = [key for key in changes.left if key in old_pages and key not in pages]
+        modified = [key for key in changes.list_modified() if key in pages]
+        self._changes = EntryChanges()
+        listings.append(self._robots_entries)
+        state, detail = failure or self._describe(listings)
+        if pages or state != "unavailable":
+            self._is_first_read = False
+        return Sitemap(
+            state,
+            detail,
+            pages,
+            pages.listed_base,
+            added,
+            removed,
+            modified,
+            has_changed=bool(added or removed or modified) or changes.has_feed_changed,
+            skipped=list(islice(chain(*(each.skipped for each in listings)), SKIPPED_MAX)),
+            skipped_count=sum(each.skipped_count for each in listings),
+        )
 
-def _require_body(url: Url, result: FetchResult) -> None:
-    status = result.status
-    problem = f"has status {status}" if status else "got no response from the origin"
-    if status in _OVERLOADS or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-        raise _Unusable("unavailable", url, problem, ends_read=status in _OVERLOADS)
-    if status != HTTPStatus.OK:
-        raise _Unusable("missing", url, problem)
-    if result.body_bytes > DOWNLOAD_BYTES_MAX:
-        raise _Unusable("truncated", url, f"is larger than {DOWNLOAD_BYTES_MAX >> 20} MiB")
-    if result.outcome != FetchOutcome.DOWNLOADED:
-        raise _Unusable("unavailable", url, "was not received completely", ends_read=True)
+    async def _rebuild_table(self, listings: list[FileEntries]) -> None:
+        blocks = [block for each in listings for block in each.blocks]
+        if blocks != self._table_blocks:
+            self._pages = await self._decoder.collect_pages(blocks)
+            self._table_blocks = blocks
+
+    def _describe(self, listings: list[FileEntries]) -> tuple[State, str]:
+        count = len(self._pages)
+        counted = "1 page" if count == 1 else f"{count:,} pages"
+        if self._feed is not None and self._feed.problem is None:
+            feed = format_url(self._feed.url)
+            return "found", f"Without a sitemap, the feed {feed} is used. It lists {counted}."
+        problems = self._list_problems()
+        failures = [each for each in problems if each.state == "unavailable"]
+        if self._pages.is_full:
+            return "truncated", f"Only the first {counted} of the sitemap are used."
+        if count and problems:
+            return "truncated", problems[0].detail
+        if count:
+            return "found", f"The sitemap lists {counted}."
+        if failures:
+            return failures[0]
+        for listing in listings:
+            if base := listing.foreign_base.decode():
+                return "foreign", f"The sitemap is for {base}, which is not this site."
+        return (
+            problems[0] if problems else ("invalid", "The sitemap lists no URL that can be used.")
+        )
+
+    def _list_problems(self) -> list[Problem]:
+        problems = []
+        for file in self._list_files():
+            if file.problem is not None:
+                problems.append(file.problem)
+            elif file.entries.is_truncated:
+                problems.append(describe_problem("truncated", file.url, "has too many entries"))
+            elif not file.requested_s:
+                problems.append(describe_problem("truncated", file.url, "has not been read yet"))
+        if self._first_omitted is not None:
+            reason = "was skipped: the sitemap is too large"
+            problems.append(describe_problem("truncated", self._first_omitted, reason))
+        return problems

@@ -3,172 +3,117 @@
 Comments and hidden fields are volatile if they differ at two revalidations of a page in a row. Any
 region is volatile if it differs between two immediate renderings, which only sites with checks
 request. An edit could fall between those two, so a region is tested again at its first use, and
-then daily. It is forgotten if it fails that test, or has not passed one for `EXPIRY_S`.
+then daily. It is forgotten if it fails that test.
 """
 
 from __future__ import annotations
 
-import re
-from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from neuro.edge.parsing.page_regions import DIFFERENCES_MAX, TOKENS_MAX
-from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from neuro.edge.parsing.page_regions import Comparison, Difference
 
-REGIONS_MAX: Final = DIFFERENCES_MAX
 VISIBLE_SHARE_MAX: Final = 0.1
+"""The share of a page's bytes that can be ignored, apart from comments and hidden fields."""
 RETEST_S: Final = 86_400.0
-EXPIRY_S: Final = 3 * RETEST_S
-SAMPLES_PER_SECTION: Final = 2
-SAMPLES_MAX: Final = 10
-"""First fetches of a site that get a second rendering, so that an edit finds the regions known."""
-TESTS_BURST: Final = 8
-TEST_INTERVAL_S: Final = 120.0
-"""The sustained rate of all other second renderings of a site."""
-_BACKOFF_S: Final = (0.0, 300.0, 3_600.0, RETEST_S)
-"""Pauses after tests of a region that keeps being edited. Two renderings may agree by chance."""
-_TESTED_MAX: Final = 2 * DIFFERENCES_MAX
-_DIGITS: Final = re.compile(rb"[0-9]+")
+SECOND_RENDERINGS_MAX: Final = 4
+"""Second renderings of one site in `PERIOD_S`."""
+PERIOD_S: Final = 300.0
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
 
 
-class Volatility(NamedTuple):
-    """What is known about one volatile region."""
-
+class _Volatility(NamedTuple):
     changed_count_max: int
     """More differences are an edit, because volatile and edited text can share a region."""
     seen_s: float
     is_confirmed: bool
 
 
-class _Tests(NamedTuple):
-    """The second renderings for a region that is not known to be volatile."""
-
-    done_count: int
-    next_s: float
-
-
-_NO_TESTS: Final = _Tests(done_count=0, next_s=0.0)
-
-
 class VolatileRegions:
     """The volatile regions of one site. Times are in Unix seconds."""
 
     def __init__(self) -> None:
-        self.regions: dict[int, Volatility] = {}
-        self._tested: dict[int, _Tests] = {}
-        self._samples = Counter[int]()
-        self._tests_repaid_s = 0.0
+        self.url_regions: dict[int, None] = {}
+        """The regions of any size in which a URL has varied between two immediate renderings."""
+        self._regions: dict[int, _Volatility] = {}
+        self._period = 0
+        self._second_rendering_count = 0
 
-    def list_ignored(
-        self, comparison: Comparison, now_s: float, *, includes_visible: bool
-    ) -> list[Difference]:
+    def list_ignored(self, comparison: Comparison, *, includes_visible: bool) -> list[Difference]:
         """Return the differences that are not a change."""
-        known = [each for each in comparison.differences if self._covers(each, now_s)]
+        known = [each for each in comparison.differences if self._covers(each)]
         if includes_visible and _is_small(known, comparison):
             return known
         return [each for each in known if each.is_hidden]
+
+    def needs_test(self, comparison: Comparison, now_s: float) -> bool:
+        """Whether a second rendering could show that a differing region is volatile, or is not."""
+        for each in comparison.differences:
+            if each.has_varying_url and each.region not in self.url_regions:
+                return True
+            if not each.is_hidden and self._covers(each) and self._is_due(each.region, now_s):
+                return True
+        unknown = [each for each in comparison.differences if not self._covers(each)]
+        return bool(unknown) and _is_small(unknown, comparison) and not comparison.is_restructured
+
+    def admit_second_rendering(self, now_s: float) -> bool:
+        """Count a second rendering, unless the site has reached its limit."""
+        period = int(now_s // PERIOD_S)
+        if period != self._period:
+            self._period = period
+            self._second_rendering_count = 0
+        self._second_rendering_count += 1
+        return self._second_rendering_count <= SECOND_RENDERINGS_MAX
 
     def learn_repeated(
         self, comparison: Comparison, earlier: Collection[int], now_s: float
     ) -> None:
         """Learn from a revalidation, given the regions that differed at the page's previous one."""
         for each in comparison.differences:
-            if each.is_hidden and each.region in earlier:
-                self._add(each, now_s, may_widen=False)
+            if each.is_hidden and each.region in earlier and each.region not in self._regions:
+                self._add(each, now_s)
 
-    def learn_pair(self, comparison: Comparison, tested: Collection[int], now_s: float) -> bool:
-        """Learn from two immediate renderings, and return whether an edit may have been ignored.
-
-        Args:
-            tested: The regions that were ignored in the first rendering.
-        """
-        is_small = _is_small(comparison.differences, comparison)
+    def learn_pair(self, comparison: Comparison, now_s: float) -> None:
+        """Learn from two immediate renderings."""
+        is_small = _is_small(comparison.differences, comparison) and not comparison.is_restructured
         for each in comparison.differences:
             if is_small or each.is_hidden:
-                self._add(each, now_s, may_widen=True)
-        differing = {each.region for each in comparison.differences}
-        was_wrong = False
-        for region in set(tested) - differing:
-            if self._is_due(region, now_s):
-                forgotten = self.regions.pop(region)
-                if not forgotten.is_confirmed:
-                    was_wrong = True
-        return was_wrong
+                self._add(each, now_s)
+            if each.has_varying_url:
+                put_newest(self.url_regions, each.region, None, DIFFERENCES_MAX)
 
-    def admit_sample(self, key: bytes) -> bool:
-        """Decide whether a page gets a second rendering as one of the first of its section."""
-        section = _hash_section(key)
-        if self._samples[section] >= SAMPLES_PER_SECTION or self._samples.total() >= SAMPLES_MAX:
-            return False
-        self._samples[section] += 1
-        return True
+    def forget_constant(self, tested: set[int], comparison: Comparison, now_s: float) -> bool:
+        """Forget the regions that were due for a test, and are the same in a second rendering.
 
-    def admit_test(self, comparison: Comparison, now_s: float) -> bool:
-        """Decide whether a page whose bytes have changed gets a second rendering."""
-        repaid_s = max(self._tests_repaid_s, now_s) + TEST_INTERVAL_S
-        if repaid_s > now_s + TESTS_BURST * TEST_INTERVAL_S:
-            return False
-        untested = self._list_untested(comparison, now_s)
-        if not untested and not self._needs_retest(comparison, now_s):
-            return False
-        for region in untested:
-            self._record_test(region, now_s)
-        self._tests_repaid_s = repaid_s
-        return True
+        Returns:
+            Whether one of them was never confirmed, so that an edit may have been ignored.
+        """
+        constant = tested - {each.region for each in comparison.differences}
+        failed = [self._regions.pop(each) for each in constant if self._is_due(each, now_s)]
+        return any(not each.is_confirmed for each in failed)
 
-    def _list_untested(self, comparison: Comparison, now_s: float) -> list[int]:
-        """Return the differing regions that may be volatile, and whose tests are not paused."""
-        unknown = [each for each in comparison.differences if not self._covers(each, now_s)]
-        if not _is_small(unknown, comparison):
-            return []
-        regions = [each.region for each in unknown]
-        return [each for each in regions if self._tested.get(each, _NO_TESTS).next_s <= now_s]
-
-    def _needs_retest(self, comparison: Comparison, now_s: float) -> bool:
-        """Whether a visible difference is in a volatile region whose next test is due."""
-        return any(
-            not each.is_hidden and self._covers(each, now_s) and self._is_due(each.region, now_s)
-            for each in comparison.differences
-        )
-
-    def _record_test(self, region: int, now_s: float) -> None:
-        count = min(self._tested.get(region, _NO_TESTS).done_count, len(_BACKOFF_S) - 1)
-        tests = _Tests(done_count=count + 1, next_s=now_s + _BACKOFF_S[count])
-        put_newest(self._tested, region, tests, _TESTED_MAX)
-
-    def _find(self, region: int, now_s: float) -> Volatility | None:
-        known = self.regions.get(region)
-        return known if known is not None and abs(now_s - known.seen_s) < EXPIRY_S else None
-
-    def _covers(self, difference: Difference, now_s: float) -> bool:
-        known = self._find(difference.region, now_s)
+    def _covers(self, difference: Difference) -> bool:
+        known = self._regions.get(difference.region)
         return known is not None and difference.changed_count <= known.changed_count_max
 
     def _is_due(self, region: int, now_s: float) -> bool:
-        known = self._find(region, now_s)
+        known = self._regions.get(region)
         return known is not None and (not known.is_confirmed or now_s > known.seen_s + RETEST_S)
 
-    def _add(self, difference: Difference, now_s: float, *, may_widen: bool) -> None:
+    def _add(self, difference: Difference, now_s: float) -> None:
         count = difference.changed_count
         if 2 * count > difference.total_count:
             count = TOKENS_MAX  # Most of the region differs, so all of it may.
-        if (known := self._find(difference.region, now_s)) is not None:
-            if may_widen:
-                count = max(count, known.changed_count_max)
-            elif self._covers(difference, now_s):
-                count = known.changed_count_max
-            else:
-                return
-        volatility = Volatility(count, now_s, is_confirmed=known is not None)
-        put_newest(self.regions, difference.region, volatility, REGIONS_MAX)
-        self._tested.pop(difference.region, None)
+        known = self._regions.get(difference.region)
+        if known is not None:
+            count = max(count, known.changed_count_max)
+        volatility = _Volatility(count, now_s, is_confirmed=known is not None)
+        put_newest(self._regions, difference.region, volatility, DIFFERENCES_MAX)
 
 
 def put_newest(table: dict[_Key, _Value], key: _Key, value: _Value, count_max: int) -> None:
@@ -177,13 +122,6 @@ def put_newest(table: dict[_Key, _Value], key: _Key, value: _Value, count_max: i
     table[key] = value
     if len(table) > count_max:
         del table[next(iter(table))]
-
-
-def _hash_section(key: bytes) -> int:
-    """Identify a page's section by its depth and its top directory, whatever their numbers."""
-    segments = split_key(key).target.rstrip(b"/").split(b"/")[1:]
-    top_directory = segments[0] if len(segments) > 1 else b""
-    return hash((len(segments), _DIGITS.sub(b"0", top_directory)))
 
 
 def _is_small(differences: list[Difference], comparison: Comparison) -> bool:

@@ -61,7 +61,6 @@ CONSTANTS = {
     "features.rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
     "features.learning.train.service:FILE_NAME": "training.json",
     "features.learning.ppo.agent:FILE_NAME": "policy.json",
-    "features.freshness.page_comparer:FILE_NAME": "regions.bin",
     "features.learning.ppo.agent:FORMAT": "neurocache-policy-1",
     "telemetry.request_history_store:FILE_NAME": "requests.sqlite",
     "server.auth_token_loader:TOKEN_NAME": "token",

@@ -1,29 +1,35 @@
-"""A node's reader of robots.txt and sitemaps."""
+"""A node's reader of robots.txt, sitemaps and feeds."""
 
 from __future__ import annotations
 
 import contextlib
 import gzip
 import zlib
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
-from urllib.parse import urlsplit
 
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from neuro.config.sites.checks import ChecksConfig
+from neuro.edge.parsing import worker
 from neuro.edge.parsing.robots import Robots
-from neuro.edge.parsing.sitemap_listing import list_robots, list_sitemap
-from neuro.features.freshness.listed_pages import ListedPages
-from neuro.features.freshness.sitemap import Permit, Sitemap, SitemapReader
-from neuro.features.learning.checks import sitemap
-from tests.features.freshness.checked_edge import BASE, PAGE, CheckedEdge, run_checked_edge
+from neuro.edge.parsing.sitemap_listing import Url, list_feed, list_robots, list_sitemap
+from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.http.headers import Headers
+from neuro.features.freshness import listed_pages, sitemap
+from neuro.features.freshness.listed_pages import ListedPages, PageDecoder
+from neuro.features.freshness.sitemap import Sitemap, SitemapReader
+from neuro.features.freshness.sitemap_files import decode_listing
+from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+A, B, C = BASE + b"/a", BASE + b"/b", BASE + b"/c"
 
 
 def urlset(*urls: bytes, lastmod: bytes = b"") -> bytes:
@@ -31,88 +37,214 @@ def urlset(*urls: bytes, lastmod: bytes = b"") -> bytes:
     return b"<urlset>%b</urlset>" % b"".join(entry % (url, lastmod) for url in urls)
 
 
-def index(*urls: bytes) -> bytes:
-    return urlset(*urls).replace(b"urlset>", b"sitemapindex>").replace(b"url>", b"sitemap>")
+def index(*urls: bytes, lastmod: bytes = b"") -> bytes:
+    body = urlset(*urls, lastmod=lastmod)
+    return body.replace(b"urlset>", b"sitemapindex>").replace(b"url>", b"sitemap>")
 
 
-class Reader:
-    def __init__(self, edge: CheckedEdge) -> None:
-        self.edge, self.permits = edge, list[Permit]()
-        self._reader = SitemapReader(edge.fetcher, edge.service.learning.parser)
+def make_site(configured: str = "") -> Any:
+    table = SimpleNamespace(make_key=lambda *parts: b"%b://%b%b" % parts)
+    config = SimpleNamespace(hosts=["site.test"], checks=SimpleNamespace(sitemap=configured))
+    return SimpleNamespace(rules=SimpleNamespace(table=table, config=config))
 
-    async def read(self) -> Sitemap:
-        site = self.edge.fetcher.get_sites().find(b"site.test")
-        assert site is not None
-        self.permits.clear()
-        return await self._reader.read(site, BASE, self._acquire_permit)
 
-    @contextlib.asynccontextmanager
-    async def _acquire_permit(self) -> AsyncIterator[Permit]:
-        self.permits.append(permit := Permit())
-        yield permit
+class Files:
+    """A reader with an origin that takes 0.1 s per request, and the worker's tasks in process."""
+
+    def __init__(self, configured: str = "") -> None:
+        self.requested: list[bytes] = []
+        self.task_count = 0
+        self._responses: dict[bytes, FetchResult] = {}
+        parser: Any = self
+        self._reader = SitemapReader(make_site(configured), BASE, parser, self._download)
+
+    def give(self, path: bytes, body: bytes, line: bytes = b"A: b", status: int = 200) -> None:
+        self._responses[path] = FetchResult(
+            FetchOutcome.DOWNLOADED, status, 0, 100_000, header_lines=line + b"\r\n", body=body
+        )
+
+    async def read(self, *, is_complete: bool = False, time_s_max: float = 0) -> Sitemap:
+        self.requested.clear()
+        self.task_count = 0
+        return await self._reader.read(is_complete=is_complete, time_s_max=time_s_max)
+
+    async def read_changes(self) -> tuple[list[bytes], list[bytes], list[bytes]]:
+        found = await self.read()
+        return found.added, found.removed, found.modified
+
+    async def run_task(self, name: str, body: bytes, *arguments: object) -> Any:
+        self.task_count += 1
+        return msgpack.unpackb(msgpack.packb(worker._TASKS[name](body, *arguments)))
+
+    async def _download(self, url: bytes, _: Headers) -> FetchResult:
+        self.requested.append(url.removeprefix(BASE))
+        return self._responses.get(self.requested[-1], FetchResult(status=404))
 
 
 @pytest.fixture
-async def reader(origin: ScriptedOrigin) -> AsyncIterator[Reader]:
-    origin.gives(b"/robots.txt", b"", status=b"404 Not Found")
-    async with run_checked_edge(origin.url) as edge:
-        yield Reader(edge)
+def files() -> Files:
+    return Files()
 
 
-async def test_only_allowed_pages_of_the_site_are_listed(
-    reader: Reader, origin: ScriptedOrigin
-) -> None:
+async def test_only_allowed_pages_of_the_site_are_listed(origin: ScriptedOrigin) -> None:
     rules = b"User-agent: *\nDisallow: /cart\nSitemap: https://site.test:8443/old"
     origin.gives(b"/robots.txt", gzip.compress(rules), b"Content-Encoding: gzip")
     origin.gives(b"/old", b"", b"Location: index", status=b"301 Moved")
     children = BASE + b"/1.gz", BASE + b"/old", b"http://other.test/2"
     origin.gives(b"/index", index(*children), b"Cache-Control: no-store", b"Set-Cookie: a=b")
-    paths = "/café".encode(), b"", b"/", b"/a?b", b"/cart/1", b"/x/../cart", b"/%63art"
-    urls = [b"https://SITE.test:8443" + path for path in paths]
-    urls += [b"http://other.test/", b"http://site.test@other.test/", b"http://www.site.test:80/w"]
-    origin.gives(b"/1.gz", gzip.compress(urlset(*urls)))
-    found = await reader.read()
+    paths = "/café /%d0%b0 / /a?b&c=1&amp;d /cart/1 /x/../cart /%63art".encode().split()
+    urls = [b"https://SITE.test:8443" + path for path in (*paths, b"")]
+    urls += [b"/relative", b"http://site.test@other.test/", b"http://www.site.test:80/w"]
+    origin.gives(b"/1.gz", gzip.compress(urlset(*urls)), b'ETag: "1"')
+    async with run_checked_edge(origin.url, checks=ChecksConfig()) as edge:
+        reader = edge.make_sitemap_reader()
+        found = await reader.read(is_complete=True, time_s_max=0)
+        assert len(origin.requests) == 4
+        origin.gives(b"/1.gz", b"", status=b"304 Not Modified")
+        assert await reader.read(is_complete=True, time_s_max=0) == found
+    assert [each.target for each in origin.requests[4:]] == [b"/index", b"/1.gz"]
     assert (found.state, found.listed_base) == ("found", b"https://site.test:8443")
-    assert [*found.pages] == [BASE + b"/caf%C3%A9", BASE + b"/", b"http://www.site.test/w"]
-    assert [permit.status for permit in reader.permits] == [200, 301, 200, 200]
-    assert len(origin.requests) == 4
+    listed = [BASE + path for path in (b"/caf%C3%A9", b"/%d0%b0", b"/", b"/a?b&c=1&d")]
+    assert [*found.pages] == [*listed, b"http://www.site.test/w"]
+    assert [reason for _, reason in found.skipped] == [
+        "not on a host of this site",
+        "disallowed by robots.txt",
+        "has a dot segment",
+        "disallowed by robots.txt",
+        "not an absolute HTTP URL",
+        "invalid or too long",
+    ]
 
 
-async def test_redirect_to_https_is_followed(reader: Reader, origin: ScriptedOrigin) -> None:
+async def test_redirect_to_https_is_followed_to_the_feed(origin: ScriptedOrigin) -> None:
+    bodies = {
+        b"/robots.txt": b"",
+        b"/sitemap.xml": b"<html>",
+        b"/": b'<link rel="alternate" type="application/rss+xml" href="feed">',
+        b"/feed": b"<rss><channel><item><link>https://site.test/a</link></item></channel></rss>",
+    }
+
     async def respond(request: OriginRequest) -> None:
         if request.get(b"x-forwarded-proto") == b"https":
-            await request.respond(urlset(b"https://site.test/a"))
+            await request.respond(bodies[request.target], *PAGE)
         else:
             location = b"Location: https://site.test" + request.target
             await request.respond(b"", location, status=b"301 Moved")
 
-    origin.paths.update(dict.fromkeys((b"/robots.txt", b"/sitemap.xml"), respond))
-    assert (await reader.read()).listed_base == b"https://site.test"
-    assert [permit.status for permit in reader.permits] == [301, 200, 200]
+    origin.paths.update(dict.fromkeys(bodies, respond))
+    async with run_checked_edge(origin.url, checks=ChecksConfig()) as edge:
+        found = await edge.make_sitemap_reader().read(is_complete=True, time_s_max=0)
+    assert (found.listed_base, [*found.pages]) == (b"https://site.test", [A])
 
 
-async def test_later_read_is_current_and_parses_only_changed_files(
-    reader: Reader, origin: ScriptedOrigin
-) -> None:
-    key, parser = BASE + b"/a", reader.edge.service.learning.parser
-    origin.gives(b"/sitemap.xml", urlset(key), PAGE[1], b'ETag: "1"')
-    await reader.edge.get(b"/sitemap.xml")
-    first = await reader.read()
-    assert first.pages == {key: 0}
-    with patch.object(parser, "run_task", side_effect=AssertionError):
-        assert (await reader.read()).pages is first.pages
-        for status, state in ((304, "found"), (429, "unavailable")):
-            origin.gives(b"/sitemap.xml", b"", b"Retry-After: 7", status=b"%d X" % status)
-            found = await reader.read()
-            assert (found.state, found.pages) == (state, first.pages)
-            assert reader.permits == [Permit(status, 7)]
-    origin.gives(b"/sitemap.xml", urlset(key, lastmod=b"2026-01-01"))
-    assert (await reader.read()).pages[key] != 0
+async def test_unchanged_sitemap_costs_one_request_and_no_parsing(files: Files) -> None:
+    files.give(b"/sitemap.xml", b"", b"Location: /wp-sitemap.xml", 302)
+    files.give(b"/wp-sitemap.xml", urlset(A))
+    first = await files.read()
+    assert not first.has_changed
+    with patch("asyncio.to_thread", side_effect=AssertionError):
+        assert (await files.read()).pages is first.pages
+    assert (files.requested, files.task_count) == ([b"/wp-sitemap.xml"], 0)
 
 
-async def test_unusable_sitemap_lists_nothing_and_says_why(
-    reader: Reader, origin: ScriptedOrigin
-) -> None:
+async def test_changes_are_reported_once_and_failures_remove_nothing(files: Files) -> None:
+    files.give(b"/sitemap.xml", urlset(A, B))
+    await files.read()
+    for status, body in ((429, b""), (404, b""), (500, b""), (200, b""), (200, urlset(A)[:-1])):
+        files.give(b"/sitemap.xml", body, status=status)
+        found = await files.read()
+        assert ([*found.pages], found.has_changed) == ([A, B], False)
+        assert found.state != "found"
+    files.give(b"/sitemap.xml", urlset(B, C, lastmod=b"1"))
+    assert await files.read_changes() == ([C], [A], [B])
+    assert await files.read_changes() == ([], [], [])
+
+
+async def test_lastmod_that_changes_at_every_read_is_not_a_modification(files: Files) -> None:
+    counts = []
+    for lastmod in (b"1", b"2", b"3", b"4", b"4", b"5"):
+        files.give(b"/sitemap.xml", urlset(A, lastmod=lastmod))
+        counts.append(len((await files.read()).modified))
+    assert counts == [0, 1, 0, 0, 0, 1]
+
+
+async def test_child_with_a_lastmod_is_requested_when_that_changes(files: Files) -> None:
+    for lastmod in (b"T10:00", b"T11:00", b"T12:00"):
+        files.give(b"/sitemap.xml", index(BASE + b"/1", lastmod=lastmod))
+        files.give(b"/1", urlset(A, lastmod=lastmod))
+        assert (await files.read()).modified == ([] if lastmod == b"T10:00" else [A])
+        await files.read()
+        await files.read(is_complete=True)
+        assert files.requested == [b"/sitemap.xml"]
+    files.give(b"/1", urlset(B))
+    with patch.object(sitemap, "SEARCH_INTERVAL_S", 0):
+        assert await files.read_changes() == ([B], [A], [])
+
+
+@pytest.mark.parametrize("lastmod", [b"", b"2026-01-01", b"T10:NOW"])
+async def test_children_without_a_usable_lastmod_rotate(files: Files, lastmod: bytes) -> None:
+    paths = [b"/1", b"/2", b"/3", b"/4"]
+    for path in paths:
+        files.give(path, urlset(A + path))
+    requested = []
+    for now, time_s_max in enumerate((0, 9, 0, 0, 0.25, 9)):
+        dated = lastmod.replace(b"NOW", b"%d" % now)
+        files.give(b"/sitemap.xml", index(*(BASE + path for path in paths), lastmod=dated))
+        await files.read(time_s_max=time_s_max)
+        requested.append(b"".join(files.requested[1:]))
+    assert requested[2:] == [b"/1", b"/2", b"/3/4", b"/1/2/3/4"]
+    await files.read(is_complete=True)
+    assert files.requested[1:] == paths
+
+
+async def test_page_that_moves_to_another_child_is_only_modified(files: Files) -> None:
+    files.give(b"/sitemap.xml", index(BASE + b"/1", BASE + b"/2"))
+    files.give(b"/1", urlset(A, B))
+    files.give(b"/2", urlset(C))
+    await files.read()
+    files.give(b"/1", urlset(A))
+    files.give(b"/2", urlset(B, lastmod=b"1"))
+    found = await files.read(is_complete=True)
+    assert (found.added, found.removed, found.modified) == ([], [C], [B])
+    files.give(b"/sitemap.xml", index(BASE + b"/2"))
+    assert await files.read_changes() == ([], [A], [])
+
+
+async def test_missing_sitemap_is_searched_again_only_by_a_complete_read(files: Files) -> None:
+    assert (await files.read()).state == "missing"
+    files.give(b"/sitemap.xml", urlset(A))
+    assert ((await files.read()).state, files.requested) == ("missing", [])
+    assert (await files.read(is_complete=True)).added == [A]
+
+
+async def test_configured_sitemap_replaces_the_search() -> None:
+    files = Files("/blog/map.xml")
+    files.give(b"/robots.txt", b"Sitemap: /other.xml")
+    files.give(b"/blog/map.xml", urlset(A))
+    assert [*(await files.read()).pages] == [A]
+    assert files.requested == [b"/robots.txt", b"/blog/map.xml"]
+
+
+async def test_feed_replaces_a_missing_sitemap(files: Files) -> None:
+    def give_feed(text: bytes, *urls: bytes) -> None:
+        entry = b'<entry><link rel="edit" href="/x"/><link href="%b"/><summary>%b</summary></entry>'
+        files.give(b"/feed?a&b", b"<feed>%b</feed>" % b"".join(entry % (u, text) for u in urls))
+
+    link = b'<link rel="alternate" type="application/atom+xml" href="%b">'
+    files.give(b"/", link % b"//other.test/feed" + link % b"/feed?a&amp;b")
+    give_feed(b"old", A, B + b"?diff=1")
+    found = await files.read()
+    assert (found.state, [*found.pages], found.has_changed) == ("found", [A], False)
+    assert "feed" in found.detail
+    give_feed(b"old", A, B + b"?diff=2")
+    found = await files.read()
+    assert (found.has_changed, found.added, files.requested) == (True, [], [b"/feed?a&b"])
+    give_feed(b"new", A, B + b"?diff=2")
+    assert await files.read_changes() == ([], [], [A])
+    assert not (await files.read(is_complete=True)).has_changed
+
+
+async def test_unusable_sitemap_lists_nothing_and_says_why(files: Files) -> None:
     for state, detail, status, body, *lines in (
         ("missing", "status 404", 404, b""),
         ("missing", "HTML page", 200, b"<!doctype html><html>"),
@@ -125,34 +257,40 @@ async def test_unusable_sitemap_lists_nothing_and_says_why(
         ("invalid", "50 MiB", 200, gzip.compress(bytes(51 << 20), 1)),
         ("invalid", "no URL", 200, urlset()),
         ("unavailable", "status 500", 500, b""),
-        ("unavailable", "site's rules", 302, b"", b"Location: /.neurocache/x"),
     ):
-        origin.gives(b"/sitemap.xml", body, *lines, status=b"%d X" % status)
-        found = await reader.read()
-        assert (found.state, found.pages) == (state, {})
+        files.give(b"/sitemap.xml", body, *lines[:1], status=status)
+        found = await files.read(is_complete=True)
+        assert (found.state, len(found.pages)) == (state, 0)
         assert detail in found.detail
 
 
-async def test_nothing_is_listed_while_robots_txt_fails(
-    reader: Reader, origin: ScriptedOrigin
-) -> None:
+async def test_denied_sitemap_is_unavailable(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/robots.txt", b"", status=b"404 Not Found")
+    origin.gives(b"/sitemap.xml", b"", b"Location: /.neurocache/x", status=b"302 Found")
+    async with run_checked_edge(origin.url, checks=ChecksConfig()) as edge:
+        found = await edge.make_sitemap_reader().read(is_complete=True, time_s_max=0)
+    assert (found.state, "site's rules" in found.detail) == ("unavailable", True)
+
+
+async def test_nothing_is_listed_while_robots_txt_fails(files: Files) -> None:
     """RFC 9309 section 2.3.1.4."""
-    origin.gives(b"/robots.txt", b"", status=b"500 Error")
-    assert (await reader.read()).state == "unavailable"
-    assert len(origin.requests) == 1
+    files.give(b"/robots.txt", b"", status=500)
+    assert (await files.read()).state == "unavailable"
+    assert files.requested == [b"/robots.txt"]
 
 
 @pytest.mark.parametrize(("limit", "value"), [("URLS_MAX", 600), ("FILES_MAX", 3)])
 async def test_large_sitemap_is_truncated(
-    reader: Reader, origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+    files: Files, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
-    monkeypatch.setattr(sitemap, limit, value)
-    origin.gives(b"/sitemap.xml", index(*(BASE + b"/%d" % file for file in range(20))))
+    for module in (sitemap, listed_pages):
+        monkeypatch.setattr(module, limit, value, raising=False)
+    files.give(b"/sitemap.xml", index(*(BASE + b"/%d" % file for file in range(20))))
     for file in range(20):
-        origin.gives(b"/%d" % file, urlset(*(BASE + b"/%d/%d" % (file, n) for n in range(300))))
-    found = await reader.read()
+        files.give(b"/%d" % file, urlset(*(BASE + b"/%d/%d" % (file, n) for n in range(300))))
+    found = await files.read()
     assert (found.state, len(found.pages)) == ("truncated", 600)
-    assert len(origin.requests) < 10
+    assert len(files.requested) < 10
 
 
 @pytest.mark.parametrize(
@@ -175,32 +313,38 @@ def test_longest_rule_of_the_own_group_decides(rules: str, allowed: str, denied:
     assert not robots.allows(denied.encode())
 
 
-PIECES = b"/ ? # % * $ @ : . \xff \xc3\xa9 &#13; <a> User-agent:* Disallow: Sitemap:".split()
+PIECES = b"/ ? # % * $ @ : . \xff \xc3\xa9 &#13; & <![CDATA[ ]]> <a> User-agent:* Disallow: Sitemap:".split()
 TEXT = st.lists(st.sampled_from([*PIECES, BASE, b"\n", b" "])).map(b"".join)
 
 
-@given(TEXT | TEXT.map(BASE.__add__).map(urlset) | st.binary(), TEXT)
+DECODER = PageDecoder(make_site(), Url(BASE, b"site.test", b"/"))
+FEED = TEXT.map(lambda text: b"<rss><item><link>%b%b</link></item></rss>" % (BASE, text))
+
+
+@given(TEXT | TEXT.map(BASE.__add__).map(urlset) | FEED | st.binary(), TEXT)
 def test_fuzzed_files_list_only_pages_of_the_site(data: bytes, rules: bytes) -> None:
-    sitemap.decode_listing(list_robots(rules, None, [b"site.test"], BASE))
-    with contextlib.suppress(ValueError):
-        for block in list_sitemap(data, None, [b"site.test"], rules, None).blocks:
-            assert {urlsplit(each[0]).hostname for each in sitemap.decode_block(block)} == {
-                b"site.test"
-            }
+    decode_listing(list_robots(rules, None, [b"site.test"], BASE))
+    for list_entries in (list_sitemap, list_feed):
+        with contextlib.suppress(ValueError):
+            for block in list_entries(data, None, [b"site.test"], rules, None).blocks:
+                lines = zlib.decompress(block).split(b"\n")
+                assert len([*DECODER.decode(block)]) == len(lines)
 
 
 @given(st.lists(st.none() | st.binary() | TEXT.map(b"1 ".__add__).map(zlib.compress)))
 def test_malformed_listing_cannot_break_a_request_line(blocks: Any) -> None:
     with contextlib.suppress(ValueError):
-        for block in sitemap.decode_listing([[], blocks, b"", False]).blocks:
-            assert not any(set(path) & set(b"? \n") for _, path, _ in sitemap.decode_block(block))
+        for block in decode_listing([[], blocks, [], 0, b"", False, 0]).blocks:
+            for page in DECODER.decode(block):
+                assert page.key.startswith(BASE + b"/")
+                assert not set(page.key) & set(b"# \n")
 
 
 @given(st.lists(st.binary(max_size=2)))
-def test_listed_pages_behave_like_a_dict(keys: list[bytes]) -> None:
-    pages, expected = ListedPages(len(keys)), dict[bytes, int]()
-    for value, key in enumerate(keys):
-        pages.add(key, value)
-        expected.setdefault(key, value)
-    assert [*pages.items()] == [*expected.items()]
+def test_listed_pages_behave_like_an_ordered_set(keys: list[bytes]) -> None:
+    pages = ListedPages(len(keys))
+    for key in keys:
+        pages.add(key)
+    assert [*pages] == [*dict.fromkeys(keys)]
+    assert all(key in pages for key in keys)
     assert b"absent" not in pages
