@@ -66,6 +66,7 @@ class ClusterPurgeLog(Service):
         self.position = 0
         self.is_current = False
         self.has_left = False
+        self.has_uncommitted = False
         self._log_identity = log.identity
         self._identity = log.identity  # Differs from the log's after a rewind.
         self._seen_sequence = 0
@@ -168,6 +169,12 @@ class ClusterPurgeLog(Service):
             self._reset_positions()
         else:
             self.mark_applied(position)
+
+    def set_uncommitted(self, *, has_uncommitted: bool) -> None:
+        """Record whether this node has applied a purge that the log lacks."""
+        if has_uncommitted != self.has_uncommitted:
+            self.has_uncommitted = has_uncommitted
+            self._on_position()
 
     def mark_applied(self, sequence: int) -> None:
         """Record that this node's cache has applied all purges up to `sequence`."""

@@ -208,6 +208,15 @@ class SharedPurgeLog(Protocol):
         """Continue at a recorded position. If the log has lost it, `identity` changes instead."""
         ...
 
+    @property
+    def has_uncommitted(self) -> bool:
+        """Whether this node has applied a purge that the log lacks, so peers may be outdated."""
+        ...
+
+    def set_uncommitted(self, *, has_uncommitted: bool) -> None:
+        """Set `has_uncommitted`, and call the listeners of `watch_position`."""
+        ...
+
     def mark_applied(self, sequence: int) -> None:
         """Record that this node has durably applied all purges up to `sequence`."""
         ...

@@ -348,7 +348,7 @@ class PeerService(Service):
         """
         purges = self._control.purges
         newest = max(purges.position, purges.last_sequence)
-        return newest if purges.is_current else _POSITION_UNKNOWN
+        return newest if purges.is_current and not purges.has_uncommitted else _POSITION_UNKNOWN
 
     def _publish_positions(self) -> None:
         self._engine.control(Control.SET_KNOWN_POSITION, number=self._find_known_position())

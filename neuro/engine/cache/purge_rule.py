@@ -10,7 +10,7 @@ import struct
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import urlsplit
 
 import msgpack
 
@@ -26,10 +26,9 @@ SELECTORS_MAX: Final = 1_000
 MESSAGE_BYTES_MAX: Final = 1_000_000
 INVALIDATION_ACTOR: Final = "unsafe request"
 """The requester of the purges that repeat a node's invalidations on the other nodes."""
-EDIT_ACTOR: Final = "edit"
-"""The requester of the soft purges of a site's documents after an edit."""
-PAGES_TAG_PREFIX: Final = b"neurocache:pages:"
-"""Mirrored in zig/src/slab/purge/purge.zig. The engine ignores such tags from origins."""
+ANNOUNCEMENT_ACTOR: Final = "X-Cache-Invalidate"
+"""The requester of the purges that an origin has named in this response header."""
+_REPLACEMENT_ACTOR: Final = "page replaced on node "
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _RULE: Final = struct.Struct("=5I")
 _GENERATION_HALF: Final = 1 << 31
@@ -85,9 +84,9 @@ class Selector:
         return both_schemes(self.text) if self.kind is SelectorKind.PREFIX else ()
 
 
-def make_pages_tag(title: str) -> bytes:
-    """Return the implicit tag of the documents of a site that has background checks."""
-    return PAGES_TAG_PREFIX + quote(title).encode("ascii")
+def make_replacement_actor(keeper: int) -> str:
+    """Return the requester of a purge that node `keeper` skips, because its copy is current."""
+    return f"{_REPLACEMENT_ACTOR}{keeper}"
 
 
 def parse_selector(kind: str, text: str) -> Selector:
@@ -180,11 +179,10 @@ class Purge:
         """Whether any selector matches a cached response with the given primary key and tags."""
         return any(selector.matches(primary_key, tags) for selector in self.selectors)
 
-    def find_edited_site(self) -> str | None:
-        """Return the title of the site whose documents an edit has invalidated, if this is one."""
-        if self.actor != EDIT_ACTOR or not self.selectors[0].text.startswith(PAGES_TAG_PREFIX):
-            return None
-        return unquote(self.selectors[0].text.removeprefix(PAGES_TAG_PREFIX))
+    @property
+    def is_replacement(self) -> bool:
+        """Whether this removes the old copies of pages that a check has replaced on one node."""
+        return self.actor.startswith(_REPLACEMENT_ACTOR)
 
     def to_bytes(self) -> bytes:
         """Encode the purge as a msgpack message for the purge log.

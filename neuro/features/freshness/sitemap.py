@@ -71,7 +71,7 @@ class Sitemap:
     detail: str
     """A sentence for the operator."""
     pages: Collection[bytes] = ()
-    """Primary cache keys in the sitemap's order. This is the same object until one comes or goes."""
+    """Primary cache keys in the sitemap's order. The same object while no key changes."""
     listed_base: bytes = b""
     """The scheme and authority of the first page as it is listed, or empty without pages."""
     added: list[bytes] = field(default_factory=list)

@@ -2,7 +2,8 @@
 
 1. A purge arrives at the admin API (`routes`) or as a PURGE request (`http_purge_handler`), and
    `request_parser` parses it. `rejections` alerts about those that are rejected. Unsafe requests
-   cause the purges of `cluster_invalidation`, and edits those of `edit_invalidation`.
+   and checks cause the purges of `cluster_invalidation`, and origins those of `announced_paths`.
+   These wait in an `outbox` until they are committed.
 2. In a cluster, `cluster_purge` receives the replicated purges of all nodes in order. `lag_monitor`
    forces revalidation while some may be missing. `neuro.cluster.coordination.purge_confirmations`
    collects the confirmations of the other nodes.

@@ -7,6 +7,8 @@ A starting node may have missed purges. During purge catch-up, its older objects
 removed, until its replica is current and all purges are applied. Newly fetched objects are served.
 Without a quorum this can take long, which costs origin requests but never serves purged content.
 
+A node skips the purges of pages that a check has replaced in its own cache.
+
 If the log has another identity than the recorded one, it was wiped or restored. The purges that it
 has lost could have matched anything, so the entire cache is purged.
 
@@ -24,7 +26,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, make_replacement_actor
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
@@ -70,6 +72,7 @@ class ClusterPurges(Service):
     ) -> None:
         self.has_had_peers = has_had_peers
         self._placeholder = Purge(0, 0, False, f"node {node} before it had peers", _EVERYTHING)
+        self._replacement_actor = make_replacement_actor(node)
         self._placeholder_lock = asyncio.Lock()
         self._placeholder_sequence = 0
         self._purger = purger
@@ -237,8 +240,12 @@ class ClusterPurges(Service):
             if is_current and (recorded is None or position > self._recorded_position):
                 await self._purger.record_position((self._identity, position))
             return False
-        skipped = self._placeholder.actor if is_alone else None
-        await self._apply([purge for purge in purges if purge.actor != skipped])
+        skipped = {self._replacement_actor}
+        if is_alone:
+            skipped.add(self._placeholder.actor)
+        await self._apply([purge for purge in purges if purge.actor not in skipped])
+        if purges[-1].actor == self._replacement_actor and not is_alone:
+            await self._purger.record_position((self._identity, purges[-1].sequence))
         async with self._moved:
             self._failure = None
             self._position = purges[-1].sequence

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.edge.feature import Feature
 from neuro.errors import StartError
+from neuro.features.purge.announced_paths import AnnouncedPaths
 from neuro.features.purge.cluster_invalidation import ClusterInvalidation
-from neuro.features.purge.edit_invalidation import EditInvalidation
 from neuro.features.purge.history import PurgeHistory
 from neuro.features.purge.http_purge_handler import PurgeMethod
 from neuro.features.purge.lag_monitor import PurgeLagMonitor
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.edge.service import EdgeService
-    from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.settings import EdgeSettings
     from neuro.features.purge.history import PurgeListener
@@ -75,7 +74,8 @@ class PurgeFeature(Feature):
             # A bound method would keep the site table that a reload replaces.
             lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108
         )
-        self._edits = EditInvalidation(self.purger, edge.queries)
+        self._announced = AnnouncedPaths(self.purger, edge.queries, control, config.node.data_dir)
+        self.request_services = self._announced.request_services
         self._method = PurgeMethod(
             self.purger, edge.settings.purge_tokens, edge.clock, edge.get_sites
         )
@@ -94,8 +94,9 @@ class PurgeFeature(Feature):
             may_have_missed=control.has_peers,
         )
         self._invalidation = ClusterInvalidation(
-            edge.engine, edge.queries, self.purger, lambda: control.has_peers
+            edge.engine, edge.queries, self.purger, lambda: control.has_peers, config.node.data_dir
         )
+        self.request_services = (*self.request_services, *self._invalidation.request_services)
         self._lag = PurgeLagMonitor(
             log,
             edge.store.slab,
@@ -105,18 +106,22 @@ class PurgeFeature(Feature):
         )
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        loops = () if self._control is None else (self._invalidation.run, self._lag.run)
-        with contextlib.closing(self._log):
-            async with self.purger, self._edits, run_tasks(*loops):
-                yield
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self._log.close)
+            await stack.enter_async_context(self.purger)
+            await stack.enter_async_context(self._announced)
+            if self._control is not None:
+                await stack.enter_async_context(self._invalidation)
+                await stack.enter_async_context(run_tasks(self._lag.run))
+            yield
 
-    async def invalidate_pages(self, site: Site) -> None:
-        """Expire the documents of a site with checks on all reachable nodes. This never raises.
+    def replace_copies(self, key: bytes, keeper: int) -> None:
+        """Purge a page on all nodes except `keeper`, where a check has replaced or removed it.
 
-        It returns within seconds, and takes effect on this node even without a quorum. Listeners
-        recognize the purge with `Purge.find_edited_site`.
+        This returns at once. The purge is batched, and retried until it is committed.
         """
-        await self._edits.invalidate_pages(site.rules.title)
+        if self._control is not None:
+            self._invalidation.replace_copies(key, keeper)
 
     def is_catching_up(self) -> bool:
         """Whether objects from before the start are hidden until missed purges are applied."""

@@ -309,16 +309,14 @@ class Purger(Service):
         self._hidden_matching = [LoggedPurge(purge, self._get_generation())] if selectors else []
         self._enforce()
 
-    async def purge_locally(
-        self, selectors: Sequence[Selector], *, actor: str, is_soft: bool = False
-    ) -> None:
+    async def purge_locally(self, selectors: Sequence[Selector], *, actor: str) -> None:
         """Purge matching objects on this node only, without needing a quorum.
 
         Raises:
             OSError: The disk write failed.
         """
         normalized = tuple(map(self._normalize, selectors))
-        job = self.enqueue(Purge(0, self._clock.wall_s(), is_soft, actor, normalized))
+        job = self.enqueue(Purge(0, self._clock.wall_s(), False, actor, normalized))
         await asyncio.shield(job.in_effect)
 
     def block_rules(self, digest: bytes) -> None:

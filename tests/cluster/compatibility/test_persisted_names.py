@@ -59,6 +59,7 @@ CONSTANTS = {
     # Files in the data directory
     "edge.origins.health_store:FILE_NAME": "origin-health",
     "features.rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
+    "features.purge.outbox:DIRECTORY_NAME": "purge-outbox",
     "features.learning.train.service:FILE_NAME": "training.json",
     "features.learning.ppo.agent:FILE_NAME": "policy.json",
     "features.learning.ppo.agent:FORMAT": "neurocache-policy-1",

@@ -16,14 +16,12 @@ from neuro.config.sites.checks import ChecksConfig
 from neuro.config.sites.rules import StaleRule
 from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX, Comparison, compare_pages
 from neuro.engine.fetch_report import Finding
-from neuro.features.learning.stale import page_comparer, volatile_regions
-from neuro.features.purge.feature import PurgeFeature
+from neuro.features.freshness import page_comparer, volatile_regions
+from neuro.features.freshness.volatile_regions import SECOND_RENDERINGS_MAX
 from tests.features.freshness.checked_edge import PAGE, CheckedEdge, run_checked_edge
 from tests.support.explain import explain
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 HIDDEN = b'<!-- RANDOM --><form><input type="hidden" name="ak_js" value="RANDOM"/></form>'
@@ -36,6 +34,7 @@ PATHS = [b"/posts/%c/" % letter for letter in b"abcdefghijklmnopqrst"]
 def _without_time_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page_comparer, "PAIR_GAP_S_MAX", math.inf)
     monkeypatch.setattr(page_comparer, "QUEUE_TIMEOUT_S", math.inf)
+    monkeypatch.setattr(volatile_regions, "PERIOD_S", math.inf)
 
 
 class Blog:
@@ -71,22 +70,16 @@ def compare(old: bytes, new: bytes) -> Comparison:
     return compare_pages(old + new, len(old), None, None)
 
 
-async def test_volatile_regions_are_known_before_the_first_edit_and_after_a_restart(
-    origin: ScriptedOrigin, tmp_path: Path
-) -> None:
+async def test_volatile_regions_are_known_before_the_first_edit(origin: ScriptedOrigin) -> None:
     blog = Blog(origin, HIDDEN + VISIBLE + b"<p>Rendered in RANDOM ms</p>")
-    async with run_checked_edge(origin.url, data_dir=tmp_path) as edge:
-        assert await crawl(edge) == ({Finding.UNKNOWN}, 2)
-        assert await crawl(edge) == ({Finding.UNCHANGED}, 0)
+    async with run_checked_edge(origin.url) as edge:
+        assert await crawl(edge) == ({Finding.UNKNOWN}, 1)
+        assert await crawl(edge) == ({Finding.UNCHANGED}, 1)
+        ignored = explain(edge, PATHS[0])["ignored_regions"]
         blog.edit(b"Home", b"Start")
-        assert await crawl(edge) == ({Finding.CHANGED}, 2)
+        assert await crawl(edge) == ({Finding.CHANGED}, SECOND_RENDERINGS_MAX - 1)
         blog.edit(b"End", b"Fin")  # This text shares its region with the time.
         assert (await crawl(edge))[0] == {Finding.CHANGED}
-    async with run_checked_edge(origin.url, data_dir=tmp_path) as edge:
-        await edge.get(PATHS[0], b"Accept-Encoding: gzip")
-        await edge.next_fetched()
-        assert (await edge.compare(PATHS[0])).finding == Finding.UNCHANGED
-        ignored = explain(edge, PATHS[0])["ignored_regions"]
     assert {"body/#comment", "body/form/input[ak_js]", "body/aside.tip/a"} < set(ignored)
 
 
@@ -117,9 +110,7 @@ async def test_renderings_around_an_edit_are_not_a_pair(origin: ScriptedOrigin) 
     async with run_checked_edge(origin.url) as edge:
         assert (await edge.compare(PATHS[0])).needs_second_rendering
         blog.edit(b"Home", b"Start")
-        site = edge.fetcher.get_sites().find(b"site.test")
-        assert site is not None
-        await edge.service.features[PurgeFeature].invalidate_pages(site)
+        edge.comparer.record_purge()
         assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
 
 
@@ -138,16 +129,17 @@ async def test_edit_between_two_renderings_does_not_hide_the_next_one(
         assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
 
 
-def test_region_is_tested_daily_and_expires() -> None:
+def test_region_is_tested_daily_within_the_limit() -> None:
     site, found = volatile_regions.VolatileRegions(), compare(ARTICLE + b"1", ARTICLE + b"2")
     for _ in range(2):
-        site.learn_pair(found, (), 0)
-    assert not site.admit_test(found, 1)
-    tests = [site.admit_test(found, volatile_regions.RETEST_S + 1) for _ in range(100)]
-    assert sum(tests) == volatile_regions.TESTS_BURST
-    assert site.list_ignored(found, 1, includes_visible=True)
-    assert not site.list_ignored(found, 1, includes_visible=False)
-    assert not site.list_ignored(found, volatile_regions.EXPIRY_S, includes_visible=True)
+        site.learn_pair(found, 0)
+    later_s = volatile_regions.RETEST_S + 1
+    assert (site.needs_test(found, 1), site.needs_test(found, later_s)) == (False, True)
+    assert sum(site.admit_second_rendering(later_s) for _ in range(100)) == SECOND_RENDERINGS_MAX
+    assert site.list_ignored(found, includes_visible=True)
+    assert not site.list_ignored(found, includes_visible=False)
+    site.forget_constant({found.differences[0].region}, compare(ARTICLE, ARTICLE), later_s)
+    assert not site.list_ignored(found, includes_visible=True)
 
 
 def test_only_the_differing_part_of_a_script_counts_toward_its_size() -> None:
@@ -157,8 +149,7 @@ def test_only_the_differing_part_of_a_script_counts_toward_its_size() -> None:
 
 
 def test_moved_elements_are_a_change() -> None:
-    with pytest.raises(ValueError, match="structure"):
-        compare(b"<h1>a</h1><p>b</p>", b"<p>b</p><h1>a</h1>")
+    assert compare(b"<h1>a</h1><p>b</p>", b"<p>b</p><h1>a</h1>").is_restructured
 
 
 @pytest.mark.parametrize(
@@ -170,7 +161,9 @@ def test_markup_that_only_looks_hidden_is_visible(template: bytes) -> None:
     assert not difference.is_hidden
 
 
-PIECES = b"< > <!-- --> <p> </p> <script> </script <input type=hidden class=a / \xff".split()
+PIECES = (
+    b"<img src=' < > <!-- --> <p> </p> <script> </script <input type=hidden class=a / \xff".split()
+)
 MARKUP = st.lists(st.sampled_from([*PIECES, b" "])).map(b"".join)
 
 
@@ -182,11 +175,11 @@ def test_fuzzed_pages_differ_in_a_region_exactly_if_their_bytes_do(
         found = compare(start + old, start + new)
     except ValueError:
         return
-    assert bool(found.differences) == (old != new)
+    assert (bool(found.differences) or found.is_restructured) == (old != new)
     assert page_comparer.decode_comparison(found) == found
 
 
-@given(st.lists(st.tuples(*[st.sampled_from([-1, 1, 1 << 40, True, "a", "\n", None])] * 6)))
+@given(st.lists(st.tuples(*[st.sampled_from([-1, 1, 1 << 40, True, "a", "\n", None])] * 9)))
 def test_malformed_comparison_is_a_value_error(value: Any) -> None:
     with contextlib.suppress(ValueError):
-        page_comparer.decode_comparison([value, 1])
+        page_comparer.decode_comparison([value, 1, False])

@@ -18,7 +18,7 @@ from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.purge_rule import Purge, Selector, parse_selector
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.engine.storage import ObjectStore, purge_journal
-from neuro.features.purge import purger
+from neuro.features.purge import outbox, purger
 from neuro.features.purge.feature import PurgeFeature
 from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.features.purge.purger import Purger, PurgeReport
@@ -97,6 +97,8 @@ def install_disks(monkeypatch: pytest.MonkeyPatch) -> None:
         path.write_bytes(content)
 
     monkeypatch.setattr(purger, "finish_in_thread", lambda call: _DISK.get(Disk()).run(call))
+    monkeypatch.setattr(outbox, "finish_in_thread", lambda call: Disk().run(call))
+    monkeypatch.setattr(outbox, "replace_file", Path.write_bytes)
     monkeypatch.setattr(time, "thread_time", lambda: 0.0)  # Sweeps cause no pause.
     monkeypatch.setattr(os, "fdatasync", sync_file)
     monkeypatch.setattr(purge_journal, "replace_file", replace_file)
@@ -183,19 +185,25 @@ class Node:
             self.plane = SimpleNamespace(purges=await enter_service(self.member.purges))
             control = self
         self.feature = self._make_feature(control)
-        await enter_service(self.feature)
+        for service in (*self.feature.request_services, self.feature):
+            await enter_service(service)
         self._is_running = True
         _DISK.reset(token)
         if control is not None and is_connected:
             self.member.connect()
         await settle()
 
-    async def stop(self) -> None:
-        """End the process, and lose everything that the journal has not synced."""
+    async def stop(self, *, has_requests: bool = False) -> None:
+        """End the process, and lose everything that the journal has not synced.
+
+        With `has_requests`, the process only hands over, and lasts until `end_requests`.
+        """
         if not self._is_running:
             return
         self._is_running = False
         await exit_service(self.feature)
+        if not has_requests:
+            await end_requests(self.feature)
         if self._cluster is not None:
             self.member.disconnect()
             self.member.is_reachable = False
@@ -294,6 +302,11 @@ class Node:
         """Return the selectors of the purges that the next start would apply."""
         with self.open_synced_log() as log:
             return [selector for entry in log.replay(0) for selector in entry.purge.selectors]
+
+
+async def end_requests(feature: PurgeFeature) -> None:
+    for service in reversed(feature.request_services):
+        await exit_service(service)
 
 
 def _drop_query(selector: Selector) -> Selector:

@@ -1,4 +1,4 @@
-"""The URLs that unsafe requests have changed are purged on all nodes, in limited batches."""
+"""URLs that unsafe requests or checks have changed are purged on other nodes, in batches."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 
 from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, Purge, Selector
-from neuro.features.purge import cluster_invalidation
-from neuro.features.purge.cluster_invalidation import INTERVAL_S
+from neuro.features.purge import cluster_invalidation, outbox
+from neuro.features.purge.outbox import DIRECTORY_NAME, INTERVAL_S
 from tests.cluster.coordination.purge_cluster import SETTINGS, settle
 from tests.features.purge.purge_node import Node, Nodes, url
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.virtual_time
 @pytest.fixture
 async def pair(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> list[Node]:
     """Two nodes that send 2 URLs per batch, and keep 4."""
-    monkeypatch.setattr(cluster_invalidation, "BATCH_MAX", 2)
+    monkeypatch.setattr(outbox, "BATCH_MAX", 2)
     monkeypatch.setattr(cluster_invalidation, "PENDING_MAX", 4)
     pair = await nodes.start(2)
     await asyncio.sleep(2 * INTERVAL_S)
@@ -92,3 +92,52 @@ async def test_url_that_no_request_can_have_is_ignored(nodes: Nodes, pair: list[
     pair[0].engine.handlers["invalidate"](SimpleNamespace(payload=b"http://site.test/a b"))
     await settle()
     assert not nodes.cluster.messages
+
+
+@pytest.mark.parametrize("keeper", [0, 1])
+async def test_replaced_page_is_purged_except_on_its_keeper(nodes: Nodes, keeper: int) -> None:
+    members = await nodes.start(3)
+    members[0].feature.replace_copies(url("a").text, members[keeper].id)
+    await asyncio.sleep(4 * INTERVAL_S)
+    with members[keeper].open_synced_log() as log:
+        assert log.position_in(members[keeper].member.purges.identity) == 1
+    await members[keeper].restart()
+    assert [each.list_served() == "abcd" for each in members] == [n == keeper for n in range(3)]
+    assert [each.feature.get_position() for each in members] == [1, 1, 1]
+
+
+async def test_replaced_page_causes_no_purge_without_peers(nodes: Nodes) -> None:
+    (first,) = await nodes.start(1)
+    first.feature.replace_copies(url("a").text, first.id)
+    await nodes.start(1)
+    await asyncio.sleep(4 * INTERVAL_S)
+    assert not nodes.cluster.messages
+
+
+async def test_replaced_page_survives_a_flood_an_outage_and_a_restart(pair: list[Node]) -> None:
+    pair[0].member.disconnect()
+    report_changes(pair[0], "bvwxyz")
+    pair[0].feature.replace_copies(url("a").text, pair[0].id)
+    await asyncio.sleep(3 * SETTINGS.purge_timeout_s)
+    await pair[0].restart()
+    await asyncio.sleep(6 * INTERVAL_S)
+    assert pair[1].list_served() == "cd"
+    assert not [*(pair[0].directory / DIRECTORY_NAME).iterdir()]
+
+
+async def test_corrupt_snapshot_is_discarded(pair: list[Node]) -> None:
+    directory = pair[0].directory / DIRECTORY_NAME
+    directory.mkdir()
+    for number, data in enumerate((b"", b"\x01", b"\x91\x93\xa1a\xa1b\xc4\x00", b"\xc1")):
+        (directory / f"replaced-{number}").write_bytes(data)
+    await asyncio.sleep(4 * INTERVAL_S)
+    assert not [*directory.iterdir()]
+
+
+@pytest.mark.slow
+async def test_burst_of_replaced_pages_is_committed_in_batches(nodes: Nodes) -> None:
+    first, _ = await nodes.start(2)
+    for number in range(20_000):
+        first.feature.replace_copies(b"http://site.test/%d" % number, first.id)
+    await asyncio.sleep(30)
+    assert [len(batch) for batch in list_batches(nodes)] == [outbox.BATCH_MAX] * 40

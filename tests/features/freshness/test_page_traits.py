@@ -1,0 +1,142 @@
+"""What a comparison shows about a page's assets and URLs, with the worker's task in process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from neuro.edge.parsing.page_regions import compare_pages
+from neuro.engine.fetch_report import FetchReport, Finding
+from neuro.features.freshness import page_comparer
+from neuro.features.freshness.page_comparer import Fetch, PageComparer, PageTraits
+from tests.support.manual_clock import ManualClock
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+ARTICLE = b"<p>%b</p>" % (b"text " * 300)
+
+
+class ScarceCpu(contextlib.nullcontext[None]):
+    def get_allowance(self, **_: bool) -> Any:
+        return SimpleNamespace(is_scarce=True)
+
+
+class Page:
+    """One page, in place of the slab and the worker of a comparer without CPU budget."""
+
+    def __init__(self) -> None:
+        fake: Any = self
+        cpu: Any = ScarceCpu()
+        self.comparer = PageComparer(fake, fake, cpu, ManualClock())
+        self.finding = Finding.UNKNOWN
+        self._body = b""
+        self._handle = 0
+        self._ended_us = 0
+
+    async def check(self, body: bytes, *, is_second: bool = False) -> PageTraits:
+        old, self._body = self._body, body
+        self._ended_us += 1 if is_second else 10_000_000
+        finding = Finding.UNCHANGED if old == body else Finding.CHANGED
+        report = FetchReport._make([0] * 15 + [b""] * 4)._replace(
+            finding=finding if old else Finding.UNKNOWN,
+            ended_us=self._ended_us,
+            is_check=1,
+            previous_handle=self._handle,
+            handle=self._handle + 1,
+            body=b"" if old == body else old,
+        )
+        self._handle += 1
+        done = asyncio.Queue[tuple[FetchReport, PageTraits]]()
+        self.comparer.submit(
+            Fetch("site", True, b"key", report, lambda *all_: done.put_nowait(all_))
+        )
+        report, traits = await done.get()
+        self.finding = Finding(report.finding)
+        return traits
+
+    def pin(self, _: int) -> Any:
+        body = self._body
+        return SimpleNamespace(
+            status=200, body_length=len(body), headers=b"", read=lambda: body, release=lambda: None
+        )
+
+    async def run_task(self, _: str, *arguments: Any) -> Any:
+        return compare_pages(*arguments)
+
+
+@pytest.fixture
+async def page(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Page]:
+    monkeypatch.setattr(page_comparer, "is_resident", lambda *_: True)
+    page = Page()
+    async with page.comparer:
+        yield page
+
+
+@pytest.mark.parametrize(
+    ("template", "is_varying"),
+    [
+        (ARTICLE + b'<img src="/cover.jpg?Expires=N">', True),
+        (b'<img src="https://files.test/N/cover.jpg">', True),
+        (ARTICLE + b'<a href="/post-N/"><img src="/N.jpg"></a><a href="/?p=N">', False),
+        (ARTICLE, False),
+    ],
+)
+async def test_url_of_the_same_file_that_differs_at_each_rendering_is_varying(
+    page: Page, template: bytes, is_varying: bool
+) -> None:
+    assert await page.check(template.replace(b"N", b"1")) == PageTraits(needs_second_rendering=True)
+    second = await page.check(template.replace(b"N", b"2"), is_second=True)
+    later = await page.check(template.replace(b"N", b"3"))
+    assert (second.has_varying_urls, later.has_varying_urls) == (is_varying, is_varying)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "has_new_assets"),
+    [
+        (b'<script src="/a.1.js"></script>', b'<script src="/a.2.js"></script>', True),
+        (b"<link href=/a?v=1 rel=stylesheet>", b"<link href=/a?v=2 rel=stylesheet>", True),
+        (b"<h1>a</h1><b>b</b>", b'<b>b</b><h1>a</h1><script src="/a.js">', True),
+        (
+            b'<link rel="next" href="/1"><img src=1>',
+            b'<link rel="next" href="/2"><img src=2>',
+            False,
+        ),
+    ],
+)
+async def test_deployment_has_new_assets(
+    page: Page, old: bytes, new: bytes, has_new_assets: bool
+) -> None:
+    await page.check(ARTICLE + old)
+    traits = await page.check(ARTICLE + new)
+    assert page.finding == Finding.CHANGED
+    assert (traits.has_new_assets, traits.has_varying_urls) == (has_new_assets, False)
+
+
+@pytest.mark.parametrize("article", [b"", ARTICLE])
+@pytest.mark.parametrize("second_version", [1, 2])
+async def test_known_cache_busting_version_is_no_new_asset(
+    page: Page, article: bytes, second_version: int
+) -> None:
+    template = article + b'<script src="/a.js?ver=%d"></script>'
+    await page.check(template % 0)
+    await page.check(template % 1)
+    assert not (await page.check(template % second_version, is_second=True)).has_new_assets
+    assert not (await page.check(template % 3)).has_new_assets
+
+
+async def test_stream_of_hints_does_not_prevent_learning(
+    page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(page_comparer, "monotonic", lambda: 1e9)
+    page.comparer.record_purge()
+    await page.check(ARTICLE + b"1")
+    await page.check(ARTICLE + b"2", is_second=True)
+    findings = [page.finding]
+    assert (await page.check(ARTICLE + b"3")).needs_second_rendering
+    await page.check(ARTICLE + b"4", is_second=True)
+    assert [*findings, page.finding] == [Finding.CHANGED, Finding.UNCHANGED]
