@@ -79,6 +79,9 @@ class AnnouncedPaths(Service):
     async def _commit(self, selectors: Sequence[Selector], actor: str) -> None:
         try:
             await self._purger.purge(selectors, is_soft=False, actor=actor)
+        except PurgeInvalid:
+            self._set_uncommitted(has_uncommitted=False)  # The outbox may drop the purge.
+            raise
         except OSError:
             # With peers, the cluster's log has the purge, and this node retries it from there.
             if self._control is None or not self._control.has_had_peers:
