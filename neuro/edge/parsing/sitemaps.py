@@ -79,7 +79,7 @@ def read_xml_records(
     text: list[str] = []  # The pieces of the current field's text.
 
     def reject(*_: object) -> None:
-        raise ValueError(f"expected {expected}, without a DOCTYPE")
+        raise ValueError(f"not a sitemap or feed: expected {expected}, without a DOCTYPE")
 
     def start(name: str, attributes: dict[str, str]) -> None:
         is_field = bool(path) and path[-1] in names

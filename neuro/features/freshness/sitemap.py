@@ -146,15 +146,10 @@ class SitemapReader:
 
     Args:
         base: A scheme and an authority of the site.
-
-    Raises:
-        ValueError: `base` is invalid.
     """
 
     def __init__(self, site: Site, base: bytes, parser: Parser, download: Download) -> None:
-        front_page = split_url(base)
-        if front_page is None:
-            raise ValueError(f"invalid base URL {base!r}")
+        front_page = split_url(base) or Url(b"", b"", b"/")
         self._front_page = front_page
         self._configured = site.rules.config.checks.sitemap.encode()
         self._decoder = PageDecoder(site, front_page)
@@ -179,6 +174,8 @@ class SitemapReader:
                 a missing sitemap now.
             time_s_max: The origin time after which the rotation ends, unless `is_complete`.
         """
+        if not self._front_page.host:
+            return Sitemap("unavailable", "The site has no valid host name.")
         failure = None
         try:
             await self._request_files(is_complete=is_complete, time_s_max=time_s_max)

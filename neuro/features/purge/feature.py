@@ -58,14 +58,13 @@ class PurgeFeature(Feature):
         edge: EdgeService,
         control: Control | None,
         *,
-        listener: PurgeListener,
         has_cache: bool,
     ) -> None:
         self._edge = edge
         self._control = control
         self._has_cache = has_cache
         self._log = _open_purge_log(config)
-        self.history = PurgeHistory(edge.engine, listener)
+        self.history = PurgeHistory(edge.engine)
         self.purger = Purger(
             edge.store,
             self._log,
@@ -122,6 +121,10 @@ class PurgeFeature(Feature):
         """
         if self._control is not None:
             self._invalidation.replace_copies(key, keeper)
+
+    def add_listener(self, listener: PurgeListener) -> None:
+        """Report each later purge to another feature."""
+        self.history.listeners.append(listener)
 
     def is_catching_up(self) -> bool:
         """Whether objects from before the start are hidden until missed purges are applied."""

@@ -60,9 +60,9 @@ async def crawl(edge: CheckedEdge) -> tuple[set[Finding], int]:
     for path in PATHS:
         fetched = await edge.compare(path)
         findings.add(fetched.finding)
-        if fetched.needs_second_rendering:
+        if fetched.traits.needs_second_rendering:
             count += 1
-            assert not (await edge.compare(path)).needs_second_rendering
+            assert not (await edge.compare(path)).traits.needs_second_rendering
     return findings, count
 
 
@@ -102,13 +102,16 @@ async def test_large_volatile_region_is_a_change(origin: ScriptedOrigin, size_by
         await edge.compare(PATHS[0])
         for _ in range(3):
             fetched = await edge.compare(PATHS[0])
-            assert (fetched.finding, fetched.needs_second_rendering) == (Finding.CHANGED, False)
+            assert (fetched.finding, fetched.traits.needs_second_rendering) == (
+                Finding.CHANGED,
+                False,
+            )
 
 
 async def test_renderings_around_an_edit_are_not_a_pair(origin: ScriptedOrigin) -> None:
     blog = Blog(origin, b"")
     async with run_checked_edge(origin.url) as edge:
-        assert (await edge.compare(PATHS[0])).needs_second_rendering
+        assert (await edge.compare(PATHS[0])).traits.needs_second_rendering
         blog.edit(b"Home", b"Start")
         edge.comparer.record_purge()
         assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
@@ -123,7 +126,7 @@ async def test_edit_between_two_renderings_does_not_hide_the_next_one(
         blog.edit(b"Home", b"Start")
         await edge.compare(PATHS[0])
         blog.edit(b"Start", b"Top")
-        assert (await edge.compare(PATHS[0])).needs_second_rendering
+        assert (await edge.compare(PATHS[0])).traits.needs_second_rendering
         assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
         blog.edit(b"Top", b"Home")
         assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED

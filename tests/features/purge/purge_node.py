@@ -234,7 +234,9 @@ class Node:
             settings=SimpleNamespace(purge_tokens=Tokens()),
             router=SimpleNamespace(register=lambda name, handler: None),
         )
-        return PurgeFeature(config, edge, control, listener=self, has_cache=self.has_cache)
+        feature = PurgeFeature(config, edge, control, has_cache=self.has_cache)
+        feature.add_listener(self)
+        return feature
 
     # -- What the feature reads and calls.
 
