@@ -258,7 +258,7 @@ async def test_unusable_sitemap_lists_nothing_and_says_why(files: Files) -> None
         ("invalid", "no URL", 200, urlset()),
         ("unavailable", "status 500", 500, b""),
     ):
-        files.give(b"/sitemap.xml", body, *lines[:1], status=status)
+        files.give(b"/sitemap.xml", body, b"".join(lines) or b"A: b", status)
         found = await files.read(is_complete=True)
         assert (found.state, len(found.pages)) == (state, 0)
         assert detail in found.detail
