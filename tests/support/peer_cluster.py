@@ -79,6 +79,7 @@ class FakePurges:
     position: int = 0
     last_sequence: int = 0
     is_current: bool = True
+    has_uncommitted: bool = False
 
     def __setattr__(self, name: str, value: object) -> None:
         super().__setattr__(name, value)
