@@ -77,6 +77,11 @@ class Page:
         return self.changes_in_a_row < UNSTABLE_CHANGES
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether its copy is known to differ from the origin's."""
+        return self.checked_s < self.outdated_s
+
+    @property
     def lacks_known_copy(self) -> bool:
         """Whether any copy in the cache would be good enough."""
         return self.state != State.CACHED and not self.retry_delay_s

@@ -183,11 +183,15 @@ class SitePlan:
             self.pages.record_single_fetch(fetched.key)
             return False
         was_cached = page.state == State.CACHED
+        shows_nothing_new = fetched.outcome in (Outcome.UNCHANGED, Outcome.UNUSABLE)
+        if reason == Reason.NAMED and page.is_outdated and shows_nothing_new:
+            # A sitemap can show an edit before the page does.
+            self._late_checks.append((now_s + LATE_S, page.key))
         if fetched.previous_born_s:
             self._record_old_copy(started_s - (fetched.born_s - fetched.previous_born_s), now_s)
         match fetched.outcome:
             case Outcome.UNCHANGED:
-                self._record_unchanged(page, now_s, reason)
+                self._record_unchanged(page)
             case Outcome.CHANGED:
                 self._record_changed(page, fetched, now_s)
             case Outcome.UNUSABLE if was_cached or fetched.previous_born_s:
@@ -200,13 +204,10 @@ class SitePlan:
         lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE, Outcome.CACHE_FULL)
         return reason is not None and lacks_copy and (may_differ or bool(fetched.previous_born_s))
 
-    def _record_unchanged(self, page: Page, now_s: float, reason: Reason | None) -> None:
+    def _record_unchanged(self, page: Page) -> None:
         page.changes_in_a_row = 0
         page.had_new_assets = False
         self.sweeps.record_result(page, is_changed=False)
-        # A sitemap can show an edit before the page does.
-        if reason == Reason.NAMED and page.checked_s < page.outdated_s:
-            self._late_checks.append((now_s + LATE_S, page.key))
 
     def _record_changed(self, page: Page, fetched: Fetched, now_s: float) -> None:
         is_deployment = fetched.has_new_assets and not page.had_new_assets
@@ -313,7 +314,7 @@ class SitePlan:
             return Decision.WAIT if self.pages.is_single_view_expired(copy.key) else Decision.BUDGET
         if copy.age_s > PAGE_AGE_S_MAX or self.pages.has_varying_urls(page):
             return Decision.WAIT
-        if page.checked_s < page.outdated_s:
+        if page.is_outdated:
             waiting_count = sum(1 for since_s, _ in self._waiting if now_s - since_s < RECHECK_S)
             return Decision.WAIT if waiting_count < WAITING_MAX else Decision.SERVE_OUTDATED
         if not self.probes.is_recent(now_s) or (copy.has_origin_ttl and not page.is_stable):
@@ -323,7 +324,7 @@ class SitePlan:
     def record_decision(self, key: bytes, decision: Decision, now_s: float) -> None:
         """Record that a client is getting the result of `decide`."""
         page = self.pages.by_key.get(key)
-        if page is None or page.checked_s >= page.outdated_s:
+        if page is None or not page.is_outdated:
             return
         if decision == Decision.WAIT:
             self._waiting.append((now_s, key))

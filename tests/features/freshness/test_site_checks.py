@@ -1,4 +1,4 @@
-"""Background checks from outside: first requests, edits and purges, on one node and three."""
+"""Watched sites from outside: warming, saves, deployments and purges, on one node and three."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from neuro.features.purge.cluster_purge import APPLIED_WAIT_S
 from tests.support.node_process import (
     DEADLINE_S,
     ServedNode,
@@ -31,7 +31,7 @@ CONFIG = """
 [[site]]
 hosts = ["site.test"]
 origins = ["%s"]
-checks = { origin_percent = 5, edit_paths = ["/admin/*"] }
+checks = { origin_percent = 5 }
 stale = [{ outdated_max = "1/1000" }]
 """
 PATHS = [f"/post-{letter}/" for letter in "abcdefghijkl"]
@@ -46,6 +46,8 @@ class Blog(RecordingOrigin):
         self.texts = dict.fromkeys(PATHS, "old")
         self.checked: list[str] = []  # All page requests. Tests wait only for unviewed pages.
         self.has_had_concurrent_checks = False
+        self.head = ""
+        self.header_lines = [b"Cache-Control: max-age=3600, stale-while-revalidate=3600"]
         self.default, self._checking = self._respond, threading.Lock()
 
     def _respond(self, request: RecordedRequest) -> None:
@@ -67,9 +69,8 @@ class Blog(RecordingOrigin):
                 with self._checking:
                     time.sleep(0.005)
             self.checked.append(path)
-            body = f'{text} <a href="/unsubscribe/">a</a><a href="{PATHS[1]}">b</a>'.encode()
-            caching = b"Cache-Control: max-age=3600, stale-while-revalidate=3600"
-            request.respond(body, b"Content-Type: text/html", caching)
+            body = f'{text} <a href="/unsubscribe/">a</a><a href="{PATHS[1]}">b</a>{self.head}'
+            request.respond(body.encode(), b"Content-Type: text/html", *self.header_lines)
 
 
 @pytest.fixture
@@ -79,8 +80,10 @@ def blog() -> Iterator[Blog]:
 
 
 @contextlib.contextmanager
-def run_nodes(directory: Path, blog: Blog, count: int = 1) -> Iterator[Sequence[ServedNode]]:
-    (config := directory / "site.toml").write_text(CONFIG % blog.url)
+def run_nodes(
+    directory: Path, blog: Blog, count: int = 1, more: str = ""
+) -> Iterator[Sequence[ServedNode]]:
+    (config := directory / "site.toml").write_text(CONFIG % blog.url + more)
     if count > 1:
         with run_sharing_cluster(
             directory, blog, node_args=lambda _: [f"--config={config}"]
@@ -92,27 +95,44 @@ def run_nodes(directory: Path, blog: Blog, count: int = 1) -> Iterator[Sequence[
         yield [node]
 
 
-def view(node: ServedNode, path: str) -> str:
-    return request(node.edge, "GET", path, headers=BROWSER)[2].decode().split()[0]
+def view(node: ServedNode, path: str, **headers: str) -> str:
+    return request(node.edge, "GET", path, headers=BROWSER | headers)[2].decode().split()[0]
 
 
-def save(node: ServedNode, path: str = "/admin/save") -> None:
-    assert request(node.edge, "POST", path, b"", BROWSER | {"Cookie": "session=1"})[0] == 302
+def is_hit(node: ServedNode, path: str, headers: dict[str, str]) -> bool:
+    response_headers = request(node.edge, "GET", path, headers=BROWSER | headers)[1]
+    return "; hit" in response_headers["cache-status"]
 
 
-def save_and_expect(
-    editor: ServedNode, nodes: Sequence[ServedNode], page: str, text: str, path: str = "/admin/save"
-) -> None:
-    """Require the text at once, unless a stall has used up the time for which a save waits."""
-    started_s = time.monotonic()
-    save(editor, path)
-    if time.monotonic() - started_s >= APPLIED_WAIT_S:
-        wait_until(lambda: all(view(node, page) == text for node in nodes), "the edit arrives")
-    assert {view(node, page) for node in nodes} == {text}
+def save(node: ServedNode, host: str = "site.test") -> None:
+    headers = BROWSER | {"Cookie": "session=1", "Host": host}
+    assert request(node.edge, "POST", "/any/path", b"", headers)[0] == 302
+
+
+def wait_until_cached(node: ServedNode, count: int) -> None:
+    def is_settled() -> bool:
+        checks = read_checks(node)
+        return checks is not None and checks["cached"] == count and not checks["due"]
+
+    wait_until(is_settled, f"{count} pages are cached")
+
+
+def wait_for_change(node: ServedNode, page_count: int) -> None:
+    """Wait without viewing a page, because a view can cause its check."""
+
+    def is_found() -> bool:
+        return sum(each["pages"] for each in read_checks(node)["changes"]) >= page_count
+
+    wait_until(is_found, f"{page_count} changed pages are found")
+
+
+def wait_for_text(nodes: Sequence[ServedNode], path: str, text: str) -> None:
+    wait_until(lambda: {view(node, path) for node in nodes} == {text}, f"{path} is {text}")
 
 
 def read_checks(node: ServedNode) -> Any:
-    return node.get_private_json("/api/v1/page-views?site=site.test")["sites"][0]["checks"]
+    sites = node.get_private_json("/api/v1/page-views?site=site.test")["sites"]
+    return sites[0]["checks"] if sites else None
 
 
 def wait_until_checked(blog: Blog) -> None:
@@ -131,7 +151,7 @@ def test_listed_pages_are_cached_before_their_first_view_and_after_a_purge(
         blog.checked.clear()
         purge(node, hosts=["site.test"])
         wait_until_checked(blog)
-    assert blog.request_counts.keys() == {"/robots.txt", "/sitemap.xml", *PATHS}
+    assert blog.request_counts.keys() == {"/", "/robots.txt", "/sitemap.xml", *PATHS}
     assert not blog.has_had_concurrent_checks
 
 
@@ -149,74 +169,167 @@ def test_page_view_without_a_host_raises_no_exception(tmp_path: Path, blog: Blog
         assert not [line for line in node.log() if line["level"] == "error"]
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.extended)])
-def test_no_node_serves_an_old_page_after_a_save(tmp_path: Path, blog: Blog, count: int) -> None:
-    with run_nodes(tmp_path, blog, count) as nodes:
-        wait_until_checked(blog)
-        for version in ("old", "second", "third"):
-            blog.texts[PATHS[-1]] = version
-            save_and_expect(nodes[0], nodes, PATHS[-1], version)
-        blog.texts = dict.fromkeys([*PATHS[1:], "/published/"], "menu")
-        blog.checked.clear()
-        save_and_expect(nodes[-1], nodes, PATHS[0], "gone")
-        wait_until_checked(blog)
-        assert {view(node, path) for node in nodes for path in blog.texts} == {"menu"}
-
-
-@pytest.mark.slow
-def test_edit_at_an_unknown_path_is_found_and_remembered(tmp_path: Path, blog: Blog) -> None:
-    with run_nodes(tmp_path, blog) as [node]:
-        wait_until_checked(blog)
-        wait_until(lambda: read_checks(node)["checks"] == len(blog.requests), "all are recorded")
-        assert view(node, PATHS[-1]) == "old"
-        blog.texts[PATHS[-1]] = "a-second-version"
-        save(node, "/wiki.php")
-        wait_until(lambda: read_checks(node)["edits"], "the change is found")
-        node.replace_worker()
-        assert view(node, PATHS[0]) == "old"
-        blog.texts[PATHS[0]] = "third"
-        save_and_expect(node, [node], PATHS[0], "third", "/wiki.php")
+def test_save_replaces_changed_and_withdrawn_pages_without_prediction(
+    tmp_path: Path, blog: Blog
+) -> None:
+    with run_nodes(tmp_path, blog, more="[prediction]\nenabled = false\n") as [node]:
+        wait_until_cached(node, len(PATHS))
+        blog.texts[PATHS[-1]] = "second"
+        del blog.texts[PATHS[0]]
+        save(node)
+        wait_for_change(node, 2)
+        assert all(is_hit(node, path, {}) for path in PATHS[1:])
+        assert [view(node, path) for path in (PATHS[0], PATHS[-1])] == ["gone", "second"]
 
 
 @pytest.mark.extended
-def test_edits_reach_pages_that_were_cached_before_the_checks(tmp_path: Path, blog: Blog) -> None:
+def test_cluster_watches_a_site_once_and_replaces_pages_on_all_nodes(
+    tmp_path: Path, blog: Blog
+) -> None:
+    with run_nodes(tmp_path, blog, 3) as nodes:
+        wait_until(lambda: len((read_checks(nodes[0]) or {}).get("watchers", ())) == 1, "one")
+        wait_until_cached(nodes[0], len(PATHS))
+        for _ in range(3):  # A node stores what it has requested several times.
+            assert {view(node, path) for node in nodes for path in PATHS} == {"old"}
+        for number, editor in enumerate(nodes, 1):
+            blog.texts[PATHS[number]] = "second"
+            save(editor)
+            wait_for_change(editor, number)
+            wait_for_text(nodes, PATHS[number], "second")
+        blog.texts = dict.fromkeys([*PATHS[1:], "/published/"], "menu")
+        save(nodes[-1])
+        wait_for_text(nodes, PATHS[0], "gone")
+        for path in blog.texts:
+            wait_for_text(nodes, path, "menu")
+        assert len(read_checks(nodes[0])["watchers"]) == 1
+
+
+@pytest.mark.extended
+def test_every_node_serves_checked_pages_after_their_ttl(tmp_path: Path, blog: Blog) -> None:
+    blog.header_lines = [b"Cache-Control: max-age=2"]
+    with run_nodes(tmp_path, blog, 3) as nodes:
+        wait_until_cached(nodes[0], len(PATHS))
+        wait_until(lambda: read_checks(nodes[0])["probed_at"], "a probe has succeeded")
+        time.sleep(3)  # The TTL ends.
+        blog.responses = dict.fromkeys(map(str.encode, PATHS), lambda _: blog.hold())
+        crawler = {"User-Agent": "Googlebot/2.1"}
+        assert {view(node, path, **crawler) for node, path in zip(cycle(nodes), PATHS)} == {"old"}
+        blog.gate.set()
+
+
+@pytest.mark.slow
+def test_page_that_the_editor_opens_is_checked_although_it_is_not_listed(
+    tmp_path: Path, blog: Blog
+) -> None:
+    blog.responses[b"/sitemap.xml"] = build_response(b"", status=b"404 Not Found")
+    with run_nodes(tmp_path, blog, more="bypass = [{ signed_in = true }]\n") as [node]:
+        assert view(node, PATHS[0]) == "old"
+        blog.texts[PATHS[0]] = "second"
+        save(node)
+
+        def is_checked() -> bool:
+            assert view(node, PATHS[0], Cookie="session=1") == "second"
+            return any(
+                each.target == PATHS[0].encode() and each.get(b"neurocache-purpose")
+                for each in blog.requests
+            )
+
+        wait_until(is_checked, "the page is checked", poll_s=0.5)
+        wait_for_text([node], PATHS[0], "second")
+
+
+@pytest.mark.slow
+def test_save_at_another_host_of_the_domain_is_a_hint(tmp_path: Path, blog: Blog) -> None:
+    cms = f'[[site]]\nhosts = ["cms.site.test"]\norigins = ["{blog.url}"]\n'
+    with run_nodes(tmp_path, blog, more=cms) as [node]:
+        wait_until_cached(node, len(PATHS))
+        blog.texts[PATHS[5]] = "second"
+        save(node, "cms.site.test")
+        wait_for_change(node, 1)
+        assert view(node, PATHS[5]) == "second"
+
+
+@pytest.mark.extended
+def test_deployment_is_found_without_any_request(tmp_path: Path, blog: Blog) -> None:
+    blog.texts["/"] = "old"
+    blog.head = '<script src="/app.1.js"></script>'
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(blog.texts))
+        blog.head = '<script src="/app.2.js"></script>'
+        wait_for_change(node, len(blog.texts))
+        assert read_checks(node)["changes"][-1]["evidence"] == "assets"
+        for path in PATHS:
+            assert b"app.2.js" in request(node.edge, "GET", path, headers=BROWSER)[2]
+
+
+@pytest.mark.slow
+def test_change_while_the_node_was_down_is_found(tmp_path: Path, blog: Blog) -> None:
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+    blog.texts[PATHS[-1]] = "second"
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until(lambda: read_checks(node), "the site is watched")
+        wait_for_change(node, 1)
+        assert view(node, PATHS[-1]) == "second"
+
+
+@pytest.mark.extended
+def test_pages_that_were_cached_before_the_checks_are_checked(tmp_path: Path, blog: Blog) -> None:
     (config := tmp_path / "site.toml").write_text((CONFIG % blog.url).partition("checks")[0])
     with served(tmp_path, f"--config={config}") as node:
         assert {view(node, path) for path in PATHS} == {"old"}
         blog.texts[PATHS[0]] = "second"
         config.write_text(CONFIG % blog.url)
         node.signal(signal.SIGHUP)
-        wait_until(lambda: view(node, PATHS[0]) == "second", "the page is fetched again")
-        blog.texts[PATHS[0]] = "third"
-        save_and_expect(node, [node], PATHS[0], "third")
-
-
-@pytest.mark.extended
-def test_page_that_is_published_during_its_check_is_checked_again(
-    tmp_path: Path, blog: Blog
-) -> None:
-    def respond_late(request: RecordedRequest) -> None:
-        blog.responses.clear()
-        blog.hold()
-        request.respond(b"gone", status=b"404 Not Found")
-
-    blog.responses[PATHS[0].encode()] = respond_late
-    with run_nodes(tmp_path, blog) as [node]:
-        wait_until(blog.held.is_set, "the check has begun")
-        save(node)
-        blog.gate.set()
-        wait_until_checked(blog)
+        wait_for_text([node], PATHS[0], "second")
 
 
 @pytest.mark.slow
-def test_429_pauses_the_checks(tmp_path: Path, blog: Blog) -> None:
-    busy = build_response(b"", b"Retry-After: 600", status=b"429 Too Many Requests")
+def test_checks_fetch_the_variant_that_visitors_request(tmp_path: Path, blog: Blog) -> None:
+    blog.header_lines.append(b"Vary: Accept-Language")
+    german = {"Accept-Language": "de"}
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+        view(node, PATHS[0], **german)
+
+        def count_german() -> int:
+            return len({each.target for each in blog.requests if each.get(b"accept-language")})
+
+        wait_until(lambda: count_german() >= len(PATHS), "the variant is fetched")
+        wait_until_cached(node, len(PATHS))
+        assert all(is_hit(node, path, german) for path in PATHS)
+
+
+@pytest.mark.slow
+def test_empty_response_replaces_a_page_only_if_it_is_repeated(tmp_path: Path, blog: Blog) -> None:
+    empty = (b"", b"Content-Type: text/html", *blog.header_lines)
+
+    def respond_empty_once(request: RecordedRequest) -> None:
+        del blog.responses[request.target]
+        request.respond(*empty)
+
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+        blog.responses = {PATHS[0].encode(): respond_empty_once}
+        blog.responses[PATHS[-1].encode()] = build_response(*empty)
+        save(node)
+        wait_for_change(node, 1)
+        wait_until_cached(node, len(PATHS))
+        assert view(node, PATHS[0]) == "old"
+        assert request(node.edge, "GET", PATHS[-1], headers=BROWSER)[2] == b""
+
+
+@pytest.mark.slow
+def test_503_pauses_the_checks_with_an_alert_until_a_hint(tmp_path: Path, blog: Blog) -> None:
+    busy = build_response(b"", b"Retry-After: 3600", status=b"503 Service Unavailable")
     blog.responses = dict.fromkeys(map(str.encode, PATHS), busy)
     with run_nodes(tmp_path, blog) as [node]:
-        wait_until(lambda: read_checks(node)["state"] == "paused", "paused")
+        wait_until(lambda: (read_checks(node) or {}).get("state") == "paused", "paused")
+        assert "responds with status 503" in str(node.get_private_json("/api/v1/alerts"))
+        assert sum(blog.request_counts[path] for path in PATHS) == 1
+        blog.responses = {}
         save(node)
-        assert read_checks(node)["state"] == "paused"
-    assert sum(blog.request_counts[path] for path in PATHS) == 1
+        wait_until_cached(node, len(PATHS))
 
 
 @pytest.mark.extended
@@ -226,18 +339,30 @@ def test_of_a_huge_sitemap_only_the_links_of_viewed_pages_are_fetched(
     blog.texts |= {f"/archive/{number}/": "old" for number in range(20_000)}
     with run_nodes(tmp_path, blog) as [node]:
         wait_until(lambda: view(node, PATHS[0]) and PATHS[1] in blog.checked, "fetched", poll_s=0.2)
-    assert blog.request_counts.keys() == {"/robots.txt", "/sitemap.xml", *PATHS[:2]}
+    assert blog.request_counts.keys() == {"/", "/robots.txt", "/sitemap.xml", *PATHS[:2]}
 
 
-@pytest.mark.extended
-def test_checks_follow_the_port_of_visitors_and_report_failures(tmp_path: Path, blog: Blog) -> None:
-    blog.responses = {b"/denied/by/the/origin/": build_response(b"", status=b"403 Forbidden")}
-    blog.texts["/denied/by/the/origin/"] = ""
+@pytest.mark.slow
+def test_status_has_the_reason_of_each_skipped_page(tmp_path: Path, blog: Blog) -> None:
+    page = (b"page", b"Content-Type: text/html")
+    blog.responses = {
+        b"/denied/": build_response(b"", status=b"403 Forbidden"),
+        b"/private/": build_response(*page, b"Cache-Control: private"),
+        b"/moved/": build_response(b"", b"Location: /target/", status=b"301 Moved Permanently"),
+        b"/target/": build_response(*page, *blog.header_lines),
+    }
+    blog.texts |= dict.fromkeys(["/", "/denied/", "/private/", "/moved/", "/id-3f2a9c1e7b4d/"], "x")
     with run_nodes(tmp_path, blog) as [node]:
-        wait_until(lambda: "status 403" in read_checks(node)["sitemap_detail"], "it is reported")
-        request(node.edge, "GET", PATHS[0], headers=BROWSER | {"Host": "site.test:8080"})
-        wait_until(lambda: blog.request_counts["/denied/by/the/origin/"] > 1, "it is tried again")
-        assert read_checks(node)["pages"] == len(blog.texts)
+        wait_until_cached(node, len(PATHS) + 3)
+        checks = read_checks(node)
+        assert is_hit(node, "/target/", {})
+    reasons = {
+        each["url"].removeprefix("http://site.test"): each["reason"] for each in checks["skipped"]
+    }
+    assert reasons.keys() == {"/denied/", "/private/"}
+    assert "403" in reasons["/denied/"]
+    assert "private" in reasons["/private/"]
+    assert checks["pages"] == checks["cached"] + checks["skipped_count"]
 
 
 @pytest.mark.slow
