@@ -169,7 +169,9 @@ class BackgroundFetcher:
         pinned.release()
         return self._start("refresh_ahead" if is_fresh else "prefetch", key, headers)
 
-    def check(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
+    def check(
+        self, key: bytes, headers: Headers = BROWSER_HEADERS, *, accepts_empty: bool = False
+    ) -> Future[FetchResult] | None:
         """Start fetching or revalidating a page in any state. Returns None if that is not allowed.
 
         The origin answers if this node owns the key, and otherwise the owner does. The outcome is
@@ -178,13 +180,16 @@ class BackgroundFetcher:
 
         If `headers` accept gzip, the check keeps one content coding for all browsers: the most
         widely usable one that is stored, or else gzip.
+
+        Args:
+            accepts_empty: Whether an empty 200 replaces a stored response that has content.
         """
         request = make_anonymous_request(key)
         if self._prepare_request(request) is None:
             return None
         if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
             headers = self._keep_one_coding(request, headers)
-        return self._start("check", key, headers)
+        return self._start("confirming_check" if accepts_empty else "check", key, headers)
 
     def download(self, url: bytes, headers: Headers) -> Future[FetchResult] | None:
         """Start an anonymous request that bypasses the cache. Returns None if it is not allowed."""

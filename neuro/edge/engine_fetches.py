@@ -14,7 +14,6 @@ from neuro.edge.sites.site_identity import SiteIdentity
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
 from neuro.engine.background_fetches import BackgroundFetches
 from neuro.engine.cache import WORDS, Outcome
-from neuro.engine.cache.purge_rule import make_pages_tag
 from neuro.engine.http.headers import Headers
 from neuro.engine.queries import Queries, Query
 from neuro.engine.request_spans import record_span
@@ -248,8 +247,6 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "has_staleness_budget": site.has_staleness_budget,
         "stale_reply_ms": STALE_REPLY_MS,
         "has_checks": site.has_checks,
-        "edit_paths": list(site.rules.config.checks.edit_paths),
-        "pages_tag": make_pages_tag(site.rules.title) if site.rules.config.has_checks else b"",
         "slice_bytes": policy.slice_bytes,
         "combines_without_validator": policy.combines_without_validator,
         "fills_max": settings.limits.fills_max,

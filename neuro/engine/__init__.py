@@ -3,8 +3,8 @@
 From Python to the engine and back:
 
 1. `settings` configures the engine, and `abi_constants` encodes the messages to and from it.
-2. `event_dispatcher` reads its events. It passes on `queries`, such as those in `write_requests`,
-   and the requests for the node's own endpoints.
+2. `event_dispatcher` reads its events. It passes on `queries`, and the requests for the node's own
+   endpoints.
 3. Each such request is a `client_exchange`. `request_handler_wrapper` guarantees it one response,
    possibly from `synthetic_responses`. `background_tasks` tracks the work that outlives it.
 4. After a response, the engine writes the `access_log`, and `access_log_feed` passes its records to

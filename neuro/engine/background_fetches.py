@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from neuro.engine.queries import Query
     from neuro.native import Engine
 
-Kind = Literal["fill", "prefetch", "refresh_ahead", "peer_copy", "check", "download"]
+Kind = Literal[
+    "fill", "prefetch", "refresh_ahead", "peer_copy", "check", "confirming_check", "download"
+]
 DOWNLOAD_BYTES_MAX: Final = 16 << 20
 """Limit on a downloaded body in its content coding. Mirrors drivers/downloading.zig."""
 
@@ -49,8 +51,17 @@ class FetchResult(NamedTuple):
     """Whether a check has found the page gone, moved or private, and has removed its copies.
 
     A check that fails with status 200 but without this flag could not store a public page: the
-    cache is full, a purge has intervened, or the body was incomplete.
+    cache is full, a purge has intervened, or the body was incomplete or empty.
     """
+    is_empty: int = False
+    """Whether an empty 200 was discarded, because the stored response has content.
+
+    This happens only on sites with checks. A `confirming_check` stores such a response.
+    """
+    location: bytes = b""
+    """The `Location` of a redirect that a check has received. It may be relative."""
+    reason: str = ""
+    """The reason code if the response to a check was not stored, such as `set-cookie`."""
     header_lines: bytes = b""
     body: bytes = b""
     """Only a download has the header lines and the body."""
@@ -100,5 +111,9 @@ class BackgroundFetches:
         """Complete the future of the fetch with this ID."""
         header_lines, *parts = self._downloads.pop(number, [b""])
         if not (result := self._pending.pop(number)).cancelled():
-            numbers = PackedReader(payload).read_integers(len(FetchResult._fields) - 2)
-            result.set_result(FetchResult._make((*numbers, header_lines, b"".join(parts))))
+            reader = PackedReader(payload)
+            numbers = reader.read_integers(FetchResult._fields.index("location"))
+            location = reader.read_bytes()
+            reason = reader.read_bytes().decode("ascii")
+            body = b"".join(parts)
+            result.set_result(FetchResult._make((*numbers, location, reason, header_lines, body)))

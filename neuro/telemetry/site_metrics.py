@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     Counts = Sequence[int]
     """nc_site_counts of zig/include/neurocache.h."""
 
-_ROW: Final = struct.Struct("=16Q")
+_ROW: Final = struct.Struct("=16Q32x")
+_PAGE_VIEWS: Final = struct.Struct("=128x4Q")
+"""The traffic counters and the page views in one nc_site_counts."""
 REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 8, 9
 TIME_BOUNDS_S: Final = tuple(4**index / 1_000 for index in range(6))
 SITES_MAX: Final = 100
@@ -73,6 +75,15 @@ class SiteStats(TypedDict):
     sites: Annotated[dict[str, _Site], Nested(_Site, by="site")]
 
 
+class PageViews(NamedTuple):
+    """The page views of one site, as zig/src/proxy/page_views.zig defines them."""
+
+    views: int
+    without_wait: int
+    crawler_views: int
+    crawler_without_wait: int
+
+
 class SiteCounts(NamedTuple):
     """A snapshot of the engine's cumulative per-site counters."""
 
@@ -86,6 +97,13 @@ class SiteCounts(NamedTuple):
     def read(self, row: int) -> Counts:
         """Decode the counters of the site in row `row`."""
         return _ROW.unpack_from(self.data, row * _ROW.size)
+
+    def read_page_views(self, title: str) -> PageViews:
+        """Decode the page views of an active site. One that has no row has none."""
+        row = self.rows.get(title)
+        if not row:
+            return PageViews(0, 0, 0, 0)
+        return PageViews._make(_PAGE_VIEWS.unpack_from(self.data, row * _PAGE_VIEWS.size))
 
     def since(self, before: bytes) -> dict[str, Counts]:
         """Return the increments of each site that has any since an earlier snapshot's `data`."""

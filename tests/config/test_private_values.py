@@ -37,7 +37,7 @@ recipe = "wordpress"
 public_paths = ["/public/*", "/s3cret/*"]
 health.path = "/health?key=s3cret"
 images.path = ["/images/*", "/s3cret/*"]
-checks.edit_paths = ["/s3cret/*"]
+checks.sitemap = "/s3cret.xml"
 signed = { paths = ["/signed/*", "/s3cret/*"], key = [{ id = "a", file = "key" }] }
 rewrite = [{ path = "/rewritten/*", to = "/s3cret/$1" }, { path = "/s3cret", to = "/" }]
 redirect = [{ path = "/moved", to = "/s3cret" }, { path = "/s3cret/old", to = "/" }]

@@ -74,6 +74,8 @@ PAGE_VIEWS: SitePageViews = {
     "site": "blog",
     "views": 100,
     "without_wait": 90,
+    "crawler_views": 10,
+    "crawler_without_wait": 8,
     "outdated": 0.5,
     "checks": CHECKS,
 }
@@ -255,7 +257,7 @@ def collect_all() -> list[Metric]:
         (CertificateFiles, {"certificates": [{"file": "/etc/neurocache/node-1.pem", **life}]}),
         (Https, https_state()),
         (CertificateLoads, {"parsed": 1}),
-        (SiteStats, SiteCounts({"": 0}, {}, bytes(128)).stats()),
+        (SiteStats, SiteCounts({"": 0}, {}, bytes(160)).stats()),
         (Dns, {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}),
         (SupervisorState, {"crashes": 0, "restart_error": None}),
         (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),

@@ -107,7 +107,7 @@ def test_sites_that_do_not_fit_count_as_others_and_the_busiest_stay(
 
 def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
     rows = {f"s{row}" if row else "": row for row in range(1_000)}
-    counts = SiteCounts(rows, dict.fromkeys(rows, ""), struct.pack("=16Q", *[1] * 16) * 1_000)
+    counts = SiteCounts(rows, dict.fromkeys(rows, ""), struct.pack("=20Q", *[1] * 20) * 1_000)
     metrics = make_metrics(
         origins={
             f"http://o{n}": upstream_stats(requests=2, queued_requests=3) for n in range(1_000)

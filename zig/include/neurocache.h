@@ -805,6 +805,7 @@ void nc_engine_wake(nc_engine *engine);
 enum {
     NC_ACCESS_HEAD = 1,
     NC_ACCESS_SPECULATIVE = 2, /* a prefetch by the node's rules; client_hash names the visitor */
+    NC_ACCESS_PAGE_VIEW = 4,   /* anonymous GET for an HTML page; no prefetch */
     NC_ACCESS_OPEN = 8,    /* site GET without Authorization or signature; no bot or prefetch */
     NC_ACCESS_COOKIE = 16, /* the request has a session cookie */
     NC_ACCESS_BOT = 32,    /* User-Agent is missing or identifies a bot */
@@ -978,6 +979,7 @@ typedef struct nc_site_counts {
     uint64_t status_class[4]; /* [0] 2xx ... [3] 5xx */
     uint64_t duration_sum_us;
     uint64_t duration[7];     /* bucket i: below 4^i ms; the last bucket: all others */
+    uint64_t page_views[2][2]; /* [0] people, [1] crawlers; of each, [0] all, [1] without a wait */
 } nc_site_counts;
 
 /* Read the first `count` rows, each summed over all threads. */

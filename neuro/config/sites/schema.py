@@ -467,7 +467,7 @@ class SiteConfig(OriginsConfig, _CachesProperties):
     @property
     def has_checks(self) -> bool:
         """Whether background checks keep the site's pages cached and current."""
-        return self.prediction and self.checks.origin_percent > 0
+        return self.checks.origin_percent > 0
 
     @property
     def sends_speculation_rules(self) -> bool:
@@ -501,6 +501,7 @@ class SiteConfig(OriginsConfig, _CachesProperties):
             yield from self._find_errors_without_origins()
         if any(directory_of(each.url) for each in self.shield):
             yield "shield", "expected other nodes, found a directory; move it to `origins`"
+        yield from self.checks.find_host_errors(self.hosts)
         yield from self._find_unkeyed_conditions()
         if (size := self._count_added_header_bytes()) > ADDED_HEADER_BYTES_MAX:
             text = f"the rules add up to {size} bytes of headers to a response, and the limit is"

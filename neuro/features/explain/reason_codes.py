@@ -103,6 +103,17 @@ _REUSE: Final = (
         "served stale within the staleness budget (`outdated_max`)",
     ),
     Rule(
+        "stale-checked",
+        "RFC 9111 section 4.2.4",
+        "served after its TTL, because background checks watch the site and have checked this page",
+    ),
+    Rule(
+        "stale-outdated",
+        "RFC 9111 section 4.2.4",
+        "served although the page has changed, because other clients already wait for the origin; "
+        "a background check will replace it",
+    ),
+    Rule(
         "purge-lag",
         "cluster.purge_lag_max",
         "the node may be missing purges, so it revalidates the cached response, and serves it if "

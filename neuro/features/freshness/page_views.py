@@ -1,24 +1,21 @@
-"""Measures what people experience on each site: page views without a wait, and outdated ones.
+"""Reports what visitors experience on each site: page views without a wait, and outdated ones.
 
-A page view is a browser's GET request for a cacheable HTML page. The counts come from a weighted
-sample of the access records, so their cost does not grow with the traffic.
+The engine counts the views and their waits exactly (zig/src/proxy/page_views.zig). The outdated
+views are estimated from a weighted sample of the access records, so that their cost does not grow
+with the traffic.
 
 A node cannot see when a page changes at the origin. It keeps the views of each copy until a later
-fetch shows whether the content has changed. If it has:
-
-- The views after the TTL or after a soft purge were outdated, because they caused that fetch.
-- If an edit or a purge had invalidated the copy, the views before that were current.
-- Otherwise, the change is taken to be equally likely at any time between the two fetches. Each view
-  counts with the probability that it came later.
+fetch shows whether the content has changed. If it has, the change is taken to be equally likely at
+any time between the two fetches. Each view counts with the probability that it came later.
 """
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from sys import byteorder
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
@@ -26,7 +23,8 @@ from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.learning.sessions.object_reader import is_html
-from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, SYNTHETIC_FLAG
+from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
+from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -38,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.features.learning.stale.serve_stale import FetchedObject
     from neuro.features.learning.status.checks import SiteChecks
     from neuro.features.learning.status.page_views import SitePageViews
-    from neuro.native import Slab
+    from neuro.native import Engine, Slab
 
 SAMPLED_MAX: Final = 128
 """Most access records that are read from one block, in about 2 ms."""
@@ -46,11 +44,7 @@ KEYS_MAX: Final = 8_192
 """Cache keys whose views await the next fetch (about 4 MB). The least recent one is dropped."""
 COPIES_MAX: Final = 3
 """Variants and versions of one page whose views are kept."""
-PEER_AGE_S_MIN: Final = 2
-"""Age at the start of a miss from which the response must have come from a peer's cache."""
-_CLOCK_ERROR_S: Final = 0.5
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
-_SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _US_PER_S: Final = 1_000_000
 
 
@@ -58,9 +52,25 @@ _US_PER_S: Final = 1_000_000
 class _SiteCounts:
     is_compared: bool = False
     """Whether the site's fetches report changes."""
-    views: int = 0
-    without_wait: int = 0
+    prefetched_views: int = 0
+    """Views of pages that browsers had prefetched, which the engine does not see."""
     outdated: float = 0.0
+
+
+class _Interval(NamedTuple):
+    """The time between two fetches of a page, in Unix seconds."""
+
+    start_s: float
+    end_s: float
+    is_changed: bool
+
+    def estimate_outdated(self, at_s: float) -> float:
+        """Return the probability that a view of the older copy came after a change."""
+        if not self.is_changed or at_s <= self.start_s:
+            return 0
+        if at_s >= self.end_s:
+            return 1
+        return (at_s - self.start_s) / (self.end_s - self.start_s)
 
 
 @dataclass(slots=True)
@@ -68,65 +78,41 @@ class _Page:
     """The views of one page that no fetch has confirmed yet."""
 
     site: _SiteCounts
-    hits: dict[int, tuple[int, float]] = field(default_factory=dict)
+    views: dict[int, tuple[int, float]] = field(default_factory=dict)
     """The number of views and their mean time, by the birth time of their copy."""
-    stale_count: int = 0
-    stale_s: float = 0.0
-    fetched_s: float = 0.0
-    was_changed: bool = False
-    was_purged: bool = False
-    """The last fetch and its result, which can arrive before the access records that precede it."""
+    last: _Interval | None = None
+    """It ends with the last fetch, whose report can overtake the access records."""
 
-    def record_view(self, at_s: float, born_s: int, weight: int, *, is_stale: bool) -> None:
+    def record_view(self, at_s: float, born_s: int, weight: int) -> None:
         """Record views without a wait. `born_s` is 0 if their copy has been replaced."""
-        precedes_fetch = at_s <= self.fetched_s + _CLOCK_ERROR_S
-        if precedes_fetch and (is_stale or not born_s):
-            # The last fetch has already shown whether their copy was outdated.
-            if self.was_changed and (is_stale or not self.was_purged):
-                self.site.outdated += weight
-        elif is_stale:
-            self.stale_count += weight
-            self.stale_s = at_s
-        else:
-            count, mean_s = self.hits.get(born_s, (0, at_s))
-            count += weight
-            mean_s += (at_s - mean_s) * weight / count
-            self.hits[born_s] = (count, mean_s)
-            if len(self.hits) > COPIES_MAX:
-                del self.hits[min(self.hits)]
+        last = self.last
+        if last is not None and not born_s and int(at_s) <= math.ceil(last.end_s):
+            self.site.outdated += weight * last.estimate_outdated(at_s)
+            return
+        count, mean_s = self.views.get(born_s, (0, at_s))
+        count += weight
+        mean_s += (at_s - mean_s) * weight / count
+        self.views[born_s] = (count, mean_s)
+        if len(self.views) > COPIES_MAX:
+            del self.views[min(self.views)]
 
-    def record_fetch(self, fetched: FetchedObject, born_s: float) -> None:
+    def record_fetch(self, interval: _Interval, born_s: float) -> None:
         """Settle the views of the copies before the one that was generated at `born_s`."""
-        self.fetched_s = fetched.ended_s
-        self.was_purged = fetched.was_purged
-        self.was_changed = fetched.finding == Finding.CHANGED
-        previous_s = fetched.previous_born_s
-        outdated: float = self.stale_count if self.stale_s >= previous_s else 0
-        self.stale_count = 0
-        replaced = [each for each in self.hits if each < born_s or each == previous_s]
-        for copy_born_s in replaced:
-            count, mean_s = self.hits.pop(copy_born_s)
-            if not fetched.was_purged:
-                # This is the probability that the change came before the views.
-                elapsed_share = max(0, mean_s - previous_s) / max(1, born_s - previous_s)
-                outdated += count * min(1, elapsed_share)
-        if self.was_changed:
-            self.site.outdated += outdated
+        self.last = interval
+        for copy_born_s in [each for each in self.views if each < born_s]:
+            count, mean_s = self.views.pop(copy_born_s)
+            self.site.outdated += count * interval.estimate_outdated(mean_s)
 
 
 class PageViewCounter:
     """The page views that one node has served since it started."""
 
     def __init__(
-        self,
-        slab: Slab,
-        feed: AccessFeed,
-        get_sites: Callable[[], SiteTable],
-        has_peers: Callable[[], bool],
+        self, slab: Slab, feed: AccessFeed, get_sites: Callable[[], SiteTable], engine: Engine
     ) -> None:
         self._slab = slab
         self._get_sites = get_sites
-        self._has_peers = has_peers
+        self._engine = engine
         self._work = feed.add_budget(WorkBudget("page_views"))
         self._sites: dict[str, _SiteCounts] = {}
         self._pages: OrderedDict[int, _Page] = OrderedDict()
@@ -138,28 +124,29 @@ class PageViewCounter:
         self._sites = {title: each for title, each in self._sites.items() if title in titles}
 
     def record_accesses(self, block: bytes) -> bytes:
-        """Count a sample of a block of access records. Returns no records, for `AccessFeed`."""
+        """Track a sample of a block of access records. Returns no records, for `AccessFeed`."""
         sample = self._work.sample(len(block) // RECORD_BYTES, SAMPLED_MAX)
         for index in sample:
-            with isolate_failure:
-                self._record_access(RECORD.unpack_from(block, index * RECORD_BYTES), sample.step)
+            record = RECORD.unpack_from(block, index * RECORD_BYTES)
+            *_, flags, _ = record
+            if flags & PAGE_VIEW_FLAG and flags & OPEN_FLAG:
+                with isolate_failure:
+                    self._record_view(record, sample.step)
         return b""
 
-    def _record_access(self, record: tuple[Any, ...], weight: int) -> None:
-        ended_us, key_hash, _, _, handle, duration_us, status, outcome, flags, _ = record
-        if not flags & OPEN_FLAG or flags & SYNTHETIC_FLAG or status not in _SERVED:
-            return
-        if flags & COOKIE_FLAG and not handle:  # A personal version of the page.
-            return
+    def record_prefetched_views(self, block: bytes) -> None:
+        """Count the views of prefetched pages, given as access records."""
+        for record in RECORD.iter_unpack(block):
+            page = self._record_view(record, 1)
+            if page is not None:
+                page.site.prefetched_views += 1
+
+    def _record_view(self, record: tuple[Any, ...], weight: int) -> _Page | None:
+        ended_us, key_hash, _, _, handle, duration_us, _, outcome, _, _ = record
         page, born_s = self._track_page(handle, int.from_bytes(key_hash[:8], byteorder))
-        if page is None:
-            return
-        at_s = (ended_us - duration_us) / _US_PER_S
-        page.site.views += weight
-        is_older_than_request = 0 < born_s <= at_s - PEER_AGE_S_MIN
-        if outcome in _HITS or (is_older_than_request and self._has_peers()):
-            page.site.without_wait += weight
-            page.record_view(at_s, born_s, weight, is_stale=outcome == Outcome.STALE)
+        if page is not None and outcome in _HITS:
+            page.record_view((ended_us - duration_us) / _US_PER_S, born_s, weight)
+        return page
 
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Count the outdated views of the copy that a fetch has replaced."""
@@ -167,26 +154,41 @@ class PageViewCounter:
             return
         key_hash = self._slab.hash(fetched.key)[0]
         # The access record of a stale view may follow, when its handle is no longer valid.
-        if key_hash in self._pages or fetched.is_background:
-            page, born_s = self._track_page(fetched.handle, key_hash)
-            if page is not None:
-                is_newer = born_s > fetched.previous_born_s
-                page.record_fetch(fetched, born_s if is_newer else fetched.ended_s)
+        if key_hash not in self._pages and not fetched.is_background:
+            return
+        page, born_s = self._track_page(fetched.handle, key_hash)
+        if page is None:
+            return
+        is_changed = fetched.finding == Finding.CHANGED
+        interval = _Interval(fetched.previous_born_s, fetched.ended_s, is_changed)
+        page.record_fetch(interval, born_s if born_s > interval.start_s else interval.end_s)
 
     def describe(self, checks: Iterable[SiteChecks]) -> list[SitePageViews]:
         """Return the counts of the sites that have page views or checks."""
-        by_site = {each["site"]: each for each in checks}
-        sites = dict.fromkeys(by_site, _SiteCounts(is_compared=True)) | self._sites
-        return [
-            {
-                "site": title,
-                "views": counts.views,
-                "without_wait": counts.without_wait,
-                "outdated": round(counts.outdated, 2) if counts.is_compared else None,
-                "checks": by_site.get(title),
-            }
-            for title, counts in sites.items()
-        ]
+        checks_by_site = {each["site"]: each for each in checks}
+        sites = self._get_sites()
+        engine_counts = SiteCounts(
+            sites.rows, sites.titles, self._engine.read_site_counts(len(sites.rows))
+        )
+        rows: list[SitePageViews] = []
+        for title in sites.titles:
+            seen = engine_counts.read_page_views(title)
+            site_checks = checks_by_site.get(title)
+            if not any(seen) and site_checks is None and title not in self._sites:
+                continue
+            counts = self._sites.get(title, _SiteCounts(is_compared=site_checks is not None))
+            rows.append(
+                {
+                    "site": title,
+                    "views": seen.views + counts.prefetched_views,
+                    "without_wait": seen.without_wait + counts.prefetched_views,
+                    "crawler_views": seen.crawler_views,
+                    "crawler_without_wait": seen.crawler_without_wait,
+                    "outdated": round(counts.outdated, 2) if counts.is_compared else None,
+                    "checks": site_checks,
+                }
+            )
+        return rows
 
     def _track_page(self, handle: int, key_hash: int) -> tuple[_Page | None, int]:
         """Start or continue to track the page of a response.

@@ -114,9 +114,15 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
         assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
 
 
-def test_website_recipe_names_the_header_of_directories() -> None:
-    header = f"max-age=0, s-maxage={TTL_S}, must-revalidate"
-    assert any(header in rule.cache_control for rule in read_site('recipe = "website"').ttl)
+async def test_website_recipe_leaves_the_ttl_of_a_directory_final(origin: ScriptedOrigin) -> None:
+    lines = TEXT, b"Cache-Control: max-age=0, s-maxage=%d, must-revalidate" % TTL_S
+    async with run_edge(origin.url, rules=read_site('recipe = "website"')) as edge:
+        edge.service.queries.register("serve-stale", lambda query: query.reply(b"checked"))
+        for body in (b"old", b"new"):
+            origin.gives(b"/", body, *lines, b"Age: %d" % TTL_S)
+            assert (await edge.get(b"/")).body == body
+        origin.gives(b"/", b"", status=b"404 Not Found")
+        assert (await edge.get(b"/")).status == 404
 
 
 @pytest.mark.parametrize(

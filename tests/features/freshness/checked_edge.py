@@ -35,11 +35,11 @@ class CheckedEdge(Edge):
         self._fetched: asyncio.Queue[FetchedObject] = asyncio.Queue()
         edge.service.learning.stale_budget.fetch_listeners[:] = [self._fetched.put_nowait]
 
-    async def check(self, path: bytes) -> FetchResult:
+    async def check(self, path: bytes, *, accepts_empty: bool = False) -> FetchResult:
         """Check a page, once no other fetch of it is in progress."""
         async with asyncio.timeout(DEADLINE_S):
             while True:
-                started = self.fetcher.check(BASE + path)
+                started = self.fetcher.check(BASE + path, accepts_empty=accepts_empty)
                 assert started is not None
                 if (result := await started).outcome:
                     return result

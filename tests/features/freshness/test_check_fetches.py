@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 from typing import TYPE_CHECKING
 
@@ -22,7 +23,7 @@ from tests.support.edge import run_edge
 from tests.support.peer_cluster import run_cluster
 
 if TYPE_CHECKING:
-    from tests.support.scripted_origin import ScriptedOrigin
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 COMPRESSION = CompressionConfig(encodings=("zstd", "br", "gzip"))
 OLD, NEW = b"old " * 1_000, b"new " * 1_000
@@ -73,6 +74,87 @@ async def test_check_removes_all_variants_only_of_a_page_that_is_no_longer_publi
         assert (*result[:2], result.is_withdrawn) == (FetchOutcome.FAILED, status, is_withdrawn)
         assert bool((await edge.next_fetched()).handle) != is_withdrawn
         assert (await edge.get(b"/a")).body == (NEW if is_withdrawn else OLD)
+
+
+@pytest.mark.parametrize(
+    ("status", "line", "location", "reason"),
+    [
+        (200, PAGE[1], b"", ""),
+        (301, b"Location: ORIGIN/b", BASE + b"/b", "background-fetch-rejected"),
+        (302, b"Location: /" + b"b" * 3_000, b"", "background-fetch-rejected"),
+        (200, b"Cache-Control: private", b"", "private"),
+        (200, b"Set-Cookie: a=b\r\n" + PAGE[1], b"", "set-cookie"),
+    ],
+    ids=["stored", "moved", "long-location", "private", "cookie"],
+)
+async def test_check_reports_why_its_response_was_not_stored(
+    origin: ScriptedOrigin, status: int, line: bytes, location: bytes, reason: str
+) -> None:
+    line = line.replace(b"ORIGIN", origin.url.encode())
+    origin.gives(b"/a", NEW, PAGE[0], line, status=b"%d X" % status)
+    async with run_checked_edge(origin.url) as edge:
+        result = await edge.check(b"/a")
+    assert (result.location, result.reason) == (location, reason)
+
+
+@pytest.mark.parametrize("etag", [b'ETag: "1"', b"A: 1"])
+async def test_check_of_a_page_does_not_rely_on_its_date_alone(
+    origin: ScriptedOrigin, etag: bytes
+) -> None:
+    origin.gives(b"/a", OLD, *PAGE, etag, b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
+    async with run_checked_edge(origin.url) as edge:
+        await edge.check(b"/a")
+        await edge.check(b"/a")
+    assert bool(origin.requests[-1].get(b"if-modified-since")) == etag.startswith(b"ETag")
+
+
+@pytest.mark.parametrize(
+    ("framing", "rest"),
+    [
+        (b"Content-Length: 0", b""),
+        (b"Transfer-Encoding: chunked", b"0\r\n\r\n"),
+        (b"Connection: close", b""),
+        (b"Content-Encoding: gzip\r\nContent-Length: 20", gzip.compress(b"")),
+    ],
+    ids=["length", "chunked", "close", "gzip"],
+)
+async def test_empty_response_replaces_a_page_only_when_it_is_confirmed(
+    origin: ScriptedOrigin, framing: bytes, rest: bytes
+) -> None:
+    origin.gives(b"/a", OLD, *PAGE)
+    async with run_checked_edge(origin.url) as edge:
+        await edge.compare(b"/a")
+
+        @origin.on(b"/a")
+        async def _(request: OriginRequest) -> None:
+            await request.send(b"\r\n".join((b"HTTP/1.1 200 OK", *PAGE, framing, b"", b"")))
+            if framing.endswith(b"chunked"):
+                await asyncio.sleep(0.03)  # The engine would otherwise buffer the whole response.
+            await request.send(rest)
+            if framing.endswith(b"close"):
+                request.writer.close()
+
+        result = await edge.check(b"/a")
+        assert (result.outcome, result.is_empty, result.is_withdrawn) == (FetchOutcome.FAILED, 1, 0)
+        assert (await edge.next_fetched()).finding == Finding.UNKNOWN
+        assert (await edge.get(b"/a", BROWSER)).body == OLD
+        assert (await edge.check(b"/a", accepts_empty=True)).outcome == FetchOutcome.STORED
+        assert (await edge.get(b"/a", BROWSER)).body != OLD
+        assert (await edge.check(b"/a")).outcome == FetchOutcome.STORED
+
+
+async def test_client_confirms_the_empty_response_to_a_revalidation(origin: ScriptedOrigin) -> None:
+    lines = PAGE[0], b"Cache-Control: max-age=10, stale-while-revalidate=600"
+    origin.gives(b"/a", OLD, *lines, b"Age: 20")
+    async with run_checked_edge(origin.url) as edge:
+        edge.service.queries.register("serve-stale", lambda query: query.reply())
+        await edge.get(b"/a")
+        await edge.next_fetched()
+        origin.gives(b"/a", b"", *lines)
+        assert (await edge.get(b"/a")).body == OLD
+        assert (await edge.next_fetched()).finding == Finding.UNKNOWN
+        reply = await edge.get(b"/a")
+        assert reply.body == b"" and b"fwd=stale" in reply.cache_status
 
 
 async def test_check_replaces_a_stored_404(origin: ScriptedOrigin) -> None:

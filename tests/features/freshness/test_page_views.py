@@ -7,9 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.ctl.page_view_report import describe
-from neuro.engine.fetch_report import Finding
-from neuro.features.freshness.page_views import COPIES_MAX, _Page, _SiteCounts
-from neuro.features.learning.stale.serve_stale import FetchedObject
+from neuro.features.freshness.page_views import COPIES_MAX, _Interval, _Page, _SiteCounts
 from neuro.features.learning.status.page_views import sum_by_site
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import run_cluster
@@ -42,6 +40,25 @@ async def test_bots_prefetches_and_assets_are_not_page_views(origin: ScriptedOri
         await wait_for(lambda: count(edge) == [(3, 1, None)])
 
 
+async def test_uncacheable_pages_and_crawlers_count_but_sessions_do_not(
+    origin: ScriptedOrigin,
+) -> None:
+    origin.gives(b"/", b"page", HTML, FRESH + b", public", b'ETag: "1"')
+    origin.gives(b"/form", b"page", HTML, FRESH, b"Set-Cookie: form=1")
+    origin.gives(b"/missing", b"page", HTML, status=b"404 Not Found")
+    async with run_edge(origin.url) as edge:
+        for target in (b"/", b"/form", b"/form", b"/missing"):
+            await edge.get(target, BROWSER)
+            await edge.get(target, BROWSER, b"Cookie: session=1")
+            await edge.get(target, BROWSER, b"Authorization: Basic YTpi")
+        await edge.get(b"/form", b"User-Agent: Googlebot")
+        await edge.get(b"/", b"User-Agent: Googlebot", b'If-None-Match: "1"')
+        await edge.get(b"/", BROWSER)
+        await wait_for(lambda: count(edge) == [(4, 1, None)])
+        (row,) = edge.service.learning.describe_page_views()
+        assert (row["crawler_views"], row["crawler_without_wait"]) == (2, 1)
+
+
 async def test_copy_from_a_peer_is_not_a_wait(origin: ScriptedOrigin) -> None:
     origin.gives(b"/", b"page", HTML, FRESH, b"Age: 60")
     async with run_cluster(run_edge, origin.url, count=2) as cluster:
@@ -59,29 +76,32 @@ async def test_stale_view_of_a_changed_page_is_outdated(origin: ScriptedOrigin) 
         await wait_for(lambda: count(edge) == [(1, 0, 0)])
         origin.gives(b"/", b"<p>new</p>", HTML, FRESH)
         assert (await edge.get(b"/", BROWSER)).body == b"<p>old</p>"
-        await wait_for(lambda: count(edge) == [(2, 1, 1)])
+        await wait_for(lambda: count(edge) == [(2, 1, pytest.approx(1, abs=0.5))])
 
 
 @pytest.mark.parametrize("is_record_late", [False, True])
-@pytest.mark.parametrize(
-    ("finding", "was_purged", "outdated"),
-    [(Finding.UNCHANGED, False, 0), (Finding.CHANGED, True, 1), (Finding.CHANGED, False, 5)],
-)
-def test_views_within_the_ttl_are_outdated_unless_they_precede_an_edit(
-    finding: Finding, was_purged: bool, outdated: int, is_record_late: bool
+@pytest.mark.parametrize(("is_changed", "outdated"), [(False, 0), (True, 5)])
+def test_view_is_outdated_with_the_probability_that_it_follows_the_change(
+    is_changed: bool, outdated: int, is_record_late: bool
 ) -> None:
     page = _Page(_SiteCounts())
-    page.record_view(1_100, 1_000, 4, is_stale=False)  # After 1/4 of the time between the fetches.
-    page.record_view(1_300, 1_000, 4, is_stale=False)
-    page.record_view(1_402, 1_400, 9, is_stale=False)  # The new copy, during the comparison.
-    fetched = FetchedObject(b"", 0, finding, 1_000, 1_401, 1, False, True, was_purged=was_purged)
-    page.record_view(1_400, 0, not is_record_late, is_stale=True)
-    page.record_fetch(fetched, 1_400)
-    page.record_view(1_400, 0, is_record_late, is_stale=True)
+    page.record_view(1_100, 1_000, 4)  # After 1/4 of the time between the fetches.
+    page.record_view(1_300, 1_000, 4)
+    page.record_view(1_402, 1_400, 9)  # The new copy, during the comparison.
+    if not is_record_late:
+        page.record_view(1_400, 0, 1)
+    page.record_fetch(_Interval(1_000, 1_400, is_changed), 1_400)
+    if is_record_late:
+        page.record_view(1_400, 0, 1)
     assert page.site.outdated == outdated
     for born_s in range(2_000, 2_010):
-        page.record_view(born_s, born_s, 1, is_stale=False)
-    assert len(page.hits) == COPIES_MAX
+        page.record_view(born_s, born_s, 1)
+    assert len(page.views) == COPIES_MAX
+
+
+def test_status_adds_up_the_crawlers_of_all_nodes() -> None:
+    (site,) = sum_by_site([PAGE_VIEWS, PAGE_VIEWS])
+    assert (site["crawler_views"], site["crawler_without_wait"]) == (20, 16)
 
 
 def test_status_adds_up_the_nodes_and_shows_the_slowest() -> None:
@@ -96,13 +116,6 @@ def test_status_adds_up_the_nodes_and_shows_the_slowest() -> None:
         "    sitemap: found. It lists 20 pages.",
         "  node 3 is missing: unreachable",
     ]
-
-
-def test_status_suggests_edit_paths_until_an_edit_is_counted() -> None:
-    for edits in (0, 1):
-        sites = sum_by_site([PAGE_VIEWS | {"checks": CHECKS | {"edits": edits}}])
-        text = "\n".join(describe({"sites": sites, "gaps": []}))
-        assert ("checks.edit_paths" in text) == (edits == 0)
 
 
 def test_status_uses_the_singular_for_one_view() -> None:

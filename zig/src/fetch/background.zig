@@ -19,6 +19,7 @@ const purge = @import("../slab/purge/purge.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
+const empty_response = @import("storing/empty_response.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const invalidation = @import("storing/invalidation.zig");
 const report = @import("report.zig");
@@ -27,12 +28,13 @@ const state_background = @import("state/background.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Command = @import("../shared/python_command.zig").Command;
-const EncodedResult = @import("state/background.zig").EncodedResult;
+const Headers = @import("../http/headers.zig").Headers;
 const Kind = @import("state/background.zig").Kind;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Miss = @import("miss.zig").Miss;
 const Misses = @import("miss.zig").Misses;
 const Object = @import("../arena/object_layout.zig").Object;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 
@@ -74,7 +76,7 @@ pub fn createCommand(account: *MemoryAccount, id: u64, encoded: []const u8) ?*Co
     const result_event = request_events.createFetchEvent(account, .{
         .fetch_event = .background_ended,
         .number = id,
-        .payload = &std.mem.zeroes([@sizeOf(EncodedResult)]u8),
+        .payload = &std.mem.zeroes([state_background.encoded_result_bytes]u8),
     }) catch {
         command.destroy();
         return null;
@@ -166,7 +168,7 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     if (object.state() != .live) return false;
     const expires_s: u64 = object.expires();
     return switch (kind) {
-        .check, .download => true,
+        .check, .confirming_check, .download => true,
         .refresh_ahead => loop.wall_s < expires_s and
             std.mem.eql(u8, object.key(), miss.background.key) and
             SliceLayout.of(object) == null,
@@ -229,35 +231,68 @@ pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
     if (status == expected_status or status == 304 or !miss.input.isAnonymous()) {
         return true;
     }
-    if (status == 200 and miss.background.kind == .check) return true;
+    if (status == 200 and miss.background.isCheck()) return true;
     return status == 206 and
         response_parser.Lines.find(miss.origin.head.headers, "range") != null;
 }
 
 /// Discard a response that is not accepted, and finish. Only a check removes the stored one.
-pub fn reject(miss: *Miss) void {
+pub fn reject(miss: *Miss, reason: Reason) void {
+    recordReason(miss, reason);
     const status = miss.fetch.?.reading.head.status;
     report.recordFailure(miss, if (status < 500) .background_fetch_rejected else .origin_error, 0);
     // The page may be gone or private now, so the next client must wait for the origin.
     const may_be_gone =
         classification.isSpecificToUrl(status) and miss.cache.store_rejection == null;
-    if (may_be_gone and miss.background.kind == .check) withdraw(miss);
-    if (may_be_gone and miss.background.kind == .revalidation) {
-        if (miss.cache.stale) |stale| {
-            if (stale.expires() <= miss.loop().wall_s) {
-                _ = object_registration.refreshUnless(
-                    miss.loop().slab,
-                    stale,
-                    cache_fill.noPurgeOfStale(&miss.input, &miss.cache),
-                    stale.born(),
-                    stale.expires(),
-                    0,
-                    stale.staleIfError(),
-                );
-            }
-        }
-    }
+    if (may_be_gone and miss.background.isCheck()) withdraw(miss);
+    if (may_be_gone) endStaleWindow(miss);
     miss.finish();
+}
+
+/// Whether an empty body in this response must not replace the stored response.
+pub fn protectsContent(miss: *const Miss) bool {
+    const input = &miss.input;
+    const stale = miss.cache.stale orelse return false;
+    return input.snapshot.settings.has_checks and input.isAnonymous() and !input.is_image and
+        miss.background.kind != .confirming_check and
+        miss.fetch.?.reading.head.status == 200 and
+        std.mem.eql(u8, miss.origin.head.method, "GET") and
+        empty_response.hasContent(stale);
+}
+
+/// Record that an empty response is discarded. It says nothing about the stored one, which stays.
+pub fn recordEmpty(miss: *Miss) void {
+    miss.background.result.is_empty = true;
+    miss.cache.store_rejection = .background_fetch_rejected;
+    if (miss.input.is_background) endStaleWindow(miss);
+}
+
+/// After a revalidation whose response was discarded, end stale-while-revalidate, so that the next
+/// client's request decides.
+fn endStaleWindow(miss: *Miss) void {
+    const stale = miss.cache.stale orelse return;
+    if (miss.background.kind != .revalidation or stale.expires() > miss.loop().wall_s) return;
+    _ = object_registration.refreshUnless(
+        miss.loop().slab,
+        stale,
+        cache_fill.noPurgeOfStale(&miss.input, &miss.cache),
+        stale.born(),
+        stale.expires(),
+        0,
+        stale.staleIfError(),
+    );
+}
+
+/// Record why the response to a check is not stored.
+pub fn recordReason(miss: *Miss, reason: Reason) void {
+    if (miss.background.isCheck()) miss.background.result.reason = reason;
+}
+
+/// Record where the response to a check redirects to. `headers` have the site's own URLs.
+pub fn recordLocation(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
+    if (!miss.background.isCheck() or miss.fetch.?.reading.head.status < 300) return;
+    const location = headers.first("location") orelse return;
+    miss.background.result.location = try miss.input.arena.allocator().dupe(u8, location);
 }
 
 /// Remove all variants of the page, and keep the fetches in flight from storing it again.

@@ -10,6 +10,8 @@ const forwarding = @import("../http/proxying/forwarding.zig");
 const caching_reply = @import("../http/caching/reply.zig");
 const object_layout = @import("../arena/object_layout.zig");
 const head_writer = @import("../proxy/head_writer.zig");
+const content_type = @import("../http/caching/content_type.zig");
+const page_views = @import("../proxy/page_views.zig");
 const advice_sampling = @import("drivers/advice_sampling.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
@@ -154,10 +156,18 @@ pub fn conditionalHead(
     if (outcome == .MISS or outcome == .REVALIDATED) {
         try peer_client.keepPrivateHeaders(miss, scratch, stored.headers);
     }
+    if (stored.status == 200) markPageView(miss, stored.headers.first("content-type"));
     const command = try head(miss, scratch, outcome, reply.status, reply.headers, parameter);
     command.response.offset = reply.offset;
     command.response.length = reply.length orelse abi_types.length_unknown;
     return command;
+}
+
+/// Mark the client's access record as a page view if `media_type` is that of a page.
+pub fn markPageView(miss: *const Miss, media_type: ?[]const u8) void {
+    const exchange = miss.client() orelse return;
+    if (!content_type.isHtml(media_type orelse return)) return;
+    page_views.mark(&exchange.account.access, &miss.input.snapshot.request);
 }
 
 fn knownLength(length: u64) ?u64 {

@@ -135,7 +135,7 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     const loop = miss.loop();
     try miss.cache.setCollapseKey(&miss.input, scratch);
     // A page that was uncacheable a moment ago may have been published since.
-    if (miss.background.kind == .check) miss.cache.may_collapse = true;
+    if (miss.background.isCheck()) miss.cache.may_collapse = true;
     try slices.plan(&miss.slices, &miss.input, &miss.cache, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed)
         miss.collapsing.result.failed
@@ -211,8 +211,7 @@ fn serve(
     });
 }
 
-/// Whether the site's staleness budget has served the expired response, or is being queried about
-/// it.
+/// Whether Python has allowed the expired response, which is then served, or is being queried.
 fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const object = found.object.?;
     const verdict =
@@ -224,11 +223,12 @@ fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool
         try miss.sendQuery("serve-stale", payload, timeout_ms, onBudgetReply);
     }
     if (verdict != .serve) return verdict == .query;
-    background.revalidate(miss, found.object.?);
+    const reply = miss.staleness.reply.?;
+    if (reply != .outdated) background.revalidate(miss, found.object.?);
     if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);
     try client_response.sendCached(miss, scratch, found.object.?, .{
         .outcome = .STALE,
-        .reason = .stale_by_budget,
+        .reason = reply.reason(),
     });
     return true;
 }

@@ -254,7 +254,7 @@ pub const Miss = struct {
             .cache = &self.cache,
             .fetch = self.fetch,
             .is_from_peer = self.peer.source != null,
-            .is_check = self.background.kind == .check,
+            .is_check = self.background.isCheck(),
         });
         self.background.finish(&self.input, &self.cache, self.fetch);
         self.slices.reset();

@@ -200,6 +200,9 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     if (miss.cache.stale) |stale| {
         const meta = try cache_entry.readMetadata(scratch, stale);
         validators = try listValidators(&miss.input, scratch, stale, &meta);
+        // An origin may date a page by its text alone, so that a 304 would hide a changed menu.
+        const is_checked_page = miss.background.isCheck() and stale.traits.kind.is_page;
+        if (is_checked_page and !validators.has("if-none-match")) validators = .{};
         miss.cache.is_conditional = validators.lines.len > 0;
         headers = try request_headers.withStoredCoding(scratch, headers, &meta);
     }

@@ -13,7 +13,6 @@ const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
 const header_classes = @import("../http/proxying/header_classes.zig");
 const object_registration = @import("../slab/object_registration.zig");
-const purge = @import("../slab/purge/purge.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const response_rules = @import("../rules/origin/response_rules.zig");
 const upstream_fetch = @import("../upstream/fetch.zig");
@@ -21,6 +20,7 @@ const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const cache_fill = @import("storing/cache_fill.zig");
 const client_response = @import("client_response.zig");
+const empty_response = @import("storing/empty_response.zig");
 const failure = @import("failure.zig");
 const long_lived = @import("long_lived.zig");
 const image = @import("storing/image.zig");
@@ -90,9 +90,18 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     if (!miss.cache.is_used or miss.cache.forward == .method) {
         return invalidateAndPass(miss, fetch, scratch, &response);
     }
+    try background.recordLocation(miss, response.headers);
     if (!background.acceptsStatus(miss, head.status)) {
         return pass(miss, scratch, &response, .background_fetch_rejected, false);
     }
+    if (background.protectsContent(miss)) switch (empty_response.classify(fetch)) {
+        .not_empty => {},
+        .undecided => return awaitBody(miss, fetch),
+        .empty => {
+            background.recordEmpty(miss);
+            return pass(miss, scratch, &response, .background_fetch_rejected, false);
+        },
+    };
     if (head.status == 304 and miss.cache.is_conditional) {
         return applyNotModified(miss, fetch, scratch, &response, stored.?);
     }
@@ -278,11 +287,16 @@ fn startBuffering(miss: *Miss, fetch: *Fetch) bool {
     if (miss.slices.layout != null or miss.loop().shared.buffer_budget.isUnderPressure()) {
         return false;
     }
-    miss.enter(.buffering);
+    awaitBody(miss, fetch);
+    return true;
+}
+
+/// Run `storeOrPass` again when the body is complete or fills the buffer, or after a short time.
+fn awaitBody(miss: *Miss, fetch: *Fetch) void {
+    if (miss.stage != .buffering) miss.enter(.buffering);
     fetch.window = buffered_bytes_max + 1;
     fetch.setAlarm(buffer_timeout_ms);
     fetch.wake();
-    return true;
 }
 
 /// Forward a response that is not stored. With `is_hit_for_miss`, requests for its key stop
@@ -294,7 +308,7 @@ fn pass(
     reason: Reason,
     is_hit_for_miss: bool,
 ) Error!void {
-    if (miss.input.is_background) return background.reject(miss);
+    if (miss.input.is_background) return background.reject(miss, reason);
     if (try slicing.tryRefetch(miss, scratch, response, origin_request.send)) return;
     if (is_hit_for_miss) {
         miss.loop().shared.cache_locks.rememberUncacheable(miss.cache.key, miss.loop().now_ms);
@@ -349,6 +363,7 @@ fn store(
     if (fetch.phase == .failed) {
         // The response was cacheable, so the waiting requests collapse again.
         miss.releaseLock(.retry_lookup);
+        background.recordReason(miss, .incomplete);
         if (miss.input.is_background) return miss.finish();
         return pass(miss, scratch, response, .incomplete, false);
     }
@@ -408,11 +423,12 @@ fn applyNotModified(
     }
     // The origin has confirmed the validators for this request, but its headers describe another
     // response.
-    if (miss.input.is_background) return background.reject(miss);
+    const reason: Reason = if (is_for_one) .unkeyed_header else match.reason;
+    if (miss.input.is_background) return background.reject(miss, reason);
     const own = try response.withCookies(scratch);
     const head =
         try headOfRevalidated(miss, scratch, &own, stored, miss.cache.stale.?.born(), false);
-    sendRevalidated(miss, head, if (is_for_one) .unkeyed_header else match.reason);
+    sendRevalidated(miss, head, reason);
 }
 
 /// Update or delete the stored response after a HEAD (RFC 9111 section 4.3.5). If there is none and
@@ -458,8 +474,7 @@ fn update(
         .status = stale.status(),
         .headers = stored,
         .surrogate_control = meta.surrogate_control,
-        // The implicit tag must not count toward the limits of the origin's tags.
-        .tags = meta.tags[@intFromBool(meta.tags.len > 0 and purge.isPagesTag(meta.tags[0]))..],
+        .tags = meta.tags,
     };
     const updated = try evaluation.evaluateUpdate(
         scratch,
@@ -473,7 +488,9 @@ fn update(
     if (response.unstripped != null and !(is_storable and isReusable(input, &updated.entry))) {
         return update(miss, fetch, scratch, &try response.withCookies(scratch), stored, reason);
     }
-    if (!is_storable and miss.input.is_background) return background.reject(miss);
+    if (!is_storable and miss.input.is_background) {
+        return background.reject(miss, updated.storability.reason);
+    }
     // An update describes the stored response itself, whichever client it is sent to. With a new
     // name in Vary, the response moves to another key.
     const is_superseded = if (is_storable)

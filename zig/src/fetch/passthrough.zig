@@ -47,6 +47,9 @@ pub fn begin(
     const status = if (is_not_modified) 304 else origin_head.status;
     var headers = try response.forClient(scratch);
     if (is_not_modified) headers = try validation.notModifiedHeaders(scratch, headers);
+    // The origin's 304 has no Content-Type, but browsers and crawlers put HTML first in Accept.
+    const accepted = if (origin_head.status == 304) request.first("accept") else null;
+    client_response.markPageView(miss, response.headers.first("content-type") orelse accepted);
     const has_content = status != 204 and status != 304;
     const has_body = has_content and miss.input.snapshot.request.method != .head;
     const is_live = has_body and

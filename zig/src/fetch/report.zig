@@ -7,6 +7,7 @@
 const abi_types = @import("../shared/abi_types.zig");
 const message_budgets = @import("messages/message_budgets.zig");
 const control_plane = @import("messages/control_plane.zig");
+const hints = @import("learning/hints.zig");
 const tracing = @import("tracing.zig");
 const request_events = @import("../proxy/request_events.zig");
 const request_history = @import("../shared/request_history.zig");
@@ -131,6 +132,8 @@ fn flushEarlier(input: *const Input) void {
 /// Record that the origin has responded and `command` is about to be sent. `reason` says why the
 /// response is or is not stored.
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void {
+    const head = &miss.fetch.?.reading.head;
+    hints.notify(&miss.input, head.status, head.lines);
     if (miss.peer.source != null) return recordLocalResponse(miss, command, reason);
     endAttempt(miss);
     const traced_reason = if (command.object != null) miss.cache.reason else reason;
@@ -142,7 +145,6 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
     const weight = control_plane.sample(&miss.input, unreported, &message_budgets.fetches);
     if (weight == 0 and !isLogged(&miss.input)) return;
     const fetch = miss.fetch.?;
-    const head = &fetch.reading.head;
     const causes = miss.input.findCauses(reason, miss.cache.unshared_by);
     const code = traced_reason.code();
     logReason(&miss.input, code, .{ code, causes.text(), head.lines });

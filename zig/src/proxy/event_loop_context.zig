@@ -38,6 +38,8 @@ pub const Account = struct {
     timed_as: Timed = .nothing,
     /// The site's counter row, set when the response ends.
     row: u16 = 0,
+    /// Whether a miss was served from a peer's cache.
+    is_peer_hit: bool = false,
 };
 
 /// The latency histogram that a response counts in. Rejections, tunnels and aborts count in none.

@@ -36,6 +36,7 @@ const Hash = object_layout.Hash;
 const Writer = head_writer.Writer;
 const Site = @import("../rules/site_table.zig").Site;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
+const page_views = @import("page_views.zig");
 const prefetch_training_flags = @import("prefetch_training_flags.zig");
 const request_logging = @import("request_logging.zig");
 const peer_requests = @import("peer_requests.zig");
@@ -275,6 +276,7 @@ pub fn serveHit(
         .flags = prefetch_training_flags.flagsOf(exchange, request),
         .serial = serial,
     };
+    if (object.traits.kind.is_page) page_views.mark(&access, request);
     recordDecision(loop, &access, decision);
     request_logging.sampleHit(loop, exchange, request, &access);
     const has_x_cache = site.flags & SiteFlag.x_cache != 0 and !request.is_object_api;

@@ -5,6 +5,7 @@
 const abi_types = @import("../shared/abi_types.zig");
 const credentialed_request_check = @import("credentialed_request_check.zig");
 const object_layout = @import("../arena/object_layout.zig");
+const page_views = @import("page_views.zig");
 const prefetch_training_flags = @import("prefetch_training_flags.zig");
 const request_logging = @import("request_logging.zig");
 const head_writer = @import("head_writer.zig");
@@ -86,7 +87,7 @@ fn serve(
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
     const handle = loop.slab.handleOf(object);
-    const access = abi_types.Access{
+    var access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
         .object = handle,
@@ -95,6 +96,7 @@ fn serve(
         .flags = prefetch_training_flags.flagsOf(exchange, request),
         .serial = serial,
     };
+    if (object.traits.kind.is_page) page_views.mark(&access, request);
     request_logging.sampleHit(loop, exchange, request, &access);
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .hit };
     exchange.move(.respond);

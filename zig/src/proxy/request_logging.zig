@@ -75,6 +75,9 @@ fn record(loop: *LoopContext, account: *Account) void {
         access.flags & abi_types.AccessFlag.aborted == 0;
     if (has_response) abi_types.bump(&stats.status_class[access.status / 100], 1);
     loop.site_rows[account.row].count(access, has_response, account.timed_as != .nothing);
+    if (access.flags & abi_types.AccessFlag.page_view != 0) {
+        loop.site_rows[account.row].countPageView(access, account.is_peer_hit);
+    }
     if (loop.history) |history| {
         if (account.timed_as != .nothing) history.countDuration(account.row, access.duration_us);
     }

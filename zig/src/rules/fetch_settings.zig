@@ -42,11 +42,8 @@ pub const FetchSettings = struct {
     has_staleness_budget: bool,
     /// How long a request waits for the decision of the staleness budget.
     stale_reply_ms: u64,
-    /// Whether the site has background checks, for which Python is queried about write requests.
+    /// Whether background checks watch the site. Python then decides about expired objects too.
     has_checks: bool,
-    edit_paths: []const Pattern,
-    /// The implicit tag of the site's documents, or empty.
-    pages_tag: []const u8,
     /// 0 disables slicing.
     slice_bytes: u64,
     /// Whether ranges without a strong validator may become slices of one file.

@@ -136,6 +136,7 @@ pub const ResponseFlag = struct {
 pub const AccessFlag = struct {
     pub const head: u8 = c.NC_ACCESS_HEAD;
     pub const speculative: u8 = c.NC_ACCESS_SPECULATIVE;
+    pub const page_view: u8 = c.NC_ACCESS_PAGE_VIEW;
     pub const open: u8 = c.NC_ACCESS_OPEN;
     pub const cookie: u8 = c.NC_ACCESS_COOKIE;
     pub const bot: u8 = c.NC_ACCESS_BOT;

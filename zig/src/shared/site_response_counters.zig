@@ -10,6 +10,8 @@ const abi_types = @import("abi_types.zig");
 pub const row_count = 16384;
 pub const time_buckets = 7;
 
+const PageViews = extern struct { all: u64, without_wait: u64 };
+
 /// `nc_site_counts` in neurocache.h.
 pub const Row = extern struct {
     requests: u64,
@@ -19,6 +21,8 @@ pub const Row = extern struct {
     status_class: [4]u64,
     duration_sum_us: u64,
     duration: [time_buckets]u64,
+    people: PageViews,
+    crawlers: PageViews,
 
     pub fn count(
         self: *Row,
@@ -30,9 +34,7 @@ pub const Row = extern struct {
         const outcome = access.outcome;
         abi_types.bump(&self.requests, 1);
         abi_types.bump(&self.body_bytes, access.body_bytes);
-        const is_hit = outcome == Outcome.hit or
-            outcome == Outcome.stale or
-            outcome == Outcome.prefetched;
+        const is_hit = isHit(outcome);
         if (is_hit) abi_types.bump(&self.hits, 1);
         if (is_hit or outcome < Outcome.bypass) abi_types.bump(&self.lookups, 1);
         if (has_response and access.status >= 200) {
@@ -44,6 +46,15 @@ pub const Row = extern struct {
         abi_types.bump(&self.duration[@min((bits + 1) / 2, time_buckets - 1)], 1);
     }
 
+    /// Count a response that proxy/page_views.zig has marked, unless it is an error or a part.
+    pub fn countPageView(self: *Row, access: *const abi_types.Access, is_peer_hit: bool) void {
+        if (access.status != 200 and access.status != 304) return;
+        const is_crawler = access.flags & abi_types.AccessFlag.bot != 0;
+        const views = if (is_crawler) &self.crawlers else &self.people;
+        abi_types.bump(&views.all, 1);
+        if (isHit(access.outcome) or is_peer_hit) abi_types.bump(&views.without_wait, 1);
+    }
+
     /// Add a row that its thread may be updating concurrently.
     pub fn add(self: *Row, other: *const Row) void {
         const Words = [@sizeOf(Row) / 8]u64;
@@ -53,6 +64,11 @@ pub const Row = extern struct {
     }
 };
 
+fn isHit(outcome: u8) bool {
+    const Outcome = abi_types.Outcome;
+    return outcome == Outcome.hit or outcome == Outcome.stale or outcome == Outcome.prefetched;
+}
+
 /// Allocate zeroed rows. Free them with `std.c.free`.
 pub fn create() error{NoMemory}![]Row {
     const rows = std.c.calloc(row_count, @sizeOf(Row)) orelse return error.NoMemory;
@@ -60,5 +76,5 @@ pub fn create() error{NoMemory}![]Row {
 }
 
 comptime {
-    std.debug.assert(@sizeOf(Row) == 128);
+    std.debug.assert(@sizeOf(Row) == 160);
 }

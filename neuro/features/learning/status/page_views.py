@@ -20,11 +20,19 @@ class SitePageViews(TypedDict):
     site: str
     views: Annotated[
         int,
-        "Views of cacheable HTML pages, without bots and unused prefetches; sampled under load",
+        "Anonymous views of HTML pages, cacheable or not, without crawlers and unused prefetches",
         Counter("site_page_views"),
     ]
     without_wait: Annotated[
         int, "Page views that did not wait for the origin", Counter("site_page_views_without_wait")
+    ]
+    crawler_views: Annotated[
+        int, "Requests of crawlers and other bots for HTML pages", Counter("site_crawler_views")
+    ]
+    crawler_without_wait: Annotated[
+        int,
+        "Requests of crawlers for pages that did not wait for the origin",
+        Counter("site_crawler_views_without_wait"),
     ]
     outdated: Annotated[
         float | None,
@@ -60,6 +68,8 @@ def sum_by_site(rows: Iterable[SitePageViews]) -> list[SitePageViews]:
             continue
         total["views"] += row["views"]
         total["without_wait"] += row["without_wait"]
+        total["crawler_views"] += row["crawler_views"]
+        total["crawler_without_wait"] += row["crawler_without_wait"]
         if row["outdated"] is not None:
             total["outdated"] = round((total["outdated"] or 0) + row["outdated"], 2)
         if (checks := row["checks"]) is not None:

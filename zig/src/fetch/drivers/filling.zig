@@ -46,7 +46,7 @@ pub fn begin(
         .source = source,
         .head = head,
         .reason = reason,
-        .is_check = miss.background.kind == .check,
+        .is_check = miss.background.isCheck(),
         .unwritten = miss.body.complete orelse "",
     };
     miss.enter(.{ .filling = fill });

@@ -1,20 +1,24 @@
 //! Runs the stage `invalidating`: holds back the response to an unsafe request until the removal of
-//! what it has changed is durable. storing/invalidation.zig does the removal. Meanwhile, Python may
-//! invalidate more pages; see learning/write_requests.zig.
+//! what it has changed is durable. storing/invalidation.zig does the removal. Meanwhile, Python
+//! purges the paths in X-Cache-Invalidate (neuro/features/purge).
 
 const caching_invalidation = @import("../../http/caching/invalidation.zig");
+const classification = @import("../../http/classification.zig");
 const control_plane = @import("../messages/control_plane.zig");
 const invalidation = @import("../storing/invalidation.zig");
 const memory_account = @import("../../memory_account.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
 const peers_invalidations = @import("../peers/invalidations.zig");
 const phases = @import("../phases.zig");
-const write_requests = @import("../learning/write_requests.zig");
 const Error = @import("../state/error.zig").Error;
 const Headers = @import("../../http/headers.zig").Headers;
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Stage = @import("../stage.zig").Stage;
+
+/// Longer than a purge may take without a quorum.
+const purge_timeout_ms = 8000;
 
 /// Apply what the response invalidates. If that takes time, the miss `isWaiting`.
 pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
@@ -33,14 +37,23 @@ pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
     // This comes first, so that a peer fetch either states the write or is invalidated below.
     try peers_invalidations.record(input, fetch, scratch, found, current_etag);
     const remaining = try invalidation.apply(input, scratch, found, current_etag);
-    if (try write_requests.describe(input, scratch, status, response)) |query| {
-        try miss.sendQuery(query.topic, query.payload, write_requests.reply_timeout_ms, onReply);
-    }
+    try purgeAnnouncedPaths(miss, scratch, response);
     const flush = remaining orelse return;
     const task = try miss.loop().memory.allocator().create(Task);
     task.* = .{ .miss = miss, .flush = flush };
     miss.enter(.{ .invalidating = &task.wait });
     miss.loop().submit(&task.job);
+}
+
+fn purgeAnnouncedPaths(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
+    const input = &miss.input;
+    // The node that relays a request reports it.
+    if (input.isForPeer() or classification.isSafe(input.request.method)) return;
+    if (!classification.isNonError(miss.fetch.?.reading.head.status)) return;
+    const paths = try response.combined(scratch, "x-cache-invalidate") orelse return;
+    if (paths.len == 0) return;
+    if (!control_plane.admit(input, &message_budgets.announcedPaths(input.owner()))) return;
+    try miss.sendQuery("announced-paths", paths, purge_timeout_ms, onReply);
 }
 
 /// Whether the response is held back. It is handled again when the disk and Python have finished.

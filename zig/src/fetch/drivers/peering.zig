@@ -1,6 +1,7 @@
 //! Runs the stage `peering`: sends a miss to one peer after another, and then to the origin.
 //! peers/request.zig and peers/response.zig make the decisions.
 
+const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
 const upstream_fetch = @import("../../upstream/fetch.zig");
 const background = @import("../background.zig");
@@ -28,6 +29,9 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
+/// The age of a copy and the duration of a fetch are both in whole seconds.
+const rounding_error_s = 2;
+
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
 pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     if (!peers_request.mayUsePeers(&miss.input) or needsOrigin(miss)) {
@@ -49,11 +53,10 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
 /// Whether the copy of a peer cannot answer the request.
 fn needsOrigin(miss: *const Miss) bool {
     const input = &miss.input;
-    return switch (miss.background.kind) {
-        .check => peers_request.countNearNodes(input) == 0 or peers_request.isOwner(input),
-        .download => true,
-        else => input.has_passed_before,
-    };
+    if (miss.background.isCheck()) {
+        return peers_request.countNearNodes(input) == 0 or peers_request.isOwner(input);
+    }
+    return miss.background.kind == .download or input.has_passed_before;
 }
 
 /// Send the request of a slice transfer to a peer or to the origin.
@@ -147,7 +150,9 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
             const is_expected =
                 background.acceptsStatus(miss, status) or (status == 206 and miss.peer.has_range);
             if (plain.is_cacheable and is_expected) return tryNext(miss, scratch);
-            background.reject(miss);
+            const headers = try Headers.parse(scratch, fetch.reading.head.lines);
+            try background.recordLocation(miss, headers);
+            background.reject(miss, .background_fetch_rejected);
         },
         .plain => |plain| try usePlain(miss, scratch, plain),
         .copy => |*copy| try useCopy(miss, scratch, copy),
@@ -208,6 +213,7 @@ fn usePlain(miss: *Miss, scratch: *Scratch, plain: peers_response.Plain) Error!v
 
 fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!void {
     report.countClientResponse(miss);
+    if (miss.client()) |exchange| exchange.account.is_peer_hit = predatesRequest(miss, copy);
     miss.slices.forgetResponse();
     miss.slices.setLock(null);
     const may_store = miss.cache.store_rejection == null;
@@ -227,6 +233,12 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Err
     if (peers_request.isForRange(&miss.input) and !is_range_ignored) return tryNext(miss, scratch);
     miss.releaseLock(.retry_lookup);
     try pass(miss, scratch, try copy.headersWithAge(scratch, miss.loop().wall_s));
+}
+
+/// Whether the peer had the copy before it got the request, so that no origin was waited for.
+fn predatesRequest(miss: *const Miss, copy: *const peers_response.Copy) bool {
+    const elapsed_s = (miss.loop().now_us -| miss.fetch.?.started_us) / std.time.us_per_s;
+    return copy.entry.now_s -| copy.entry.born_s >= elapsed_s + rounding_error_s;
 }
 
 /// Send the client to the peer. No cache may store the redirect, because the object can move.
@@ -275,7 +287,6 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error
     const headers = try slices.ofCompleteFile(&miss.slices, scratch, copy.headers);
     var meta = copy.meta;
     miss.slices.describe(&meta);
-    try cache_entry.setPagesTag(&miss.input, scratch, &meta, status, headers);
     var objects = try cache_entry.place(&miss.input, scratch, &meta, headers);
     try cache_entry.describeHead(
         &miss.input,

@@ -6,19 +6,21 @@
 //! waits for the origin as usual. When a fetch ends, Python is notified whether the content had
 //! changed. If the bytes of a page differ, Python gets the old body and compares the content.
 //!
-//! Queries and routine notifications are rate limited. No response is served without a charge, and
-//! only a notification refunds it, so these limits cannot cause the budget to be exceeded.
+//! On a site with checks, the same query lets neuro/features/freshness serve a page without a
+//! charge; see `Reply`.
+//!
+//! Queries and routine notifications are rate limited. The budget serves no response without a
+//! charge, and only a notification refunds it, so these limits cannot cause it to be exceeded.
 //!
 //! RFC 9111 section 4.2.4 allows stale responses by configuration.
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
-const caching_types = @import("../../http/caching/types.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
-const purge = @import("../../slab/purge/purge.zig");
+const prefetch_training_flags = @import("../../proxy/prefetch_training_flags.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const control_plane = @import("../messages/control_plane.zig");
 const classification = @import("../../http/classification.zig");
@@ -27,16 +29,38 @@ const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Headers = @import("../../http/headers.zig").Headers;
 const Input = @import("../state/input.zig").Input;
 const Object = object_layout.Object;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// A larger page is compared only by its bytes. Mirrored in neuro/edge/parsing/page_regions.py.
 const compared_bytes_max = 1 << 20;
 const urgent_period_ms = 2000;
 
+/// The replies to `serve-stale` that allow the expired response. Any other one means no.
+pub const Reply = enum {
+    /// The budget has paid, and has many tokens left.
+    spare,
+    /// The budget has paid, and needs the refund soon.
+    scarce,
+    /// The site is watched, and the page has been checked.
+    checked,
+    /// The page is known to have changed. Other clients wait for the origin, and a check is queued.
+    outdated,
+
+    pub fn reason(self: Reply) Reason {
+        return switch (self) {
+            .spare, .scarce => .stale_by_budget,
+            .checked => .stale_checked,
+            .outdated => .stale_outdated,
+        };
+    }
+};
+
 pub const State = struct {
     /// The expired response that Python has been queried about.
     queried: ?struct { handle: u64, born_s: u32 } = null,
-    is_granted: bool = false,
+    /// Null if the client must wait.
+    reply: ?Reply = null,
     /// The number of fetches that this one represents, or 0 if it is not reported.
     weight: u32 = 0,
     /// Whether a client waits, although it could have been served stale.
@@ -86,13 +110,9 @@ pub fn coversResponse(
     rules_digest: []const u8,
 ) Scratch.Error!bool {
     if (stored.status != 200 or stored.flags & object_layout.flag_no_direct_hit != 0) return false;
+    if (stored.flags & object_layout.flag_soft_purged != 0) return false;
+    if (stored.expires_s <= stored.born_s) return false;
     const meta = try metadata.decode(scratch, stored.meta) orelse return false;
-    if (stored.flags & object_layout.flag_soft_purged != 0) {
-        // Python may find that an edit has not changed a page. Only pages with a TTL get this flag.
-        if (meta.tags.len == 0 or !purge.isPagesTag(meta.tags[0])) return false;
-    } else if (stored.expires_s <= stored.born_s) {
-        return false;
-    }
     if (!meta.may_serve_stale or !std.mem.eql(u8, meta.rules_digest, rules_digest)) return false;
     // These directives count even if a TTL rule has overridden them.
     var headers = try Headers.parse(scratch, stored.header_lines);
@@ -119,10 +139,15 @@ pub fn coversResponse(
     return true;
 }
 
-/// Whether a budget applies to a request: it has no session and is not a reload.
-fn coversRequest(scratch: *Scratch, request: caching_types.Request) Scratch.Error!bool {
-    return !request.isPersonal() and
-        (try cache_control.ofRequest(scratch, request.headers)).is_empty;
+/// Whether a budget applies to a request: it has no session and is not a reload. Some crawlers send
+/// `no-cache` with every request, which counts only if the site respects such directives.
+fn coversRequest(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
+    const request = input.request.message;
+    if (request.isPersonal()) return false;
+    if ((try cache_control.ofRequest(scratch, request.headers)).is_empty) return true;
+    const settings = input.snapshot.settings;
+    return settings.has_checks and !settings.policy.respects_request_directives and
+        prefetch_training_flags.classifyClient(&input.snapshot.request) == .bot;
 }
 
 fn coversObject(input: *const Input, scratch: *Scratch, object: *const Object) Scratch.Error!bool {
@@ -141,7 +166,7 @@ fn coversObject(input: *const Input, scratch: *Scratch, object: *const Object) S
 fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
     return !input.isAnonymous() and
         (input.from_peer.operation orelse .fetch) == .fetch and
-        try coversRequest(scratch, input.request.message);
+        try coversRequest(input, scratch);
 }
 
 // ---------------------------------------------------------------- serving stale
@@ -159,7 +184,7 @@ pub fn decide(
     const slab = input.loop().slab;
     if (!try isEligible(input, scratch, object)) return .revalidate;
     if (state.queried) |queried| {
-        if (state.is_granted and
+        if (state.reply != null and
             queried.handle == slab.handleOf(object) and
             queried.born_s == object.born())
         {
@@ -174,10 +199,10 @@ pub fn decide(
     return .query;
 }
 
-/// Record Python's reply: "spare" or "scarce" for the tokens that a grant has left, or nothing.
+/// Record Python's reply, which is the name of a `Reply` or empty.
 pub fn recordReply(state: *State, input: *const Input, reply: []const u8) void {
-    state.is_granted = reply.len > 0;
-    if (!std.mem.eql(u8, reply, "spare")) suspendBatching(input);
+    state.reply = std.meta.stringToEnum(Reply, reply);
+    if (state.reply == null or state.reply == .scarce) suspendBatching(input);
 }
 
 /// Report results at once for a while. The budget needs them to refund scarce tokens, or to confirm
@@ -187,9 +212,10 @@ fn suspendBatching(input: *const Input) void {
     input.context.learning_batch.flush(input.loop());
 }
 
-/// Whether the site has a budget that applies to this request and this expired response.
+/// Whether Python may allow this expired response for this request.
 pub fn isEligible(input: *const Input, scratch: *Scratch, object: *Object) Scratch.Error!bool {
-    return input.snapshot.settings.has_staleness_budget and
+    const settings = input.snapshot.settings;
+    return (settings.has_staleness_budget or settings.has_checks) and
         !input.loop().slab.needsRevalidation(object) and
         input.from_peer.round_began_s == 0 and
         try coversClient(input, scratch) and
@@ -292,16 +318,15 @@ fn sendReport(state: *const State, ending: Ending) void {
     const is_required =
         is_used and (isRequired(state, ending, finding, current) or ending.is_check);
     const is_page = current != null and current.?.traits.kind.is_page;
+    // Checks let a page be served long after its expiry, and compare the next version with it.
+    if (settings.has_checks and is_page) retain(ending.input, current.?);
     const limits = if (settings.has_checks and is_page)
         &message_budgets.page_results
     else
         &message_budgets.stale_results;
     if (is_used and !is_required and !control_plane.admit(ending.input, limits)) {
         // Python retains the objects that a budget covers. Retaining others only costs space.
-        const object = current orelse return;
-        const is_candidate = object.status() == 200 and object.expires() > object.born();
-        if (is_candidate and slab.arena.probe.isWritable()) object.setRetained(true);
-        return;
+        return retain(ending.input, current orelse return);
     }
     const previous = state.previous orelse Previous{};
     const numbers = [_]u64{
@@ -333,6 +358,12 @@ fn sendReport(state: *const State, ending: Ending) void {
     const texts = [_][]const u8{ previous.key, previous.content_type, headers, body orelse "" };
     const priority: control_plane.Priority = if (is_urgent) .immediate else .learning;
     control_plane.notifyPacked(ending.input, priority, "staleness", &numbers, &texts);
+}
+
+/// Keep the slab from evicting a response first once it has expired, if it had a TTL.
+fn retain(input: *const Input, object: *Object) void {
+    if (object.status() != 200 or object.expires() <= object.born()) return;
+    if (input.loop().slab.arena.probe.isWritable()) object.setRetained(true);
 }
 
 /// Return a copy of the replaced page's body, which leaves the slab when the miss ends.

@@ -27,7 +27,6 @@ pub const page_results = perNode("page results", 100, 2048);
 pub const comparisons = perNode("comparisons", 200, 512);
 /// Sites without a staleness budget only project its effect.
 pub const stale_projections = perNode("stale projections", 5, 128);
-pub const edits = fair("edits", 10, 256);
 
 /// The CPU budget of learning decides which queries get rules. These limits only bound the cost of
 /// empty replies. One site can use half of them.
@@ -38,12 +37,24 @@ pub fn speculationRules(site_id: u64) [3]Limit {
     return limits;
 }
 
-/// `class_id` covers a site and a class of its write requests, and `response_id` the form of the
-/// response. Forged requests get other responses than editors do, so they exhaust their own limit.
-pub fn writes(class_id: u64, response_id: u64) [3]Limit {
-    var limits = comptime fair("similar writes", 200, 400) ++ perNode("writes", 600, 1200);
-    for (&limits) |*limit| limit.id ^= class_id;
-    for (limits[0..2]) |*limit| limit.id ^= response_id;
+/// Each site has its own limit, so that a flood on one does not hide the hints of another.
+pub fn hints(site_id: u64) [2]Limit {
+    var limits = comptime perNode("hints", 500, 1000) ++ perNode("site hints", 4, 16);
+    limits[1].id ^= site_id;
+    return limits;
+}
+
+/// It takes 50 clients to use up the limit of a site.
+pub fn openedPages(site_id: u64) [3]Limit {
+    var limits = comptime perNode("opened pages", 500, 1000) ++
+        perNode("site opened pages", 50, 400) ++ perClient("site opened pages", 1, 20);
+    for (limits[1..]) |*limit| limit.id ^= site_id;
+    return limits;
+}
+
+pub fn announcedPaths(site_id: u64) [2]Limit {
+    var limits = comptime fair("announced paths", 200, 400);
+    for (&limits) |*limit| limit.id ^= site_id;
     return limits;
 }
 

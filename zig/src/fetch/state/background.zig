@@ -9,7 +9,9 @@ const CacheUse = @import("cache_use.zig").CacheUse;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("input.zig").Input;
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
+const Text = @import("../../proxy/head_writer.zig").Text;
 
 pub const Kind = enum {
     /// Revalidate a stale response that a client has been served.
@@ -24,6 +26,8 @@ pub const Kind = enum {
     peer_copy,
     /// Fetch or revalidate a page in any state, and remove it if it is no longer public.
     check,
+    /// A check whose response is stored even if it is empty; see storing/empty_response.zig.
+    confirming_check,
     /// Send the origin's response to Python, without using the cache.
     download,
 };
@@ -40,9 +44,18 @@ const Result = struct {
     handle: u64 = 0,
     /// Whether a check has found that the page is gone, has moved or cannot be shared.
     is_withdrawn: bool = false,
+    /// Whether the response was an empty 200, which has not replaced the stored one.
+    is_empty: bool = false,
+    /// The Location of a check's response.
+    location: []const u8 = "",
+    /// Why a check's response was not stored.
+    reason: ?Reason = null,
 };
 
-pub const EncodedResult = [8]u64;
+/// A longer Location is not reported.
+const location_bytes_max = 2048;
+/// Enough for the numbers of a `Result`, its reason code and its location.
+pub const encoded_result_bytes = 256 + location_bytes_max;
 
 pub const Background = struct {
     kind: Kind = .revalidation,
@@ -56,6 +69,10 @@ pub const Background = struct {
     /// Whether no client request has triggered the fetch.
     pub fn isPrefetch(self: *const Background) bool {
         return self.kind != .revalidation and self.kind != .fill;
+    }
+
+    pub fn isCheck(self: *const Background) bool {
+        return self.kind == .check or self.kind == .confirming_check;
     }
 
     /// Release the slot and send the result. Call while the miss has its fetch. Idempotent.
@@ -108,7 +125,7 @@ pub const Background = struct {
 };
 
 pub fn sendResult(loop: *LoopContext, result_event: *Blob, result: Result) void {
-    const numbers = EncodedResult{
+    const numbers = [_]u64{
         @backingInt(result.outcome),
         result.status,
         result.retry_after_s,
@@ -117,7 +134,12 @@ pub fn sendResult(loop: *LoopContext, result_event: *Blob, result: Result) void 
         result.body_bytes,
         result.handle,
         @intFromBool(result.is_withdrawn),
+        @intFromBool(result.is_empty),
     };
-    @memcpy(result_event.tail(@sizeOf(EncodedResult)), std.mem.asBytes(&numbers));
+    const location = if (result.location.len <= location_bytes_max) result.location else "";
+    var payload = Text{ .out = result_event.tail(encoded_result_bytes) };
+    for (numbers) |number| payload.putWide(number) catch unreachable;
+    payload.putText(location) catch unreachable;
+    payload.putText(if (result.reason) |reason| reason.code() else "") catch unreachable;
     request_events.sendToPython(loop, result_event);
 }

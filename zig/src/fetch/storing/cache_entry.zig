@@ -4,7 +4,6 @@
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
 const http_headers = @import("../../http/headers.zig");
-const content_type = @import("../../http/caching/content_type.zig");
 const entity_tag = @import("../../http/caching/entity_tag.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
 const metadata = @import("../../http/caching/metadata.zig");
@@ -16,7 +15,6 @@ const wildcard = @import("../../rules/wildcard.zig");
 const date_rebase = @import("../../http/proxying/date_rebase.zig");
 const variant = @import("../../proxy/variant.zig");
 const vary = @import("../../http/caching/vary.zig");
-const purge = @import("../../slab/purge/purge.zig");
 const purge_history = @import("../../slab/purge/purge_history.zig");
 const cache_groups = @import("cache_groups.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
@@ -76,7 +74,6 @@ pub fn create(
     base: Metadata,
 ) Error!Objects {
     var meta = withEntry(base, response, entry);
-    try setPagesTag(input, scratch, &meta, response.status, entry.headers);
     meta.rules_digest = input.snapshot.settings.rules_digest;
     meta.vary_names = entry.vary_names;
     var objects = try place(input, scratch, &meta, entry.headers);
@@ -182,7 +179,6 @@ pub fn update(
 ) Error!struct { Objects, bool } {
     const stale = cache.stale.?;
     var new = withEntry(old.*, response, entry);
-    try setPagesTag(input, scratch, &new, stale.status(), entry.headers);
     var objects =
         Objects{ .response = .{ .key = stale.key(), .owner = input.owner(), .body_length = 0 } };
     const is_moved = !http_headers.containsAll(old.vary_names, entry.vary_names);
@@ -219,26 +215,6 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
     meta.tags = entry.tags;
     meta.groups = entry.groups;
     return meta;
-}
-
-/// Give a document its site's implicit tag, and remove any such tag that came with the response.
-pub fn setPagesTag(
-    input: *const Input,
-    scratch: *Scratch,
-    meta: *Metadata,
-    status: u16,
-    headers: Headers,
-) Scratch.Error!void {
-    var tags: std.ArrayList([]const u8) = .empty;
-    const own = input.snapshot.settings.pages_tag;
-    // A sliced file is a download, whatever its type.
-    if (own.len > 0 and meta.slice_bytes == 0 and content_type.isDocument(status, headers)) {
-        try scratch.append(&tags, own);
-    }
-    for (meta.tags) |tag| {
-        if (!purge.isPagesTag(tag)) try scratch.append(&tags, tag);
-    }
-    meta.tags = tags.items;
 }
 
 /// Complete `objects.response`, except for its body length.

@@ -12,6 +12,7 @@
 const std = @import("std");
 const admission = @import("../../slab/admission.zig");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const content_type = @import("../../http/caching/content_type.zig");
 const fill = @import("../../slab/fill.zig");
 const miss_cost = @import("../../eviction/miss_cost.zig");
 const object_registration = @import("../../slab/object_registration.zig");
@@ -98,7 +99,7 @@ pub fn noPurgeOfStale(input: *const Input, cache: *const CacheUse) Precondition 
 
 fn isHtml(header_lines: []const u8) bool {
     const media_type = Lines.find(header_lines, "content-type") orelse return false;
-    return std.ascii.startsWithIgnoreCase(media_type.value, "text/html");
+    return content_type.isHtml(media_type.value);
 }
 
 pub const CacheFill = struct {

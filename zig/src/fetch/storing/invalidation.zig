@@ -11,7 +11,6 @@ const tags = @import("../../http/caching/tags.zig");
 const object_registration = @import("../../slab/object_registration.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const cache_entry = @import("cache_entry.zig");
-const message_budgets = @import("../messages/message_budgets.zig");
 const control_plane = @import("../messages/control_plane.zig");
 const cache_groups = @import("cache_groups.zig");
 const Input = @import("../state/input.zig").Input;
@@ -32,11 +31,6 @@ pub fn apply(
     if (keys.len + found.groups.len == 0) return null;
     var needs_flush = false;
     for (keys) |key| needs_flush = invalidateKey(loop.shared, loop.slab, key) or needs_flush;
-    // The staleness budget takes any edit as a sign that other pages have changed too.
-    const is_edit = needs_flush or input.snapshot.settings.has_staleness_budget;
-    if (is_edit and control_plane.admit(input, &message_budgets.edits)) {
-        control_plane.notify(input, "edit", try scratch.join("\n", keys));
-    }
     if (found.groups.len == 0) {
         if (!needs_flush or !loop.slab.arena.isFile()) return null;
         // All threads of the pool may be waiting for the thaw.

@@ -103,6 +103,10 @@ pub fn mayBePage(content_type: ?[]const u8) bool {
         http_headers.startsWithAny(media_type, &.{ "text/html", "application/xhtml+xml" });
 }
 
+pub fn isHtml(content_type: []const u8) bool {
+    return std.ascii.startsWithIgnoreCase(content_type, "text/html");
+}
+
 fn mediaTypeOf(content_type: ?[]const u8) []const u8 {
     return char_scan.trim(std.mem.sliceTo(content_type orelse "", ';'));
 }
@@ -121,20 +125,6 @@ pub fn isLiveStream(headers: http_headers.Headers) bool {
         char_scan.trim(headers.first("content-type") orelse ""),
         &.{ "text/event-stream", "multipart/x-mixed-replace" },
     );
-}
-
-/// Whether an edit of a site's content may change a response: it is a redirect, an error, or text
-/// other than a stylesheet or a script.
-pub fn isDocument(status: u16, headers: http_headers.Headers) bool {
-    if (status >= 300) return true;
-    const value = headers.first("content-type") orelse return false;
-    const media_type = char_scan.trim(std.mem.sliceTo(value, ';'));
-    if (http_headers.startsWithAny(media_type, &.{ "text/css", "text/javascript", "image/" })) {
-        return false;
-    }
-    return http_headers.startsWithAny(media_type, &.{"text/"}) or
-        std.ascii.endsWithIgnoreCase(media_type, "xml") or
-        std.ascii.endsWithIgnoreCase(media_type, "json");
 }
 
 /// Prefixes of the media types that are compressed already, or that say nothing about the content.

@@ -145,6 +145,8 @@ pub const Reason = enum {
     prefetched,
     soft_purged,
     stale_by_budget,
+    stale_checked,
+    stale_outdated,
 
     // A fetch does not store its response, or stores it in a special way.
     unkeyed_header,

@@ -26,9 +26,6 @@ const Object = object_layout.Object;
 
 /// Prefix of variant keys. No client request can produce such a key (see neuro.engine.cache.key).
 pub const variant_prefix = "vary:";
-/// Prefix of the implicit tag by which an edit invalidates a site's documents. It is an object's
-/// first tag. Mirrored in neuro/engine/cache/purge_rule.py.
-const pages_tag_prefix = "neurocache:pages:";
 /// Maximum objects pinned and then purged per acquisition of the lock.
 const batch_max = 64;
 /// Prefetch distance of the sweep, in slots.
@@ -165,10 +162,6 @@ pub fn tagsOf(object: *const Object) []const u8 {
     return meta[meta.len - 2 - length .. meta.len - 2];
 }
 
-pub fn isPagesTag(tag: []const u8) bool {
-    return std.mem.startsWith(u8, tag, pages_tag_prefix);
-}
-
 /// The slab's own copy of a rule set, with a link for the retire list.
 const RuleSet = struct {
     rules: Rules,
@@ -265,23 +258,11 @@ pub fn applySoftPurge(slab: *Slab, object: *Object) void {
     markStale(slab, object_registration.current(slab, object), &active.rules);
 }
 
-/// Expire a pinned object at `rules.wall_s`. It keeps its stale windows, except that an edit ends
-/// stale-while-revalidate. Requires the slab lock.
+/// Expire a pinned object at `rules.wall_s`. It keeps its stale windows. Requires the slab lock.
 fn markStale(slab: *Slab, object: *Object, rules: *const Rules) void {
     assert(slab.mutex.isHeld());
     if (!object.isIndexed() or object.neverExpires()) return;
-    const tag = std.mem.sliceTo(tagsOf(object), 0);
-    const is_page, const has_ttl = .{ isPagesTag(tag), object.expires() > object.born() };
-    const generation = object.generation.load(.monotonic);
-    if (is_page and rules.matchExact(rules.tags, tag, generation) != .none) {
-        object.stale_while_revalidate_word.store(0, .monotonic);
-        // The next response is compared with this one.
-        if (has_ttl and object.status() == 200) object.setRetained(true);
-    }
-    // The new expiry hides whether a page had a TTL, which the staleness budget requires.
-    if (has_ttl or !is_page) {
-        _ = object.code_word.fetchOr(object_layout.flag_soft_purged, .monotonic);
-    }
+    _ = object.code_word.fetchOr(object_layout.flag_soft_purged, .monotonic);
     object.setExpires(@min(object.expires(), rules.wall_s));
     checksum.update(slab, object);
 }

@@ -1,0 +1,139 @@
+"""The engine's notifications `hint` and `opened`, and its replies to expired pages."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.engine.abi_constants import PackedReader
+from neuro.engine.access_log_feed import RECORD
+from neuro.engine.cache.purge_rule import parse_selector
+from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
+from tests.support.edge import run_edge
+from tests.support.waiting import DEADLINE_S, wait_for
+
+if TYPE_CHECKING:
+    from neuro.engine.queries import Query
+    from tests.support.edge import Edge
+    from tests.support.scripted_origin import ScriptedOrigin
+
+SESSION, CREDENTIALS = b"Cookie: session=1", b"Authorization: Basic YTpi"
+PRIVATE = (PAGE[0], b"Cache-Control: private")
+EXPIRED = (*PAGE, b"Age: 700", b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
+
+
+def collect(edge: Edge, topic: str) -> list[Query]:
+    """Return the list to which a topic's messages are added. None of them gets a reply."""
+    messages: list[Query] = []
+    edge.service.queries.register(topic, messages.append)
+    return messages
+
+
+async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: ScriptedOrigin) -> None:
+    for status in (200, 302, 304, 403):
+        origin.gives(b"/%d" % status, b"", b"Location: /", status=b"%d X" % status)
+    async with run_edge(origin.url) as edge:
+        hints, opened = collect(edge, "hint"), collect(edge, "opened")
+        for method in (b"POST", b"GET"):
+            await edge.request(method, b"/302")
+            await edge.request(method, b"/403", SESSION)
+        await edge.request(b"HEAD", b"/302", SESSION)
+        await edge.get(b"/200", SESSION)
+        await edge.get(b"/304", SESSION)
+        await edge.request(b"POST", b"/200", SESSION, body=b"text")
+        await edge.request(b"DELETE", b"/302", CREDENTIALS)
+        await edge.get(b"/302", SESSION)
+        await wait_for(lambda: len(hints) >= 3)
+    assert sorted(each.request.method for each in hints) == [b"DELETE", b"GET", b"POST"]
+    assert {(each.request.authority, each.payload) for each in hints} == {(b"site.test", b"")}
+    assert not opened
+
+
+async def test_session_opens_pages_but_not_subresources(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/page", b"", *PRIVATE)
+    origin.gives(b"/data", b"", b"Content-Type: application/json")
+    origin.gives(b"/moved", b"", b"Location: /page", status=b"301 X")
+    origin.gives(b"/error", b"", *PRIVATE, status=b"500 X")
+    for path in (b"/gone", b"/gone.png"):
+        origin.gives(path, b"", *PRIVATE, status=b"404 X")
+    async with run_checked_edge(origin.url) as edge:
+        opened = collect(edge, "opened")
+        records = edge.service.access.subscribe()
+        await edge.get(b"/page")
+        await edge.request(b"POST", b"/page", SESSION)
+        await edge.get(b"/gone", SESSION, b"Sec-Fetch-Dest: image")
+        for path in (b"/data", b"/error", b"/gone.png", b"/gone", b"/moved"):
+            await edge.get(path, SESSION)
+        await edge.get(b"/page", CREDENTIALS, b"X-Requested-With: XMLHttpRequest")
+        await wait_for(lambda: len(opened) >= 3 and len(records) > 0)
+        _, _, client_hash, *_ = RECORD.unpack(records.poll(1))
+    keys = sorted(each.request.key for each in opened)
+    assert keys == [BASE + b"/gone", BASE + b"/moved", BASE + b"/page"]
+    assert {PackedReader(each.payload).read_integers(1) for each in opened} == {(client_hash,)}
+
+
+async def test_flood_of_one_client_is_limited_and_does_not_hide_an_editor(
+    origin: ScriptedOrigin,
+) -> None:
+    origin.gives(b"/a", b"", b"Location: /", status=b"302 X")
+    async with run_checked_edge(origin.url) as edge:
+        hints, opened = collect(edge, "hint"), collect(edge, "opened")
+        started_s = asyncio.get_running_loop().time()
+        for _ in range(40):
+            await edge.get(b"/a", SESSION)
+        elapsed_s = asyncio.get_running_loop().time() - started_s
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", edge.port, local_addr=("127.0.0.2", 0)
+        )
+        writer.write(b"GET /a?editor HTTP/1.1\r\nHost: site.test\r\n%b\r\n\r\n" % SESSION)
+        await asyncio.wait_for(reader.readline(), DEADLINE_S)
+        writer.close()
+        await wait_for(lambda: any(each.request.key.endswith(b"editor") for each in opened))
+    assert len(hints) <= 18 + 4 * elapsed_s
+    assert len(opened) <= 22 + elapsed_s
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        (b"User-Agent: Mozilla/5.0",),
+        (b"User-Agent: Googlebot", b"If-Modified-Since: Wed, 01 Jan 2014 00:00:00 GMT"),
+        (b"User-Agent: bingbot", b"Cache-Control: no-cache", b"Pragma: no-cache"),
+    ],
+)
+async def test_checked_page_is_served_and_revalidated(
+    origin: ScriptedOrigin, lines: tuple[bytes, ...]
+) -> None:
+    origin.gives(b"/a", b"old", *EXPIRED)
+    async with run_checked_edge(origin.url) as edge:
+        edge.service.queries.register("serve-stale", lambda query: query.reply(b"checked"))
+        await edge.compare(b"/a")
+        origin.gives(b"/a", b"new", *PAGE)
+        reply = await edge.get(b"/a", *lines)
+        assert reply.body == b"old" and b"detail=stale-checked" in reply.cache_status
+        await edge.next_fetched()
+        assert (await edge.get(b"/a")).body == b"new"
+
+
+async def test_outdated_page_is_served_without_a_revalidation(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", b"old", *EXPIRED)
+    async with run_checked_edge(origin.url) as edge:
+        edge.service.queries.register("serve-stale", lambda query: query.reply(b"outdated"))
+        await edge.compare(b"/a")
+        origin.gives(b"/a", b"new", *PAGE)
+        for _ in range(3):
+            reply = await edge.get(b"/a")
+            assert reply.body == b"old" and b"detail=stale-outdated" in reply.cache_status
+    assert origin.counts[b"/a"] == 1
+
+
+async def test_soft_purged_page_is_not_served_stale(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", b"old", *PAGE, b"Age: 100")
+    async with run_checked_edge(origin.url) as edge:
+        edge.service.queries.register("serve-stale", lambda query: query.reply(b"checked"))
+        await edge.get(b"/a")
+        await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
+        origin.gives(b"/a", b"new", *PAGE)
+        assert (await edge.get(b"/a")).body == b"new"

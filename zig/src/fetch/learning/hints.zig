@@ -1,0 +1,81 @@
+//! Notifies Python of the requests that suggest that a site has changed (neuro/features/freshness).
+//!
+//! Only requests with a session or credentials count. No response waits for a notification, and
+//! none removes anything, so a forged one costs only a few background requests. There are two
+//! topics:
+//!
+//! - `hint`, without a payload: the origin has accepted an unsafe request, or has redirected a GET.
+//!   All sites send it, because a headless CMS is another site than the one that it changes.
+//! - `opened`, with the client's hash: the origin has sent a page of a site with checks. The key of
+//!   the message is the one that an anonymous visitor has for that page.
+
+const std = @import("std");
+const classification = @import("../../http/classification.zig");
+const content_type = @import("../../http/caching/content_type.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const implicit_vary = @import("../../rules/implicit_vary.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
+const Address = @import("../../net/remote_address.zig").Address;
+const Input = @import("../state/input.zig").Input;
+const Lines = @import("../../http/response_parser.zig").Lines;
+const Request = @import("../../http/request_semantics.zig").Request;
+
+/// Send the notifications for the response of an origin or a peer.
+pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
+    // The node that relays a request reports it.
+    if (input.is_background or input.isForPeer() or !input.request.message.isPersonal()) return;
+    const request = &input.snapshot.request;
+    if (isHint(request, status) and
+        control_plane.admit(input, &message_budgets.hints(input.owner())))
+    {
+        control_plane.notify(input, "hint", "");
+    }
+    if (input.snapshot.settings.has_checks and isPage(request, status, header_lines) and
+        control_plane.admit(input, &message_budgets.openedPages(input.owner())))
+    {
+        notifyOpened(input);
+    }
+}
+
+/// Links can perform actions too: WordPress moves posts to the trash and switches themes with them.
+fn isHint(request: *const Request, status: u16) bool {
+    if (request.method == .get) return isRedirect(status);
+    return !classification.isSafe(request.head.method) and classification.isNonError(status);
+}
+
+fn isRedirect(status: u16) bool {
+    return status >= 300 and status < 400 and status != 304;
+}
+
+/// Whether the response is a page, or shows that a page has moved or has been withdrawn.
+fn isPage(request: *const Request, status: u16, header_lines: []const u8) bool {
+    if (request.method != .get or isForSubresource(request)) return false;
+    if (isRedirect(status) or status == 403 or status == 404 or status == 410) return true;
+    const media_type = Lines.find(header_lines, "content-type") orelse return false;
+    return classification.isSuccessful(status) and content_type.isHtml(media_type.value);
+}
+
+/// Browsers send Sec-Fetch-Dest only over HTTPS. Scripts that load pages have the value `empty`.
+fn isForSubresource(request: *const Request) bool {
+    if (content_type.expectedFor(std.mem.sliceTo(request.target, '?')) != null) return true;
+    if (!request.has(.sec_fetch_dest)) return false;
+    for ([_][]const u8{ "document", "iframe", "empty" }) |destination| {
+        if (request.hasDestination(destination)) return false;
+    }
+    return true;
+}
+
+fn notifyOpened(input: *const Input) void {
+    if (!control_plane.isResponsive(input)) return;
+    const slab = input.loop().slab;
+    const event = &input.event.event;
+    const client = Address{ .family = event.client_family, .bytes = event.client_address };
+    const payload = std.mem.toBytes(std.mem.nativeToLittle(u64, client.hash(slab)));
+    const message = control_plane.createMessage(input, "opened", 0, &.{&payload}) orelse return;
+    // Cookies select variants, so only this suffix can differ from the key of a normal visit.
+    const key = std.mem.trimEnd(u8, input.primaryKey(), implicit_vary.key_suffix);
+    const hash = slab.hashKey(key);
+    message.event.key_length = @intCast(key.len);
+    message.event.hash = .{ hash.lo, hash.hi };
+    control_plane.post(input, message);
+}
