@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
+from neuro.engine.cache.change_rates import PAGE, classify, read_content_type
 from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
-from neuro.features.learning.sessions.object_reader import is_html
 from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.key_parts import split_key
@@ -33,9 +33,8 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.access_log_feed import AccessFeed
-    from neuro.features.learning.stale.serve_stale import FetchedObject
-    from neuro.features.learning.status.checks import SiteChecks
-    from neuro.features.learning.status.page_views import SitePageViews
+    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.status import SiteChecks, SitePageViews
     from neuro.native import Engine, Slab
 
 SAMPLED_MAX: Final = 128
@@ -154,13 +153,13 @@ class PageViewCounter:
             return
         key_hash = self._slab.hash(fetched.key)[0]
         # The access record of a stale view may follow, when its handle is no longer valid.
-        if key_hash not in self._pages and not fetched.is_background:
+        if key_hash not in self._pages and not fetched.report.is_background:
             return
-        page, born_s = self._track_page(fetched.handle, key_hash)
+        page, born_s = self._track_page(fetched.report.handle, key_hash)
         if page is None:
             return
         is_changed = fetched.finding == Finding.CHANGED
-        interval = _Interval(fetched.previous_born_s, fetched.ended_s, is_changed)
+        interval = _Interval(fetched.report.born_s, fetched.ended_s, is_changed)
         page.record_fetch(interval, born_s if born_s > interval.start_s else interval.end_s)
 
     def describe(self, checks: Iterable[SiteChecks]) -> list[SitePageViews]:
@@ -203,7 +202,7 @@ class PageViewCounter:
         try:
             key = pinned.key
             born_s = pinned.born
-            is_page = is_html(pinned.headers)
+            is_page = classify(read_content_type(pinned.headers)) == PAGE
         finally:
             pinned.release()
         if not is_page:
