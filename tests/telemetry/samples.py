@@ -14,14 +14,13 @@ from prometheus_client.metrics_core import Metric
 from neuro.edge.parsing.parser import Parser
 from neuro.engine.cpu_budget import CpuBudget
 from neuro.features.dns.status import Dns
+from neuro.features.freshness.status import NodePageViews, SiteChecks, SitePageViews
 from neuro.features.images.status import ImageStats
 from neuro.features.learning.actions.prefetch_budget import Outcomes
 from neuro.features.learning.actions.prefetch_queue import PrefetchQueue
 from neuro.features.learning.ppo.agent import OnlineAgent
 from neuro.features.learning.stale.budget import Tally
 from neuro.features.learning.stale.change_history import DURATION
-from neuro.features.freshness.status import SiteChecks
-from neuro.features.freshness.status import NodePageViews, SitePageViews
 from neuro.features.learning.status.policy import Policy
 from neuro.features.learning.status.prediction import Hints, PatternStats, Prediction
 from neuro.features.objects.feature import UploadStats

@@ -38,8 +38,6 @@ def _describe_checks(checks: "SiteChecks") -> Iterator[str]:
     )
     delay = "" if delay_s is None else f"; pages were current {delay_s:,.1f} s after the last one"
     yield f"    edits: {checks['edits']:,}{delay}"
-    if not checks["edits"]:
-        yield "      if a save is not counted, add its path to the site's `checks.edit_paths`"
     yield f"    sitemap: {checks['sitemap']}. {checks['sitemap_detail']}".rstrip()
 
 

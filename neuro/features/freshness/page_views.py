@@ -11,7 +11,6 @@ any time between the two fetches. Each view counts with the probability that it 
 
 from __future__ import annotations
 
-import math
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from sys import byteorder
@@ -23,6 +22,7 @@ from neuro.engine.cache.change_rates import PAGE, classify, read_content_type
 from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
+from neuro.features.freshness.fetch_results import US_PER_S
 from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.key_parts import split_key
@@ -43,8 +43,8 @@ KEYS_MAX: Final = 8_192
 """Cache keys whose views await the next fetch (about 4 MB). The least recent one is dropped."""
 COPIES_MAX: Final = 3
 """Variants and versions of one page whose views are kept."""
+_CLOCK_ERROR_S: Final = 0.5
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
-_US_PER_S: Final = 1_000_000
 
 
 @dataclass(slots=True)
@@ -85,7 +85,7 @@ class _Page:
     def record_view(self, at_s: float, born_s: int, weight: int) -> None:
         """Record views without a wait. `born_s` is 0 if their copy has been replaced."""
         last = self.last
-        if last is not None and not born_s and int(at_s) <= math.ceil(last.end_s):
+        if last is not None and not born_s and at_s <= last.end_s + _CLOCK_ERROR_S:
             self.site.outdated += weight * last.estimate_outdated(at_s)
             return
         count, mean_s = self.views.get(born_s, (0, at_s))
@@ -144,7 +144,7 @@ class PageViewCounter:
         ended_us, key_hash, _, _, handle, duration_us, _, outcome, _, _ = record
         page, born_s = self._track_page(handle, int.from_bytes(key_hash[:8], byteorder))
         if page is not None and outcome in _HITS:
-            page.record_view((ended_us - duration_us) / _US_PER_S, born_s, weight)
+            page.record_view((ended_us - duration_us) / US_PER_S, born_s, weight)
         return page
 
     def record_fetch(self, fetched: FetchedObject) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.engine.settings import PredictionSettings
+from neuro.features.freshness.feature import FreshnessFeature
 from tests.support.edge import Edge, run_edge, site_rules
 from tests.support.waiting import DEADLINE_S
 
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.engine.background_fetches import FetchResult
-    from neuro.features.learning.stale.serve_stale import FetchedObject
+    from neuro.features.freshness.fetch_results import FetchedObject
 
 BASE = b"http://site.test"
 PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
@@ -30,10 +32,11 @@ class CheckedEdge(Edge):
 
     def __init__(self, edge: Edge) -> None:
         super().__init__(edge.service, edge.slab)
-        self.fetcher = edge.service.learning.make_fetcher(())
+        freshness = edge.service.features[FreshnessFeature]
+        self.fetcher = copy.copy(freshness.fetcher)
         self.fetcher.__class__ = _EnabledFetcher
         self._fetched: asyncio.Queue[FetchedObject] = asyncio.Queue()
-        edge.service.learning.stale_budget.fetch_listeners[:] = [self._fetched.put_nowait]
+        freshness.results.listeners[:] = [self._fetched.put_nowait]
 
     async def check(self, path: bytes, *, accepts_empty: bool = False) -> FetchResult:
         """Check a page, once no other fetch of it is in progress."""

@@ -44,9 +44,13 @@ async def test_check_is_sent_in_any_state_and_reports_its_finding(
             origin.gives(b"/a", body, *lines, status=status)
             result, fetched = await edge.check(b"/a"), await edge.next_fetched()
             assert result.outcome == outcome
-            assert fetched[:3] == (BASE + b"/a", result.handle, finding)
-            assert fetched.is_background
-            assert bool(fetched.previous_born_s) == (finding != Finding.UNKNOWN)
+            assert (fetched.key, fetched.report.handle, fetched.finding) == (
+                BASE + b"/a",
+                result.handle,
+                finding,
+            )
+            assert fetched.report.is_background
+            assert bool(fetched.report.born_s) == (finding != Finding.UNKNOWN)
     assert [each.get(b"if-none-match") for each in origin.requests] == [None, *[b'"1"'] * 3]
 
 
@@ -72,7 +76,7 @@ async def test_check_removes_all_variants_only_of_a_page_that_is_no_longer_publi
         origin.gives(b"/a", NEW, PAGE[0], line, status=b"%d X" % status)
         result = await edge.check(b"/a")
         assert (*result[:2], result.is_withdrawn) == (FetchOutcome.FAILED, status, is_withdrawn)
-        assert bool((await edge.next_fetched()).handle) != is_withdrawn
+        assert ((await edge.next_fetched()).finding == Finding.CHANGED) == is_withdrawn
         assert (await edge.get(b"/a")).body == (NEW if is_withdrawn else OLD)
 
 
@@ -80,8 +84,8 @@ async def test_check_removes_all_variants_only_of_a_page_that_is_no_longer_publi
     ("status", "line", "location", "reason"),
     [
         (200, PAGE[1], b"", ""),
-        (301, b"Location: ORIGIN/b", BASE + b"/b", "background-fetch-rejected"),
-        (302, b"Location: /" + b"b" * 3_000, b"", "background-fetch-rejected"),
+        (301, b"Location: ORIGIN/b", BASE + b"/b", "background_fetch_rejected"),
+        (302, b"Location: /" + b"b" * 3_000, b"", "background_fetch_rejected"),
         (200, b"Cache-Control: private", b"", "private"),
         (200, b"Set-Cookie: a=b\r\n" + PAGE[1], b"", "set-cookie"),
     ],

@@ -12,7 +12,7 @@ from neuro.engine.access_log_feed import RECORD
 from neuro.engine.cache.purge_rule import parse_selector
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 from tests.support.edge import run_edge
-from tests.support.waiting import DEADLINE_S, wait_for
+from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from neuro.engine.queries import Query
@@ -51,6 +51,20 @@ async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: Scrip
     assert not opened
 
 
+async def test_response_with_announced_paths_waits_for_the_reply(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/save", b"x" * 1_000_000, b"X-Cache-Invalidate: /*")
+    origin.gives(b"/other", b"")
+    async with run_checked_edge(origin.url) as edge:
+        hints, announcements = collect(edge, "hint"), collect(edge, "announced-paths")
+        saving = asyncio.create_task(edge.request(b"POST", b"/save", SESSION))
+        (query,) = await wait_for(lambda: announcements)
+        await edge.get(b"/other")
+        assert query.payload == b"/*" and not saving.done()
+        query.reply()
+        assert len((await saving).body) == 1_000_000
+        await wait_for(lambda: hints)
+
+
 async def test_session_opens_pages_but_not_subresources(origin: ScriptedOrigin) -> None:
     origin.gives(b"/page", b"", *PRIVATE)
     origin.gives(b"/data", b"", b"Content-Type: application/json")
@@ -67,7 +81,7 @@ async def test_session_opens_pages_but_not_subresources(origin: ScriptedOrigin) 
         for path in (b"/data", b"/error", b"/gone.png", b"/gone", b"/moved"):
             await edge.get(path, SESSION)
         await edge.get(b"/page", CREDENTIALS, b"X-Requested-With: XMLHttpRequest")
-        await wait_for(lambda: len(opened) >= 3 and len(records) > 0)
+        await wait_for(lambda: len(opened) >= 3 and records.count > 0)
         _, _, client_hash, *_ = RECORD.unpack(records.poll(1))
     keys = sorted(each.request.key for each in opened)
     assert keys == [BASE + b"/gone", BASE + b"/moved", BASE + b"/page"]
@@ -84,12 +98,10 @@ async def test_flood_of_one_client_is_limited_and_does_not_hide_an_editor(
         for _ in range(40):
             await edge.get(b"/a", SESSION)
         elapsed_s = asyncio.get_running_loop().time() - started_s
-        reader, writer = await asyncio.open_connection(
-            "127.0.0.1", edge.port, local_addr=("127.0.0.2", 0)
-        )
-        writer.write(b"GET /a?editor HTTP/1.1\r\nHost: site.test\r\n%b\r\n\r\n" % SESSION)
-        await asyncio.wait_for(reader.readline(), DEADLINE_S)
-        writer.close()
+        editor = await edge.connect(local_addr=("127.0.0.2", 0))
+        editor.send(b"GET", b"/a?editor", (SESSION,), b"")
+        await editor.read(b"GET")
+        editor.close()
         await wait_for(lambda: any(each.request.key.endswith(b"editor") for each in opened))
     assert len(hints) <= 18 + 4 * elapsed_s
     assert len(opened) <= 22 + elapsed_s

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.ctl.page_view_report import describe
+from neuro.features.freshness.feature import FreshnessFeature
 from neuro.features.freshness.page_views import COPIES_MAX, _Interval, _Page, _SiteCounts
 from neuro.features.freshness.status import sum_by_site
 from tests.support.edge import run_edge
@@ -23,7 +24,7 @@ HTML, FRESH = b"Content-Type: text/html", b"Cache-Control: max-age=9999"
 
 
 def count(edge: Edge) -> list[tuple[int, int, float | None]]:
-    rows = edge.service.learning.describe_page_views()
+    rows = edge.service.features[FreshnessFeature].describe_page_views()
     return [(row["views"], row["without_wait"], row["outdated"]) for row in rows]
 
 
@@ -55,7 +56,7 @@ async def test_uncacheable_pages_and_crawlers_count_but_sessions_do_not(
         await edge.get(b"/", b"User-Agent: Googlebot", b'If-None-Match: "1"')
         await edge.get(b"/", BROWSER)
         await wait_for(lambda: count(edge) == [(4, 1, None)])
-        (row,) = edge.service.learning.describe_page_views()
+        (row,) = edge.service.features[FreshnessFeature].describe_page_views()
         assert (row["crawler_views"], row["crawler_without_wait"]) == (2, 1)
 
 
@@ -100,7 +101,7 @@ def test_view_is_outdated_with_the_probability_that_it_follows_the_change(
 
 
 def test_status_adds_up_the_crawlers_of_all_nodes() -> None:
-    (site,) = sum_by_site([PAGE_VIEWS, PAGE_VIEWS])
+    (site,) = sum_by_site([PAGE_VIEWS, PAGE_VIEWS | {"checks": None}])
     assert (site["crawler_views"], site["crawler_without_wait"]) == (20, 16)
 
 
