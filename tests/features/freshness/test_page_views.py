@@ -77,7 +77,9 @@ async def test_stale_view_of_a_changed_page_is_outdated(origin: ScriptedOrigin) 
         await wait_for(lambda: count(edge) == [(1, 0, 0)])
         origin.gives(b"/", b"<p>new</p>", HTML, FRESH)
         assert (await edge.get(b"/", BROWSER)).body == b"<p>old</p>"
-        await wait_for(lambda: count(edge) == [(2, 1, pytest.approx(1, abs=0.5))])
+        await wait_for(lambda: count(edge)[0][2])
+        ((views, without_wait, outdated),) = count(edge)
+        assert (views, without_wait, round(outdated or 0)) == (2, 1, 1)
 
 
 @pytest.mark.parametrize("is_record_late", [False, True])
