@@ -189,7 +189,8 @@ class BackgroundFetcher:
         if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
             headers = self._keep_one_coding(request, headers)
         headers = add_user_agent(headers)
-        return self._fetches.start("check", request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
+        kind: Kind = "confirming_check" if accepts_empty else "check"
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
 
     def may_download(self, url: bytes) -> bool:
         """Whether the rules of a URL's site pass an anonymous request for it to the origin."""

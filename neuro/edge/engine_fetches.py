@@ -247,8 +247,6 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "has_staleness_budget": site.has_staleness_budget,
         "stale_reply_ms": STALE_REPLY_MS,
         "has_checks": site.has_checks,
-        "edit_paths": list(site.rules.config.checks.edit_paths),
-        "pages_tag": b"",
         "slice_bytes": policy.slice_bytes,
         "combines_without_validator": policy.combines_without_validator,
         "fills_max": settings.limits.fills_max,

@@ -76,12 +76,7 @@ class FreshnessFeature(Feature):
             rates=self.rates,
         )
         self._server = StaleServer(edge, self.watchers)
-        self._page_views = PageViewCounter(
-            slab,
-            edge.access,
-            edge.get_sites,
-            lambda: edge.peers is not None and not edge.peers.is_alone(),
-        )
+        self._page_views = PageViewCounter(slab, edge.access, edge.get_sites, edge.engine)
         edge.access.subscribe(pick=self._page_views.record_accesses)
         self.results = FetchResults(edge, self.comparer)
         self.results.listeners += [
@@ -141,7 +136,7 @@ class FreshnessFeature(Feature):
 
     def record_accesses(self, block: bytes) -> None:
         """Count page views that have no access record, such as those of prefetched pages."""
-        self._page_views.record_accesses(block)
+        self._page_views.record_prefetched_views(block)
         self.watchers.observer.record_accesses(block)
 
     def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
