@@ -84,8 +84,10 @@ class Observer:
             return
         title = fetched.site.rules.title
         if (copy := read_copy(self._slab, report.handle)) is not None:
-            self._report(title, describe_fetch(copy, fetched, self._node))
-        elif fetched.finding == Finding.CHANGED and classify(report.content_type) in (PAGE, DATA):
+            # Many applications validate by a post's own date, which a changed menu does not affect.
+            if not (fetched.finding == Finding.UNCHANGED and copy.is_validated_by_date):
+                self._report(title, describe_fetch(copy, fetched, self._node))
+        elif report.key and classify(report.content_type) in (PAGE, DATA):
             self._report(title, Fetched(fetched.key, Outcome.UNUSABLE))
 
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:

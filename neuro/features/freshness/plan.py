@@ -294,7 +294,7 @@ class SitePlan:
             self._waiting.remove(wait)
 
     def record_gone(self, key: bytes, now_s: float) -> None:
-        """Record that a client's revalidation has found a page gone. A check must confirm that."""
+        """Record that a client's revalidation has not brought a usable copy. A check shows why."""
         if (page := self.pages.by_key.get(key)) is not None:
             self._mark_outdated(page, now_s)
             self._queue(page, Reason.NAMED, now_s)

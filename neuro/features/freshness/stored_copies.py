@@ -32,6 +32,7 @@ class Copy(NamedTuple):
     ttl_s: int
     kind: int
     meta: EntryMeta
+    is_validated_by_date: bool
 
     @property
     def has_origin_ttl(self) -> bool:
@@ -95,7 +96,14 @@ def _describe(pinned: Object) -> Copy | None:
         meta = EntryMeta.from_bytes(pinned.meta)
     except EntryMalformed:
         return None
-    return Copy(primary_of(pinned.key), pinned.born, pinned.expires - pinned.born, kind, meta)
+    return Copy(
+        key=primary_of(pinned.key),
+        born_s=pinned.born,
+        ttl_s=pinned.expires - pinned.born,
+        kind=kind,
+        meta=meta,
+        is_validated_by_date=bool(pinned.last_modified) and not pinned.etag,
+    )
 
 
 def _list_variants(slab: Slab, primary: bytes) -> list[bytes]:

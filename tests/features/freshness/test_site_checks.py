@@ -325,7 +325,7 @@ def test_503_pauses_the_checks_with_an_alert_until_a_hint(tmp_path: Path, blog: 
     blog.responses = dict.fromkeys(map(str.encode, PATHS), busy)
     with run_nodes(tmp_path, blog) as [node]:
         wait_until(lambda: (read_checks(node) or {}).get("state") == "paused", "paused")
-        assert "responds with status 503" in str(node.get_private_json("/api/v1/alerts"))
+        assert "responds with status 503" in str(node.get_private_json("/api/v1/status")["alerts"])
         assert sum(blog.request_counts[path] for path in PATHS) == 1
         blog.responses = {}
         save(node)
