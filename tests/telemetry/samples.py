@@ -14,14 +14,13 @@ from prometheus_client.metrics_core import Metric
 from neuro.edge.parsing.parser import Parser
 from neuro.engine.cpu_budget import CpuBudget
 from neuro.features.dns.status import Dns
+from neuro.features.freshness.status import NodePageViews, SiteChecks, SitePageViews
 from neuro.features.images.status import ImageStats
 from neuro.features.learning.actions.prefetch_budget import Outcomes
 from neuro.features.learning.actions.prefetch_queue import PrefetchQueue
 from neuro.features.learning.ppo.agent import OnlineAgent
 from neuro.features.learning.stale.budget import Tally
 from neuro.features.learning.stale.change_history import DURATION
-from neuro.features.freshness.status import SiteChecks
-from neuro.features.freshness.status import NodePageViews, SitePageViews
 from neuro.features.learning.status.policy import Policy
 from neuro.features.learning.status.prediction import Hints, PatternStats, Prediction
 from neuro.features.objects.feature import UploadStats
@@ -74,6 +73,8 @@ PAGE_VIEWS: SitePageViews = {
     "site": "blog",
     "views": 100,
     "without_wait": 90,
+    "crawler_views": 10,
+    "crawler_without_wait": 8,
     "outdated": 0.5,
     "checks": CHECKS,
 }
@@ -255,7 +256,7 @@ def collect_all() -> list[Metric]:
         (CertificateFiles, {"certificates": [{"file": "/etc/neurocache/node-1.pem", **life}]}),
         (Https, https_state()),
         (CertificateLoads, {"parsed": 1}),
-        (SiteStats, SiteCounts({"": 0}, {}, bytes(128)).stats()),
+        (SiteStats, SiteCounts({"": 0}, {}, bytes(160)).stats()),
         (Dns, {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}),
         (SupervisorState, {"crashes": 0, "restart_error": None}),
         (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),

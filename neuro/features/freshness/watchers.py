@@ -230,7 +230,7 @@ class Watchers(Service):
 
     def on_purge_ended(self, purge: Purge) -> None:
         """Fetch the pages again that a purge has matched, unless any client can cause it."""
-        if purge.actor == INVALIDATION_ACTOR or not self.by_site:
+        if purge.actor == INVALIDATION_ACTOR or purge.is_replacement or not self.by_site:
             return
         for selector in purge.selectors:
             if selector.kind is SelectorKind.URL:

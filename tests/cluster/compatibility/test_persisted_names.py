@@ -59,9 +59,9 @@ CONSTANTS = {
     # Files in the data directory
     "edge.origins.health_store:FILE_NAME": "origin-health",
     "features.rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
+    "features.purge.outbox:DIRECTORY_NAME": "purge-outbox",
     "features.learning.train.service:FILE_NAME": "training.json",
     "features.learning.ppo.agent:FILE_NAME": "policy.json",
-    "features.freshness.page_comparer:FILE_NAME": "regions.bin",
     "features.learning.ppo.agent:FORMAT": "neurocache-policy-1",
     "telemetry.request_history_store:FILE_NAME": "requests.sqlite",
     "server.auth_token_loader:TOKEN_NAME": "token",

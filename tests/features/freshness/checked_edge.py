@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.engine.settings import PredictionSettings
+from neuro.features.freshness.sitemap import SitemapReader
 from tests.support.edge import Edge, run_edge, site_rules
 from tests.support.waiting import DEADLINE_S
 
@@ -18,7 +20,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.engine.background_fetches import FetchResult
-    from neuro.features.learning.stale.serve_stale import FetchedObject
+    from neuro.engine.http.headers import Headers
+    from neuro.features.freshness.fetch_results import FetchedObject
 
 BASE = b"http://site.test"
 PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
@@ -30,16 +33,18 @@ class CheckedEdge(Edge):
 
     def __init__(self, edge: Edge) -> None:
         super().__init__(edge.service, edge.slab)
-        self.fetcher = edge.service.learning.make_fetcher(())
+        freshness = edge.service.freshness
+        self.comparer = freshness.comparer
+        self.fetcher = copy.copy(freshness.fetcher)
         self.fetcher.__class__ = _EnabledFetcher
         self._fetched: asyncio.Queue[FetchedObject] = asyncio.Queue()
-        edge.service.learning.stale_budget.fetch_listeners[:] = [self._fetched.put_nowait]
+        freshness.results.listeners.append(self._fetched.put_nowait)
 
-    async def check(self, path: bytes) -> FetchResult:
+    async def check(self, path: bytes, *, accepts_empty: bool = False) -> FetchResult:
         """Check a page, once no other fetch of it is in progress."""
         async with asyncio.timeout(DEADLINE_S):
             while True:
-                started = self.fetcher.check(BASE + path)
+                started = self.fetcher.check(BASE + path, accepts_empty=accepts_empty)
                 assert started is not None
                 if (result := await started).outcome:
                     return result
@@ -50,6 +55,15 @@ class CheckedEdge(Edge):
     async def compare(self, path: bytes) -> FetchedObject:
         await self.check(path)
         return await self.next_fetched()
+
+    def make_sitemap_reader(self) -> SitemapReader:
+        async def download(url: bytes, headers: Headers) -> FetchResult | None:
+            started = self.fetcher.download(url, headers)
+            return None if started is None else await started
+
+        site = self.service.sites.find(b"site.test")
+        assert site is not None
+        return SitemapReader(site, BASE, self.service.freshness.parser, download)
 
     def has(self, path: bytes) -> bool:
         return self.slab.acquire(BASE + path, touch=False) is not None
