@@ -42,6 +42,8 @@ QUEUE_RECORDS_MAX: Final = 262_144
 """Maximum unread records per subscriber: 16 MiB."""
 
 RECORD: Final = struct.Struct("=Q16sQQQIHBBQ")  # nc_access of zig/include/neurocache.h
+RECORD_HASH_OFFSET: Final = 8
+RECORD_FLAGS_OFFSET: Final = 55
 _log = logging.getLogger("neuro.edge")
 
 

@@ -73,7 +73,7 @@ async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Mete
         connection.close()
     await poll_until(lambda: len(refresh_ahead) == COUNT)
     meter.watch(refresh_ahead, "examine_next")
-    edge.service.learning.stale_budget.clock = SimpleNamespace(
+    edge.service.prediction.scheduler._clock = edge.service.prediction._clock = SimpleNamespace(
         wall_ms=lambda: 1_000 * (time.time() + 3_600)
     )
     edge.service.access.wake()

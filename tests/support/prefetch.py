@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from neuro.engine.settings import PredictionSettings, PrefetchParameters
+from neuro.engine.settings import PredictionSettings
 
 AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 TTL_S = 1
-GENEROUS = PredictionSettings(PrefetchParameters(extra_requests=1.0, wasted_bytes=1.0))
+GENEROUS = PredictionSettings()
 
 
 async def request_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:

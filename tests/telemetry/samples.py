@@ -16,8 +16,7 @@ from neuro.engine.cpu_budget import CpuBudget
 from neuro.features.dns.status import Dns
 from neuro.features.freshness.status import NodePageViews, SiteChecks, SitePageViews
 from neuro.features.images.status import ImageStats
-from neuro.features.learning.actions.prefetch_budget import Outcomes
-from neuro.features.learning.actions.prefetch_queue import PrefetchQueue
+from neuro.features.learning.actions.admission import Outcomes
 from neuro.features.learning.ppo.agent import OnlineAgent
 from neuro.features.learning.stale.budget import Tally
 from neuro.features.learning.stale.change_history import DURATION
@@ -167,7 +166,7 @@ def prediction_stats() -> Any:
     return {
         "threshold": 3.87,
         "hits_lost": 1,
-        "budgets": {"extra_requests": 0.5, "origin_growth": 0.5, "wasted_bytes": 0.5},
+        "budget": 0.5,
         "refresh": Outcomes(fetched=7, confirmed=5, used=4, wasted=1).describe(),
         "next": {**Outcomes().describe(), "clicks": 20, "recall": 0.4, "rule_recall": 0.35},
         "cpu": {
@@ -178,7 +177,9 @@ def prediction_stats() -> Any:
             "sampled": 1.0,
         },
         "parsing": Parser(CpuBudget()).describe(),
-        "queue": {"rejected": dict(PrefetchQueue().rejected)},
+        "queue": {
+            "rejected": dict.fromkeys(("twice", "full", "client", "budget", "paused", "late"), 0)
+        },
         "hints": {name: number for number, name in enumerate(Hints.__annotations__)},
     }
 

@@ -9,9 +9,8 @@ from typing import Any
 
 import pytest
 
-from neuro.features.learning.actions.prefetch_queue import PrefetchQueue
+from neuro.engine.cache.change_rates import ChangeRates
 from neuro.features.learning.actions.request_history import RequestHistory
-from neuro.features.learning.stale.budget import StalenessState
 from neuro.util.record_table import WAYS, RecordTable
 
 
@@ -41,10 +40,10 @@ def test_full_table_keeps_what_was_written_recently() -> None:
 
 
 def test_full_histories_need_less_than_4_mib() -> None:
-    state = StalenessState()
-    tables: list[RecordTable[Any]] = [state.histories, state.tables.objects, state.tables.patterns]
+    rates = ChangeRates()
+    tables: list[RecordTable[Any]] = [rates._objects, rates._groups]
     size_bytes = 0
-    for table in (*tables, PrefetchQueue()._baselines_s):
+    for table in tables:
         record, key = table._make(), 0
         while key <= 1.25 * len(table):
             table[key], key = record, key + 1

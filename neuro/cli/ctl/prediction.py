@@ -52,11 +52,6 @@ _EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
     ("private_url", "had a URL that may contain a secret or matches `patterns.exclude`"),
     ("too_many", "were skipped to save CPU time"),
 )
-_BUDGETS: Final = (
-    ("extra_requests", "extra origin requests"),
-    ("origin_growth", "growth of origin traffic"),
-    ("wasted_bytes", "wasted bytes"),
-)
 
 app = App()
 
@@ -121,8 +116,7 @@ def describe(state: "Prediction") -> Iterator[str]:
         yield f"access patterns learned from {counts['learned']} of {total} requests"
         yield from (f"  {counts[name]} {text}" for name, text in _EXCLUSIONS if counts[name])
     yield "budgets"
-    for budget, text in _BUDGETS:
-        yield f"  {text}: {100 * max(0.0, state['budgets'][budget]):.0f}% left"
+    yield f"  origin time for prefetches: {100 * state['budget']:.0f}% left, for the lowest site"
     if cpu := state.get("cpu"):
         yield f"  CPU time: {cpu['cores']:g} cores, {_describe_load(cpu)}"
     threshold = state["threshold"]

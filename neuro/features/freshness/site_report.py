@@ -40,7 +40,7 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
         "state": _find_state(watcher),
         "pages": len(plan.pages.entries) + unlisted_count - redirect_count,
         "cached": sum(page.state == State.CACHED for page in pages),
-        "due": len(plan.queue) + plan.sweeps.remaining_count,
+        "due": sum(map(plan.queue.count, CHECKS)) + plan.sweeps.remaining_count,
         "skipped": skipped,
         "skipped_count": len(unusable) + (sitemap.skipped_count if sitemap else 0),
         "probed_at": None if probed_s == -inf else round(probed_s + offset_s, 1),

@@ -234,7 +234,7 @@ class SiteWatcher:
     async def _check(self, page: Page, reason: Reason) -> tuple[Outcome, float]:
         """Check a page, and return the outcome and the origin time."""
         parts, peers = self._parts, self._parts.edge.peers
-        async with parts.sender.take_turn(self.site):
+        async with parts.sender.take_turn(self.site, page.key):
             check = Check(
                 key=page.key,
                 variant=self._variant.value,
@@ -245,7 +245,7 @@ class SiteWatcher:
             owner = None if peers is None else peers.find_site_owner(page.key)
             fetched, exchange = await parts.relay.check(owner, check)
             if exchange.duration_s:
-                parts.sender.record_exchange(self.site, exchange)
+                parts.sender.record_exchange(self.site, exchange, page.key)
         if fetched.outcome == Outcome.FOUND:
             started_s = self._to_monotonic_s(fetched.born_s)
         self._record_result(fetched._replace(key=page.key), started_s, reason)

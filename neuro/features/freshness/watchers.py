@@ -202,6 +202,8 @@ class Watchers(Service):
         fetched, exchange = await self._checker.check(check)
         if exchange.duration_s:
             self.request_count += 1
+            if self._edge.sites.find_title(split_key(check.key).authority) not in self.by_site:
+                self._parts.sender.record_remote_check(check.key, exchange)
         return fetched, exchange
 
     def record_fetch(self, fetched: FetchedObject) -> None:

@@ -42,7 +42,6 @@ REQUESTS_MAX: Final = 1_000
 CHANGES_MAX: Final = 12
 _EXAMPLE_LENGTH_MAX: Final = 120
 _RECORD: Final = struct.Struct("=40xQ6xBB8x")  # Object, outcome and flags of nc_access.
-_FLAGS_OFFSET: Final = 55
 _IS_REPLAYED: Final = bytes(not flags & (SYNTHETIC_FLAG | ABORTED_FLAG) for flags in range(256))
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}
@@ -107,7 +106,7 @@ class RecentRequests:
         returns. It always returns empty bytes, because nothing needs to be queued.
         """
         step, size = _RECORD.size, REQUESTS_MAX * _RECORD.size
-        is_replayed = block[_FLAGS_OFFSET::step].translate(_IS_REPLAYED)
+        is_replayed = block[RECORD_FLAGS_OFFSET::step].translate(_IS_REPLAYED)
         if 0 in is_replayed:  # A flood that the rules reject must not displace the other requests.
             starts = list(compress(range(0, len(block), step), is_replayed))[-REQUESTS_MAX:]
             block = b"".join([block[start : start + step] for start in starts])

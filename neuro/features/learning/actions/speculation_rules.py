@@ -37,7 +37,12 @@ from urllib.parse import unquote_to_bytes
 
 from neuro import native
 from neuro.edge.background_fetcher import name_of
-from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.access_log_feed import (
+    RECORD,
+    RECORD_BYTES,
+    RECORD_FLAGS_OFFSET,
+    RECORD_HASH_OFFSET,
+)
 from neuro.features.learning.actions.cached_pages import BUSY_S, RESULTS_MAX, CachedPages
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX, KNOWN_VISITS
 from neuro.telemetry.access_records import OPEN_FLAG
@@ -101,8 +106,6 @@ MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
 
 _SPECULATIVE: Final = re.compile(b"\x02")  # The flags are exactly NC_ACCESS_SPECULATIVE.
-_HASH_OFFSET: Final = 8
-_FLAGS_OFFSET: Final = 55
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _QUERY: Final = struct.Struct("=QQ")
 """The hash of the client address, and the visitor's ID. Their upper 32 bits are the same."""
@@ -241,7 +244,7 @@ class SpeculationRules(Service):
 
     def record_prefetches(self, block: bytes) -> None:
         """Charge the speculative requests in a block of access records to their visitors."""
-        flags = block[_FLAGS_OFFSET::RECORD_BYTES]  # One byte per record.
+        flags = block[RECORD_FLAGS_OFFSET::RECORD_BYTES]  # One byte per record.
         for match in _SPECULATIVE.finditer(flags):
             start = match.start() * RECORD_BYTES
             record = block[start : start + RECORD_BYTES]
@@ -675,7 +678,7 @@ def _mark_newest(table: OrderedDict[_Key, _Item], key: _Key, count_max: int) -> 
 
 def _pop_record(records: bytearray, url_hash: bytes) -> bytearray | None:
     """Remove and return the access record of a URL."""
-    start = records.find(url_hash) - _HASH_OFFSET
+    start = records.find(url_hash) - RECORD_HASH_OFFSET
     if start < 0 or start % RECORD_BYTES != 0:
         return None
     record = records[start : start + RECORD_BYTES]

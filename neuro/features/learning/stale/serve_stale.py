@@ -13,6 +13,7 @@ from __future__ import annotations
 import sys
 from collections import OrderedDict
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
@@ -66,6 +67,16 @@ _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
 
 
+class _Use(Enum):
+    """Who may serve an expired object until a revalidation confirms it."""
+
+    ANY = auto()
+    WATCHER = auto()
+    """The budget has paid for it, and the revalidation has failed."""
+    NONE = auto()
+    """It is known to be outdated or gone, or a peer may have soft-purged it."""
+
+
 @dataclass(slots=True)
 class _PendingStale:
     """Stale responses served from one object whose revalidation result is not yet known."""
@@ -74,9 +85,13 @@ class _PendingStale:
     tally: Tally
     """Counters of the budget that was charged for them."""
     count: int = 0
-    is_withheld: bool = False
-    """Whether clients must wait until a revalidation confirms the object."""
+    use: _Use = _Use.ANY
     is_short_lived: bool = False
+
+    def record_failure(self) -> None:
+        """Stop charging for an object whose charges cannot be settled."""
+        if self.count and self.use is _Use.ANY:
+            self.use = _Use.WATCHER
 
 
 class Coverage(NamedTuple):
@@ -324,7 +339,7 @@ class SiteStaleness:
         if report.finding != Finding.UNKNOWN and report.is_covered:
             self._learn(budget, report)
         elif (pending := self._find_pending(report.key, report.born_s)) is not None:
-            pending.is_withheld = True
+            pending.record_failure()
         self._retain(budget, report)
 
     def _retain(self, budget: StalenessBudget, report: FetchReport) -> None:
@@ -352,7 +367,7 @@ class SiteStaleness:
         if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
             return None
         try:
-            if at_s < pinned.expires or not self._may_serve(pinned):
+            if at_s < pinned.expires or self._find_use(pinned) is not _Use.ANY:
                 return None
             cached = _read_cached_copy(pinned)
             coverage = Coverage(budget, pinned.born, self._is_short_lived(pinned))
@@ -363,14 +378,13 @@ class SiteStaleness:
     def applies_to(self, pinned: Object) -> bool:
         """Whether an active budget could serve an object once it has expired."""
         budget = self.find_budget(pinned.key)
-        return budget is not None and budget.is_active and self._may_serve(pinned)
+        return budget is not None and budget.is_active and self._find_use(pinned) is not _Use.NONE
 
-    def _may_serve(self, pinned: Object) -> bool:
-        if pinned.flags & SOFT_PURGED or pinned.needs_revalidation:
-            return False
+    def _find_use(self, pinned: Object) -> _Use:
+        if pinned.flags & SOFT_PURGED or pinned.needs_revalidation or not self._is_eligible(pinned):
+            return _Use.NONE
         pending = self._find_pending(pinned.key, pinned.born)
-        is_withheld = pending is not None and pending.is_withheld
-        return not is_withheld and self._is_eligible(pinned)
+        return _Use.ANY if pending is None else pending.use
 
     def _is_short_lived(self, pinned: Object) -> bool:
         """Use the lifetime that `Age` has left. Only its report has the time of a 304 response."""
@@ -408,7 +422,7 @@ class SiteStaleness:
     def _withhold(self, key: bytes, born_s: int, budget: StalenessBudget) -> None:
         """Let clients wait for an object until a revalidation confirms it."""
         pending = self._track(key, born_s, budget)
-        pending.is_withheld = True
+        pending.use = _Use.NONE
 
     def _learn(self, budget: StalenessBudget, report: FetchReport) -> None:
         """Settle the stale responses of the previous copy, now that the fetch has a finding."""
@@ -419,7 +433,7 @@ class SiteStaleness:
             del self._registry.pending_stale[hash(key)]
             if pending.tally is budget.tally:  # A new limit resets the tally.
                 served_stale = pending.count
-        if is_changed and budget.is_active and (pending is not None or not report.handle):
+        if is_changed and budget.is_active and (served_stale or not report.handle):
             self._withhold(key, born_s, budget)
         kind = classify(report.content_type)
         budget.learn(

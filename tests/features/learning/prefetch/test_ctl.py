@@ -5,17 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 from neuro.cli.ctl.prediction import describe
-from neuro.features.learning.actions.prefetch_budget import Outcomes
-from neuro.features.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
+from neuro.features.learning.actions.admission import Outcomes
 
 
 def state(**changes: Any) -> Any:
     return {
         "enabled": True,
         "threshold": 3.87,
-        "budgets": {"extra_requests": 0.5, "origin_growth": 1.0, "wasted_bytes": -0.1},
+        "budget": 0.5,
         "refresh": Outcomes().describe(),
-        "queue": PrefetchQueue().describe(0),
+        "queue": {"waiting": 0, "running": 0, "origins": []},
         **changes,
     }
 
@@ -28,15 +27,11 @@ def test_a_node_that_does_not_predict_says_how_to_begin() -> None:
 def test_unused_features_are_omitted() -> None:
     text = "\n".join(describe(state()))
     assert "refresh-ahead" not in text
-    assert "extra origin requests: 50% left" in text
-    assert "wasted bytes: 0% left" in text
+    assert "origin time for prefetches: 50% left" in text
 
 
 def test_fetches_accuracy_and_pauses_are_shown() -> None:
-    queue = PrefetchQueue()
-    queue.offer(PrefetchRequest(b"k", "http://origin", 1, 9), 0)
-    (begun,), _ = queue.pop_ready(0)
-    queue.end(begun, 0, status=503, retry_after_s=60)
+    origin = {"url": "http://origin", "window": 1, "paused_for_s": 50}
     accuracy = {"clicks": 9, "recall": 0.7, "rule_recall": 0.4, "model_share": 1.0}
     model = {"name": "pretrained", "error": "it is corrupt"}
     learned = Outcomes(fetched=3, used=2).describe() | accuracy | {"model": model}
@@ -47,7 +42,7 @@ def test_fetches_accuracy_and_pauses_are_shown() -> None:
                 next=learned,
                 from_model=Outcomes().describe(),
                 cpu={"cores": 0.4, "is_scarce": True, "sampled": 1.0},
-                queue=queue.describe(10),
+                queue={"waiting": 0, "running": 0, "origins": [origin]},
             )
         )
     )

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import PredictionSettings
+from neuro.features.freshness.budget import CAPACITY_S_MIN
 from neuro.features.learning.actions.owner_relay import ITEMS_MAX, PATH, decode_message
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import PATIENT, PeerCluster, run_cluster
@@ -88,14 +89,17 @@ async def test_peers_learn_from_each_other_and_count_a_client_once(origin: Scrip
         assert not predictor.objects.find(KEY + b"personal").is_shared
 
 
-async def test_crawler_refills_the_budget_but_leaves_no_copy(origin: ScriptedOrigin) -> None:
+async def test_crawler_refills_the_budget_of_the_owner_but_leaves_no_copy(
+    origin: ScriptedOrigin,
+) -> None:
     async with run_pair(origin) as cluster:
         for agent, is_stored in ((b"User-Agent: Googlebot", False), (AGENT, True)):
             page = find_target(cluster, b"/%d-%%d" % is_stored)
             origin.gives(page, b"page", HOUR)
             assert (b"stored" in (await cluster[2].edge.get(page, agent)).cache_status) == is_stored
-        buckets = [cluster[n].edge.service.prediction.scheduler.budget._requests for n in (1, 2)]
-        await wait_for(lambda: round(sum(each.income / each.share for each in buckets)) == 2)
+        budgets = [cluster[n].edge.service.freshness.sender.open_budget(KEY) for n in (1, 2)]
+        await wait_for(lambda: budgets[0].capacity_s > CAPACITY_S_MIN)
+        assert budgets[1].capacity_s == CAPACITY_S_MIN
 
 
 async def test_malformed_messages_are_rejected(origin: ScriptedOrigin) -> None:
@@ -106,14 +110,14 @@ async def test_malformed_messages_are_rejected(origin: ScriptedOrigin) -> None:
         [[[KEY, 0.5, -1, 0, "next", b""]], [], []],
         [[[b"no key", 0.5, 1, 0, "next", b""]], [], []],
         [[[KEY, 0.5, 1, 0, "next", b"A: b\nHost: c\r\n"]], [], []],
-        [[], [[KEY, 2**32, 1]], []],
-        [[], [[KEY, "1", 1]], []],
-        [[], [[KEY, 1, 1]] * (ITEMS_MAX + 1), []],
+        [[], [[KEY, 2**32]], []],
+        [[], [[KEY, "1"]], []],
+        [[], [[KEY, 1]] * (ITEMS_MAX + 1), []],
         [[], [], [[KEY, 1, 1, -1, True, True]]],
     ]
     async with run_pair(origin) as cluster:
         peers, statuses = cluster[2].edge.service.peers, []
-        for body in map(msgpack.packb, [*malformed, [[], [[KEY, 1, 1]], []]]):
+        for body in map(msgpack.packb, [*malformed, [[], [[KEY, 1]], []]]):
             with await peers.request(1, "control", PATH, (), b"POST", body=body) as response:
                 statuses.append(response.status)
         assert statuses == [400] * len(malformed) + [200]

@@ -15,8 +15,8 @@ from neuro.config.sections.prediction import PatternsConfig
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache.key import to_reference
-from neuro.engine.settings import PredictionSettings, PrefetchParameters
-from neuro.features.learning.actions import prefetch_budget
+from neuro.engine.settings import PredictionSettings
+from neuro.features.freshness import budget
 from tests.support.edge import poll_until
 from tests.support.explain import explain
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, request_many
@@ -26,12 +26,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 TRAPS = [b"/trap/%d" % number for number in range(200)]
-HORIZON = 32
-"""A small token bucket, so that thousands of requests behave like a million."""
+CAPACITY_S = 0.1
+"""A small budget, so that thousands of requests behave like a million."""
 VISITORS = 60
 REQUESTS = 40
-BUDGET = 0.1
-GROWTH = prefetch_budget.Budgets().origin_growth
 
 
 async def test_next_page_is_prefetched_before_it_is_requested(origin: Any, start_edge: Any) -> None:
@@ -225,28 +223,24 @@ def predict_traps(predictor: Any, traps: Iterator[bytes]) -> list[Any]:
 async def test_poisoned_predictor_stays_within_the_budget(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(prefetch_budget, "HORIZON", HORIZON)
+    monkeypatch.setattr(budget, "CAPACITY_S_MIN", CAPACITY_S)
     origin.gives(b"/gate", b"gate", b"Cache-Control: max-age=600")
     for trap in TRAPS:
         origin.gives(trap, b"trap", b"Cache-Control: max-age=1")
-    terms = PrefetchParameters(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
-    async with start_edge(origin.url, prediction=PredictionSettings(terms)) as edge:
+    async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
         predictor = edge.service.prediction.predictor
         predictor.predict_page_views = tuple
         predictor.pop_candidates = partial(predict_traps, predictor, itertools.cycle(TRAPS))
-        requested = own = 0
+        own = 0
         async with asyncio.timeout(120):
             while not own:
                 for visitor in range(VISITORS):
                     await request_many(edge, f"127.0.2.{visitor + 1}", [b"/gate"], REQUESTS)
                     await asyncio.sleep(0.1)
-                requested += VISITORS * REQUESTS
                 own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
         state = edge.service.prediction.describe()
     own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
-    missed = len(origin.requests) - own
-    burst = prefetch_budget.STARTING_TOKENS
-    assert 0 < own <= min(BUDGET * requested, GROWTH * missed) + burst
+    assert 0 < own <= CAPACITY_S / budget.COST_S_MIN + 5  # Hits add no income.
     assert state["next"]["used"] == 0
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Container
 
+from neuro.engine.cache.change_rates import PAGE, CachedCopy, ChangeRates
 from neuro.features.learning.ppo.learner import Learner, Mode
 from neuro.features.learning.stale.budget import StalenessBudget, StalenessState
-from neuro.features.learning.stale.change_history import DURATION, PAGE, CachedCopy
+from neuro.features.learning.stale.change_history import DURATION
 
 LIFETIME_S = 300
 PAGES = 100
@@ -16,7 +17,7 @@ class Site:
     """Simulated site. Each round requests every object once after it expired, plus 50 hits."""
 
     def __init__(self, one_in: int = 1_000, mode: Mode = "auto") -> None:
-        self.state = StalenessState(Learner(DURATION, mode=mode))
+        self.state = StalenessState(ChangeRates(), Learner(DURATION, mode=mode))
         self.budget = StalenessBudget(self.state)
         self.budget.set_limit(one_in)
         self.now_s = 1e6
@@ -43,5 +44,6 @@ class Site:
                 served_stale=is_stale,
                 waited=not is_stale,
             )
+            self.state.rates.record(held, self.now_s, is_changed=page in changed)
             self.born_s[page] = self.now_s
         return served_stale

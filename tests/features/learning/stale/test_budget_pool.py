@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from neuro.engine.cache.change_rates import ChangeRates
 from neuro.features.learning.stale.budget import CAPACITY_MIN, StalenessBudget, StalenessState
 from neuro.features.learning.stale.budget_pool import decode_balances
 
@@ -17,7 +18,7 @@ NODES = st.integers(0, 2)
 
 
 def make_budgets() -> list[StalenessBudget]:
-    node = StalenessState()
+    node = StalenessState(ChangeRates())
     for budget in (budgets := [StalenessBudget(node) for _ in range(3)]):
         budget.set_limit(ONE_IN)
         budget.deposit(-CAPACITY_MIN)  # The initial tokens are spent.

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.engine.cache import change_rates
+from neuro.engine.cache.change_rates import PAGE, CachedCopy, ChangeRates, url_pattern
 from neuro.features.learning.ppo.learner import Learner, Mode
-from neuro.features.learning.stale import change_history
-from neuro.features.learning.stale.budget import StalenessBudget, StalenessState
-from neuro.features.learning.stale.change_history import DURATION, PAGE, CachedCopy, url_pattern
+from neuro.features.learning.stale.change_history import DURATION
 from tests.features.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget
 from tests.features.learning.stale.simulated_site import PAGES, Site
 from tests.support.edge import MIB, Edge, run_edge
@@ -99,16 +99,14 @@ async def test_full_cache_retains_what_the_budget_may_serve(origin: ScriptedOrig
 
 
 def test_invented_urls_do_not_grow_the_tables(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("PATTERNS_MAX", "OBJECTS_MAX"):
-        monkeypatch.setattr(change_history, name, 100)
-    random, state = Random(0), StalenessState()
-    budget = StalenessBudget(state)
+    monkeypatch.setattr(change_rates, "RECORDS_MAX", 100)
+    random, rates = Random(0), ChangeRates()
     for key in range(1_000):
         pattern = url_pattern(b"/" + bytes(random.choices(b"abcdefgh/", k=random.randrange(500))))
-        assert len(pattern) <= 40
+        assert len(pattern) <= change_rates.PATTERN_BYTES_MAX
         cached = CachedCopy(key, PAGE, key, key + 1, pattern)
-        budget.learn(cached, key + 2, is_changed=False, waited=1)
-    assert len(state.tables.patterns) == len(state.tables.objects) == 100
+        rates.record(cached, key + 2, is_changed=False)
+    assert len(rates._groups) == len(rates._objects) == 100
 
 
 @pytest.mark.parametrize("seed", range(3))

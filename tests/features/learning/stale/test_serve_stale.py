@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import time
 from typing import TYPE_CHECKING, Any
 from unittest import mock
@@ -15,7 +14,6 @@ from neuro.cli.ctl.policy_report import describe
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine import cpu_budget
-from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.engine.fetch_report import FetchReport
 from neuro.engine.http.dates import format_date
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
@@ -35,19 +33,6 @@ if TYPE_CHECKING:
 ONE_IN = 10
 REVALIDATIONS = 40
 """Unchanged revalidations after which the risk of one stale response fits any budget here."""
-
-
-@pytest.fixture(autouse=True)
-def _report_revalidations_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Treat each TTL as too short for batched reports, because a `Page` is expired on arrival.
-
-    Its `Age` makes the TTL seem long. The next stale hit would then overtake the report that settles
-    the previous one, but only if the test takes longer than the engine suspends the batches.
-
-    This is a known bug: `may_batch` should use the remaining lifetime instead of the age. Remove this
-    fixture together with its fix.
-    """
-    monkeypatch.setattr("neuro.features.learning.stale.serve_stale._SHORT_TTL_S", math.inf)
 
 
 class Page:
@@ -279,21 +264,26 @@ def test_a_rule_without_paths_is_rejected() -> None:
     assert [key for key, _ in errors] == ["path"]
 
 
-@pytest.mark.parametrize("how", ["post", "purge"])
-async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
-    origin: ScriptedOrigin, how: str
+async def test_object_that_arrives_expired_is_settled_before_its_next_stale_hit(
+    origin: ScriptedOrigin,
 ) -> None:
-    Page(origin, b"/image", media_type=b"image/png")
-    origin.gives(b"/comment", b"thanks")
     async with trusting(origin) as edge:
-        await edge.get(b"/image")
-        if how == "post":
-            await edge.request(b"POST", b"/comment", body=b"hello")
-        else:
-            selector = Selector(SelectorKind.URL, b"http://site.test/edited")
-            edge.service.learning.stale_budget.record_purge(Purge(0, 0, False, "", (selector,)))
-        assert await is_served_stale(edge, b"/image")
-        assert [await is_served_stale(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
+        query = mock.Mock(payload=b"0http://site.test/steady")
+        query.request.key = query.payload[1:]
+        await fill_budget(edge, origin, 40 * ONE_IN)
+        edge.service.learning.stale_budget.decide(query)
+        query.reply.assert_called_once_with(b"scarce")
+
+
+async def test_watcher_may_not_serve_a_copy_that_is_gone(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/gone")
+    async with trusting(origin) as edge:
+        budget = edge.service.learning.stale_budget
+        await is_served_stale(edge, b"/gone")
+        assert budget.allows_stale(b"http://site.test/gone")
+        page.status = b"404 Not Found"
+        await is_served_stale(edge, b"/gone")
+        await wait_for(lambda: not budget.allows_stale(b"http://site.test/gone"))
 
 
 @pytest.mark.slow

@@ -122,14 +122,14 @@ async def test_reloaded_policy_applies_at_its_commit(tmp_path: Path) -> None:
     async with make_node(tmp_path) as node:
         assert node.feature.pipeline is not None
         scheduler = node.feature.pipeline.scheduler
-        threshold = scheduler.budget.threshold
+        threshold = scheduler.admission.compute_threshold(1)
         commit = await node.feature.prepare(changed)
         assert node.feature.describe_policy()["learning"]["is_on"]
         commit()
         policy = node.feature.describe_policy()
         assert (policy["learning"]["is_on"], policy["origin_cost"]) == (False, "high")
         assert node.list_tasks()["eviction"] == "standby"
-        assert scheduler.budget.threshold > threshold
+        assert scheduler.admission.compute_threshold(1) > threshold
 
 
 async def test_graph_starts_at_the_requested_page_or_else_the_front_page(tmp_path: Path) -> None:

@@ -8,23 +8,17 @@ import { RatioBar, Table } from "../table.tsx";
 import { Tiles } from "../tiles.tsx";
 
 const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from origins", latency: "minimize client waiting time" };
-const BUDGET_LABELS: [string, string][] = [
-  ["extra_requests", "Extra origin requests"], ["origin_growth", "Growth of origin traffic"], ["wasted_bytes", "Wasted bytes"],
-];
 /** Request count buckets, as in neuro/features/learning/actions/expiry.py. */
 const CURRENT_BUCKETS = ["0", "1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
 const PREVIOUS_BUCKETS = ["0", "1", "2", "3–4", "5–7", "8–11", "12+"];
 
-export function PredictionDetails({ prediction: { refresh, budgets = {}, threshold = 0 } }: { prediction: Prediction }) {
+export function PredictionDetails({ prediction: { refresh, budget = 0, threshold = 0 } }: { prediction: Prediction }) {
   return (
     <>
       <Table
-        caption="Prefetch budgets" columns={["Budget", "Remaining"]} empty=""
-        rows={BUDGET_LABELS.filter(([name]) => name in budgets).map(([name, text]) => {
-          const left = Math.max(0, budgets[name]!);
-          return { key: name, cells: [text, <RatioBar ratio={left} text={percent(left)} />] };
-        })}
-        footer={`Admission threshold: ${threshold.toPrecision(2)}. It rises as the budgets run out. At 0.05 almost every candidate is prefetched, at 10 almost none.`}
+        caption="Prefetch budget" columns={["Budget", "Remaining"]} empty=""
+        rows={[{ key: "time", cells: ["Origin time, for the site with the least left", <RatioBar ratio={budget} text={percent(budget)} />] }]}
+        footer={`Admission threshold: ${threshold.toPrecision(2)}. It rises as the budget runs out. At 0.05 almost every candidate is prefetched, at 10 almost none.`}
       />
       {refresh && <ReuseProbabilities rows={refresh.probabilities} />}
     </>

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import random
 
-from neuro.features.learning.actions.prefetch_budget import Budgets, PrefetchBudget
+from neuro.features.freshness.budget import OriginBudget
+from neuro.features.learning.actions.admission import Admission
 from neuro.features.learning.actions.expiry import DueRefresh, ExpiryPolicy
 from neuro.features.learning.actions.request_history import ObjectState
 
 TTL_S = 60.0
+LATENCY_S = 0.2
 
 
 class Site:
     """Simplified model of a node: a cache with TTLs, and its clients."""
 
-    def __init__(self, budgets: Budgets | None = None, *, grace_s: float = 0) -> None:
-        self.price = PrefetchBudget(budgets)
+    def __init__(self, *, is_refreshing: bool = True, grace_s: float = 0) -> None:
+        self.budget = OriginBudget(0, 0)
+        self.price = Admission(lambda _: self.budget)
+        self.price.mean_bytes.add(100)
+        self.price.disabled = () if is_refreshing else ("refresh",)
         self.lifetimes = ExpiryPolicy(self, self.price)
         self.stored: dict[int, ObjectState] = {}
         self.handles: dict[bytes, int] = {}
@@ -50,6 +55,8 @@ class Site:
         life = self.stored.get(handle)
         is_hit = life is not None and life.expires_s > self.now_s
         if not is_hit:
+            self.budget.refill(self.now_s)
+            self.budget.record_client_time(LATENCY_S)
             self.stored.pop(handle, None)
             handle = self.handles[key] = len(self.handles) + 1_000_000 + self.misses
             self.stored[handle] = ObjectState(key, self.now_s + TTL_S, 100, TTL_S, self.grace_s)
@@ -57,7 +64,6 @@ class Site:
         self.misses += not is_hit
         self.counts[handle] = self.counts.get(handle, 0) + 1
         self.requested_s[handle] = self.now_s
-        self.price.record_requests(1, 100, not is_hit, self.now_s)
         if handle not in self.seen:
             self.seen.add(handle)
             self.lifetimes.track(handle, self.now_s)
@@ -76,6 +82,7 @@ class Site:
 
     def renew(self, due: DueRefresh) -> None:
         self.own += 1
+        due.record.payment.record_duration(LATENCY_S)
         life = self.stored[due.handle]
         self.stored[due.handle] = life._replace(expires_s=self.now_s + TTL_S)
         self.lifetimes.record_refreshed(due, self.now_s)

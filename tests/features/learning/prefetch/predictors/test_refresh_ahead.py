@@ -7,16 +7,16 @@ import random
 
 import pytest
 
-from neuro.features.learning.actions.prefetch_budget import Budgets, Outcomes
+from neuro.features.freshness.budget import CAPACITY_S_MIN, CLIENT_SHARE
+from neuro.features.learning.actions.admission import SAMPLES_MAX, Outcomes
 from neuro.features.learning.actions.expiry import (
-    OBJECTS_MAX,
-    SEEN_MAX,
+    ExpiryPolicy,
     RefreshTable,
     TrackedObject,
     cell_of,
 )
 from neuro.features.learning.actions.request_history import ObjectState
-from tests.features.learning.prefetch.predictors.simulated_site import TTL_S, Site
+from tests.features.learning.prefetch.predictors.simulated_site import LATENCY_S, TTL_S, Site
 
 
 def test_popular_object_never_misses_again() -> None:
@@ -28,8 +28,7 @@ def test_popular_object_never_misses_again() -> None:
 
 
 def test_object_requested_once_expires() -> None:
-    site = Site(Budgets(extra_requests=1, origin_growth=1, wasted_bytes=1))
-    site.price.record_requests(100_000, 10_000_000, 100_000, 0)  # nothing is too expensive now
+    site = Site()
     site.now_s = 1.0
     site.request(b"once")
     site.request(b"twice")
@@ -48,20 +47,19 @@ def test_abandoned_object_is_refreshed_at_most_once() -> None:
 
 
 def test_steady_object_stays_fresh_through_a_lifetime_without_requests() -> None:
-    site = Site(Budgets(extra_requests=1, origin_growth=1, wasted_bytes=1))
+    site = Site()
     site.run(200 * TTL_S, {b"front page": 1 / TTL_S})  # 37% of the lifetimes have no request.
     assert site.misses < 0.1 * site.hits
 
 
 def test_rare_objects_cost_no_more_than_the_budget() -> None:
     rates = {b"%d" % index: 0.02 for index in range(60)}
-    plain, ahead = Site(Budgets(extra_requests=0)), Site()
+    plain, ahead = Site(is_refreshing=False), Site()
     plain.run(3_000, rates)
     ahead.run(3_000, rates)
     assert plain.own == 0
-    requests = ahead.hits + ahead.misses
     extra = ahead.misses + ahead.own - plain.misses
-    assert extra <= 0.12 * requests + 60
+    assert extra <= CLIENT_SHARE * plain.misses + CAPACITY_S_MIN / LATENCY_S
     assert ahead.hits > plain.hits
 
 
@@ -85,10 +83,11 @@ def test_fixed_expiry_causes_only_one_wasted_refresh() -> None:
 
 def test_objects_are_bounded_and_the_popular_stay() -> None:
     site = Site()
-    for index in range(OBJECTS_MAX + 50):
+    site.lifetimes = ExpiryPolicy(site, site.price, objects_max=100)
+    for index in range(300):
         site.request(b"popular")
         site.request(b"%d" % index)
-    assert len(site.lifetimes) <= OBJECTS_MAX
+    assert len(site.lifetimes) <= 100
     assert b"popular" in site.lifetimes._tracked
 
 
@@ -103,7 +102,7 @@ def test_node_under_load_refreshes_only_objects_with_enough_hits(
 
 
 def test_request_rate_is_known_at_expiry() -> None:
-    site = Site(Budgets(extra_requests=0))
+    site = Site(is_refreshing=False)
     site.request(b"a")
     published: list[object] = []
     site.lifetimes._on_hit_count = lambda *count: published.append(count)
@@ -143,18 +142,17 @@ def test_probability_is_the_observed_rate() -> None:
 
 def test_the_table_follows_a_site_that_changes() -> None:
     table, place = RefreshTable(), cell_of(5, 5)
-    for _ in range(2 * SEEN_MAX):
+    for _ in range(2 * SAMPLES_MAX):
         table.record_outcome(place, was_requested=True)
-    for _ in range(2 * SEEN_MAX):
+    for _ in range(2 * SAMPLES_MAX):
         table.record_outcome(place, was_requested=False)
     assert table.probability(place) < 0.3
 
 
 def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
     site, outcomes = Site(), Outcomes()
-    site.price.record_requests(1_000, 1_000, 1_000, 0)
     site.stored[7] = ObjectState(b"segment", site.now_s + 7 * 86_400, 1, 7 * 86_400)
-    copy = site.price.try_charge(0.9, 1, 0, "prefetch")
+    copy = site.price.try_charge(b"segment", 0.9)
     assert copy is not None
     assert site.lifetimes.adopt(7, copy, outcomes, site.now_s)
     assert not site.lifetimes.pop_due(site.now_s + 6)

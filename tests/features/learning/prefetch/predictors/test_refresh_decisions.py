@@ -9,7 +9,8 @@ import pytest
 
 from bench.simulation.prediction_annotated_trace import Request, TraceObject
 from bench.simulation.simulated_cache import SimulatedCache
-from neuro.features.learning.actions.prefetch_budget import STARTING_TOKENS
+from bench.simulation.simulated_origin import BASELINE_LATENCY_S
+from neuro.features.freshness.budget import CAPACITY_S_MIN, CLIENT_SHARE
 
 if TYPE_CHECKING:
     from neuro.features.learning.ppo.learner import Mode
@@ -68,4 +69,5 @@ def test_network_decides_from_the_start_but_cannot_exceed_the_budget() -> None:
     network.set_weights([*network.get_weights()[:-1], 100], 0)  # The bias makes it always act.
     poll(cache, 3, 9, is_periodic=False)
     requests = cache.counters.requests
-    assert 1.08 * requests < cache.counters.fetches <= 1.1 * requests + STARTING_TOKENS
+    fetches_max = (1 + CLIENT_SHARE) * requests + CAPACITY_S_MIN / BASELINE_LATENCY_S
+    assert 1.2 * requests < cache.counters.fetches <= fetches_max
