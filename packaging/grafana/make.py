@@ -104,9 +104,12 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
             sites(rate("site_checks_origin_seconds_total", by="site")),
         ),
         Panel(
-            "From edit to current pages",
-            "s",
-            sites(f"max by (site) ({gauge('site_edit_delay_seconds')})"),
+            "Known pages that are cached",
+            "percentunit",
+            sites(
+                f"sum by (site) ({gauge('site_checks_cached_pages')})"
+                f" / sum by (site) ({gauge('site_checks_pages')})"
+            ),
         ),
     ),
     "Requests": (

@@ -7,38 +7,79 @@ if TYPE_CHECKING:
     from neuro.features.freshness.status import PageViewReport, SiteChecks
 
 _SHOWN_MAX: Final = 20
+_DETAILS_MAX: Final = 3
+_EVIDENCE: Final = {
+    "page": "a page's content",
+    "assets": "the front page's scripts or stylesheets",
+    "sitemap": "the sitemap",
+}
 
 
-def describe(report: "PageViewReport") -> Iterator[str]:
-    """Format the most viewed sites as lines of text."""
-    yield "people's page views, on all nodes" + ("" if report["sites"] else ": none so far")
+def describe(report: "PageViewReport", now_s: float) -> Iterator[str]:
+    """Format the most viewed sites as lines of text. `now_s` is the Unix time."""
+    yield "anonymous page views, on all nodes" + ("" if report["sites"] else ": none so far")
     for row in report["sites"][:_SHOWN_MAX]:
         views, outdated = row["views"], row["outdated"]
-        share = f", {row['without_wait'] / views:.1%} without a wait" if views else ""
-        yield f"  site {row['site']}: {_count(views, 'view')}{share}"
+        yield f"  site {row['site']}: {_describe_views(views, row['without_wait'])}"
+        if crawler_views := row["crawler_views"]:
+            yield f"    crawlers: {_describe_views(crawler_views, row['crawler_without_wait'])}"
         if outdated is None:
             yield "    outdated: not measured without background checks or a staleness budget"
         elif views:
             yield f"    outdated, estimated: {outdated:,.1f} ({outdated / views:.2%})"
-        if row["checks"] is not None:
-            yield from _describe_checks(row["checks"])
+        if (checks := row["checks"]) is not None:
+            yield from _describe_checks(checks, now_s)
+            yield from _describe_changes(checks, now_s)
+            yield from _describe_skipped(checks)
     if len(report["sites"]) > _SHOWN_MAX:
         yield "  `-o json` lists more sites"
     for gap in report["gaps"]:
         yield f"  node {gap['node']} is missing: {gap['error']}"
 
 
-def _describe_checks(checks: "SiteChecks") -> Iterator[str]:
-    state, delay_s = checks["state"].replace("_", " "), checks["edit_delay_s"]
-    pages = _count(checks["pages"], "page")
-    yield f"    background checks: {state}, {pages}, {checks['due']:,} due"
+def _describe_views(views: int, without_wait: int) -> str:
+    share = f", {without_wait / views:.1%} without a wait" if views else ""
+    return _count(views, "view") + share
+
+
+def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
+    state = checks["state"].replace("_", " ")
+    cached = f"{checks['cached']:,} of {_count(checks['pages'], 'page')} cached"
+    yield f"    background checks: {state}, {cached}, {checks['due']:,} due"
+    if (probed_at := checks["probed_at"]) is None:
+        yield "    last probe: none has succeeded"
+    else:
+        nodes = " and ".join(f"node {node}" for node in checks["watchers"])
+        interval = f"every {checks['probe_interval_s']:,.0f} s"
+        yield f"    last probe: {_describe_age(now_s - probed_at)}, by {nodes}, {interval}"
     yield (
         f"    origin time: {checks['origin_s']:,.1f} s in {_count(checks['checks'], 'request')}, "
         f"{max(0, checks['budget_s']):,.0f} s left"
     )
-    delay = "" if delay_s is None else f"; pages were current {delay_s:,.1f} s after the last one"
-    yield f"    edits: {checks['edits']:,}{delay}"
     yield f"    sitemap: {checks['sitemap']}. {checks['sitemap_detail']}".rstrip()
+
+
+def _describe_changes(checks: "SiteChecks", now_s: float) -> Iterator[str]:
+    yield f"    changes found: {checks['change_count']:,}"
+    for change in checks["changes"][:_DETAILS_MAX]:
+        age, pages = _describe_age(now_s - change["found_at"]), _count(change["pages"], "page")
+        url = f": {change['url']}" if change["url"] else ""
+        yield f"      {age}: {pages}, shown by {_EVIDENCE[change['evidence']]}{url}"
+
+
+def _describe_skipped(checks: "SiteChecks") -> Iterator[str]:
+    if not (count := checks["skipped_count"]):
+        return
+    more = "; `-o json` lists up to 20" if count > _DETAILS_MAX else ""
+    yield f"    listed pages that are not cached: {count:,}{more}"
+    for page in checks["skipped"][:_DETAILS_MAX]:
+        yield f"      {page['url']}: {page['reason']}"
+
+
+def _describe_age(age_s: float) -> str:
+    if age_s < 2 * 60:
+        return f"{max(0, age_s):.0f} s ago"
+    return f"{age_s / 60:.0f} min ago" if age_s < 2 * 3_600 else f"{age_s / 3_600:,.0f} h ago"
 
 
 def _count(number: int, noun: str) -> str:

@@ -1,5 +1,6 @@
 """`neurocache ctl predict`: prefetch statistics, and the predicted successors of a URL."""
 
+import time
 from collections.abc import Iterator
 from math import ceil
 from typing import TYPE_CHECKING, Annotated, Final, Literal
@@ -71,7 +72,7 @@ def show_status(*, node: Node, output: Output) -> None:
     prediction, policy = node.get(admin_endpoints.PREDICTION), node.get(admin_endpoints.POLICY)
     try:
         views = node.get(admin_endpoints.PAGE_VIEWS)
-        lines = [*page_view_report.describe(views)]
+        lines = [*page_view_report.describe(views, time.time())]
     except AdminRejected as error:  # The other parts need no token.
         views, lines = None, [f"page views are not available: {error.message}"]
     if output in ("json", "jsonl"):

@@ -82,6 +82,7 @@ class SitePlan:
         self.probes = Probes(queue.budget)
         self.sweeps = Sweeps(pages, queue.budget)
         self.changes: deque[Change] = deque(maxlen=CHANGES_MAX)
+        self.change_count = 0
         self.expired_keys: list[bytes] = []
         """The pages whose TTL must end now, on all nodes. The caller empties this list."""
         self.full_until_s = -inf
@@ -242,6 +243,7 @@ class SitePlan:
         """Return the change that is being followed up, or else add one."""
         if not self.changes or now_s - self.changes[-1].updated_s > GAP_S_MIN:
             self.changes.append(Change(now_s, evidence, key))
+            self.change_count += 1
         self.changes[-1].updated_s = now_s
         return self.changes[-1]
 

@@ -45,6 +45,7 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
         "skipped_count": len(unusable) + (sitemap.skipped_count if sitemap else 0),
         "probed_at": None if probed_s == -inf else round(probed_s + offset_s, 1),
         "probe_interval_s": round(plan.probes.interval_s, 1),
+        "change_count": plan.change_count,
         "changes": [
             {
                 "found_at": round(change.found_s + offset_s, 1),

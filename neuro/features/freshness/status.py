@@ -70,6 +70,9 @@ class SiteChecks(TypedDict):
         Gauge("site_checks_probed_timestamp_seconds"),
     ]
     probe_interval_s: Annotated[float, "Time between probes, unless the node has very many sites"]
+    change_count: Annotated[
+        int, "Changes of the site that its watcher has found", Counter("site_changes")
+    ]
     changes: Annotated[list[SiteChange], "The last 10 changes, newest first"]
     checks: Annotated[
         int, "Background requests that the watcher has paid for", Counter("site_checks")
@@ -161,7 +164,8 @@ def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
     total["sitemap_detail"] = worse["sitemap_detail"]
     total["state"] = second["state"] if first["state"] == "running" else first["state"]
     total["probed_at"] = min(first["probed_at"] or 0, second["probed_at"] or 0) or None
-    total["changes"] = max(first["changes"], second["changes"], key=len)
+    total["changes"] = max(both, key=lambda each: each["change_count"])["changes"]
+    total["change_count"] = max(first["change_count"], second["change_count"])
     total["watchers"] = first["watchers"] + second["watchers"]
     for count in ("due", "checks"):
         total[count] = first[count] + second[count]

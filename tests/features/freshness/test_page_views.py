@@ -9,7 +9,7 @@ import pytest
 from neuro.cli.ctl.page_view_report import describe
 from neuro.features.freshness.feature import FreshnessFeature
 from neuro.features.freshness.page_views import COPIES_MAX, _Interval, _Page, _SiteCounts
-from neuro.features.freshness.status import sum_by_site
+from neuro.features.freshness.status import PageViewReport, sum_by_site
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import run_cluster
 from tests.support.waiting import wait_for
@@ -107,20 +107,26 @@ def test_status_adds_up_the_crawlers_of_all_nodes() -> None:
     assert (site["crawler_views"], site["crawler_without_wait"]) == (20, 16)
 
 
-def test_status_adds_up_the_nodes_and_shows_the_slowest() -> None:
-    checks = CHECKS | {"state": "paused", "edit_delay_s": 9, "sitemap": "pending"}
+def test_status_adds_up_the_nodes_and_shows_the_worst_region() -> None:
+    checks = CHECKS | {"state": "paused", "watchers": [4], "cached": 7, "probed_at": 1e9 - 20}
     sites = sum_by_site([PAGE_VIEWS, PAGE_VIEWS | {"without_wait": 100, "checks": checks}])
-    assert [*describe({"sites": sites, "gaps": [{"node": 3, "error": "unreachable"}]})][1:] == [
+    report: PageViewReport = {"sites": sites, "gaps": [{"node": 3, "error": "unreachable"}]}
+    assert [*describe(report, now_s=1e9 + 5)][1:] == [
         "  site blog: 200 views, 95.0% without a wait",
+        "    crawlers: 20 views, 80.0% without a wait",
         "    outdated, estimated: 1.0 (0.50%)",
-        "    background checks: paused, 20 pages, 2 due",
+        "    background checks: paused, 7 of 10 pages cached, 2 due",
+        "    last probe: 25 s ago, by node 1 and node 4, every 10 s",
         "    origin time: 8.0 s in 40 requests, 120 s left",
-        "    edits: 2; pages were current 9.0 s after the last one",
         "    sitemap: found. It lists 20 pages.",
+        "    changes found: 2",
+        "      95 s ago: 3 pages, shown by the sitemap: http://blog.test/a/",
+        "    listed pages that are not cached: 1",
+        "      http://blog.test/cart/: it has status 403",
         "  node 3 is missing: unreachable",
     ]
 
 
 def test_status_uses_the_singular_for_one_view() -> None:
-    lines = describe({"sites": [PAGE_VIEWS | {"views": 1, "without_wait": 1}], "gaps": []})
-    assert "  site blog: 1 view, 100.0% without a wait" in lines
+    sites = [PAGE_VIEWS | {"views": 1, "without_wait": 1}]
+    assert "  site blog: 1 view, 100.0% without a wait" in describe({"sites": sites, "gaps": []}, 0)

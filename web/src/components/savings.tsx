@@ -26,7 +26,7 @@ export function SavingsTiles({ data, node }: { data: Analytics; node: number }) 
           ["Without learning", formatTime(withoutLearningS), "estimated, for the same visits"],
           ...makeViewTiles(sites),
           checks.length > 0
-            ? ["Background checks", count(sumOf(checks, (each) => each.checks)), `${plural(sumOf(checks, (each) => each.edits), "edit")} detected since the start`]
+            ? ["Background checks", count(sumOf(checks, (each) => each.checks)), `${plural(sumOf(checks, (each) => each.change_count), "change")} found since the start`]
             : ["Background checks", NONE, "off on all sites"],
         ]}
       />

@@ -1633,27 +1633,49 @@ export interface SiteAdvice {
   fix: AdviceFix | null;
 }
 
-/** The background checks of one site. In a cluster, each node checks the keys that it owns. */
+/** A change of a site that the checks have found. */
+export interface SiteChange {
+  /** Unix time */
+  found_at: number;
+  /** What differed first: a page's content, the front page's scripts or stylesheets, or the entries of the sitemap or the feed */
+  evidence: "page" | "assets" | "sitemap";
+  /** The first page that was named or found changed; may be empty */
+  url: string;
+  /** Pages found changed or removed so far */
+  pages: number;
+}
+
+/** The background checks of one site. With several regions, the worst state is shown. */
 export interface SiteChecks {
   site: string;
-  /** `paused` means that the origin is slow, unreachable or has sent 429 or 503 */
+  /** The nodes that watch the origin, one in each region */
+  watchers: number[];
+  /** `paused` means that the origin is unreachable, fails, or has sent 429 or 503 */
   state: "running" | "paused" | "out_of_budget" | "cache_full";
-  /** Pages that background checks keep current */
+  /** Known pages: those that the site lists, and those that several clients have requested */
   pages: number;
+  /** Known pages that were cached at their last check */
+  cached: number;
   /** Pages that wait for a check */
   due: number;
-  /** Origin requests of background checks, including those for the sitemap */
+  /** Up to 20 listed pages that are not cached */
+  skipped: SkippedPage[];
+  /** All listed pages that are not cached for a known reason */
+  skipped_count: number;
+  /** Unix time of the last successful probe of the origin */
+  probed_at: number | null;
+  /** Time between probes, unless the node has very many sites */
+  probe_interval_s: number;
+  /** Changes of the site that its watcher has found */
+  change_count: number;
+  /** The last 10 changes, newest first */
+  changes: SiteChange[];
+  /** Background requests that the watcher has paid for */
   checks: number;
-  /** Origin time spent on background checks */
+  /** Their origin time */
   origin_s: number;
-  /** Origin time that checks may still spend */
+  /** Origin time that may still be spent */
   budget_s: number;
-  /** Write requests and unexpected changes that have invalidated the site's pages */
-  edits: number;
-  /** Unix time of the last edit */
-  edited_at: number | null;
-  /** Time from an edit until all pages were checked or cleared, for the last one that ended */
-  edit_delay_s: number | null;
   sitemap: "pending" | "found" | "missing" | "truncated" | "invalid" | "foreign" | "unavailable";
   /** Explanation of the sitemap's state */
   sitemap_detail: string;
@@ -1690,10 +1712,14 @@ export interface SiteList {
 /** What people have experienced on one site since the nodes started. */
 export interface SitePageViews {
   site: string;
-  /** Views of cacheable HTML pages, without bots and unused prefetches; sampled under load */
+  /** Anonymous views of HTML pages, cacheable or not, without crawlers and unused prefetches */
   views: number;
   /** Page views that did not wait for the origin */
   without_wait: number;
+  /** Requests of crawlers and other bots for HTML pages */
+  crawler_views: number;
+  /** Requests of crawlers for pages that did not wait for the origin */
+  crawler_without_wait: number;
   /** Estimated page views, also within the TTL, of a copy that had changed at the origin. Only sites with background checks or a staleness budget have a value */
   outdated: number | null;
   /** Null without background checks */
@@ -1735,6 +1761,12 @@ export interface SizeClass {
   /** Bytes that its objects need, excluding the unused remainder of each slot */
   bytes_requested: number;
   evictions: number;
+}
+
+/** A page that the site lists, but that is not cached. */
+export interface SkippedPage {
+  url: string;
+  reason: string;
 }
 
 /** The cache storage: a file that is partly or completely held in memory. */

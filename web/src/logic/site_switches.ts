@@ -23,8 +23,8 @@ export const SWITCHES: Switch[] = [
     help: "Compress text that the origin sends uncompressed.",
   },
   {
-    title: "Background checks", table: "checks", key: "origin_percent", on: 5, off: 0, needsPrediction: true,
-    help: "Fetch the sitemap's pages before their first visitor, and refresh pages after an edit.",
+    title: "Background checks", table: "checks", key: "origin_percent", on: 5, off: 0,
+    help: "Fetch the sitemap's pages before their first visitor, and watch the origin for changes.",
   },
 ];
 

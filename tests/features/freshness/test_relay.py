@@ -1,0 +1,216 @@
+"""The messages between the nodes of a region, on an in-memory network that can fail."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, cast
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from neuro.features.freshness.messages import (
+    Check,
+    Decision,
+    Exchange,
+    ExpiredCopy,
+    Fetched,
+    Hint,
+    Opened,
+    Outcome,
+    View,
+    decode,
+)
+from neuro.features.freshness.relay import BATCH_S, EVENTS_MAX, PATH, Relay
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+
+    from neuro.features.freshness.messages import Event
+
+pytestmark = pytest.mark.virtual_time
+
+KEY = b"http://site.test/"
+CHECK = Check(KEY, b"", is_listed=True, only_if_missing=False)
+COPY = ExpiredCopy(KEY, 700, has_origin_ttl=False)
+
+
+@dataclass
+class Transfer:
+    """One request, as both the receiver's exchange and the sender's response."""
+
+    body: bytes
+    reply: bytes = b""
+
+    async def read_body(self) -> AsyncIterator[bytes]:
+        yield self.body
+
+    def start(self, *_: object, **__: object) -> None:
+        pass
+
+    async def write(self, data: bytes) -> None:
+        self.reply += data
+
+    def finish(self) -> None:
+        pass
+
+    async def read(self) -> bytes:
+        reply, self.reply = self.reply, b""
+        return reply
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+
+@dataclass
+class Node:
+    """The peer service and the handler of one node. Node 1 is the watcher."""
+
+    number: int
+    nodes: dict[int, Node]
+    watcher: int = 1
+    is_reachable: bool = True
+    message_count: int = 0
+    handlers: dict[bytes, Any] = field(default_factory=dict)
+    events: list[Event] = field(default_factory=list)
+    expired: list[bytes] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.relay = Relay(cast("Any", self), self)
+
+    def list_peers(self) -> list[int]:
+        return [number for number in self.nodes if number != self.number]
+
+    async def request(self, node: int, *_: object, body: bytes) -> Transfer | None:
+        if not self.nodes[node].is_reachable:
+            return None
+        self.nodes[node].message_count += 1
+        await self.nodes[node].handlers[PATH](transfer := Transfer(body))
+        return transfer
+
+    def find_watcher(self, _title: str, /) -> int | None:
+        return None if self.watcher == self.number else self.watcher
+
+    def apply(self, _title: str, event: Event, /) -> None:
+        self.events.append(event)
+
+    def decide_as_watcher(self, _title: str, _copy: ExpiredCopy, /) -> Decision:
+        return Decision.SERVE
+
+    def expire(self, keys: Sequence[bytes]) -> None:
+        self.expired += keys
+
+    async def check(self, check: Check) -> tuple[Fetched, Exchange]:
+        return Fetched(check.key, Outcome.CHANGED, self.number), Exchange(0.2, 200)
+
+
+@pytest.fixture
+async def nodes() -> AsyncIterator[dict[int, Node]]:
+    nodes: dict[int, Node] = {}
+    async with contextlib.AsyncExitStack() as stack:
+        for number in (1, 2, 3):
+            nodes[number] = Node(number, nodes)
+            await stack.enter_async_context(nodes[number].relay)
+        yield nodes
+
+
+async def test_hints_and_events_are_one_message_to_the_watcher(nodes: dict[int, Node]) -> None:
+    events: list[Event] = [Opened(KEY, 7), View(KEY, 8), Fetched(KEY, Outcome.CHANGED, 2)]
+    for event in (Hint(), Hint(), *events):
+        nodes[2].relay.report("site", event)
+    await asyncio.sleep(10)
+    assert [(type(each), each) for each in nodes[1].events] == [
+        (type(each), each) for each in (Hint(), *events)
+    ]
+    assert [node.message_count for node in nodes.values()] == [1, 0, 0]
+
+
+async def test_hint_is_repeated_until_it_arrives(nodes: dict[int, Node]) -> None:
+    nodes[1].is_reachable = False
+    nodes[2].relay.report("site", Hint())
+    nodes[2].relay.report("site", View(KEY, 8))
+    await asyncio.sleep(60)
+    nodes[1].is_reachable = True
+    await asyncio.sleep(2 * BATCH_S)
+    assert nodes[1].events == [Hint()]
+
+
+@pytest.mark.parametrize("successor", [2, 3])
+async def test_hint_follows_a_change_of_the_watcher(nodes: dict[int, Node], successor: int) -> None:
+    nodes[1].is_reachable = False
+    nodes[2].relay.report("site", Hint())
+    await asyncio.sleep(5)
+    nodes[2].watcher = nodes[3].watcher = successor
+    await asyncio.sleep(1)
+    assert nodes[successor].events == [Hint()]
+
+
+async def test_node_that_is_not_the_watcher_forwards_a_hint(nodes: dict[int, Node]) -> None:
+    nodes[2].watcher = 3
+    nodes[2].relay.report("site", Hint())
+    await asyncio.sleep(1)
+    assert (nodes[1].events, nodes[3].events) == ([Hint()], [])
+
+
+async def test_flood_of_views_does_not_displace_a_hint(nodes: dict[int, Node]) -> None:
+    for client in range(2 * EVENTS_MAX):
+        nodes[2].relay.report("site", View(KEY, client))
+    nodes[2].relay.report("site", Hint())
+    await asyncio.sleep(1)
+    assert nodes[1].events[0] == Hint()
+    assert len(nodes[1].events) == EVENTS_MAX + 1
+
+
+async def test_unreachable_watcher_leaves_the_decision_to_the_budget(
+    nodes: dict[int, Node],
+) -> None:
+    assert await nodes[2].relay.decide(1, "site", COPY) == Decision.SERVE
+    nodes[1].is_reachable = False
+    assert await nodes[2].relay.decide(1, "site", COPY) == Decision.BUDGET
+
+
+async def test_watcher_checks_a_page_itself_if_its_owner_fails(nodes: dict[int, Node]) -> None:
+    assert await nodes[1].relay.check(2, CHECK) == await nodes[2].check(CHECK)
+    nodes[2].is_reachable = False
+    assert await nodes[1].relay.check(2, CHECK) == await nodes[1].check(CHECK)
+
+
+async def test_ttls_end_on_all_nodes_that_respond(nodes: dict[int, Node]) -> None:
+    keys = [b"%b%d" % (KEY, number) for number in range(EVENTS_MAX + 1)]
+    nodes[2].is_reachable = False
+    await nodes[1].relay.expire(keys)
+    assert [node.expired for node in nodes.values()] == [keys, [], keys]
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        None,
+        ["events", [["site", "View", [KEY]]]],
+        ["events", [["site", "Unknown", []]]],
+        ["events", [7]],
+        ["decide", "site", [KEY, float("nan"), False, False]],
+        ["check", ["text", b"", True, True]],
+        ["expire", [7]],
+    ],
+)
+async def test_malformed_message_has_no_effect(nodes: dict[int, Node], message: object) -> None:
+    transfer = await nodes[2].request(1, body=msgpack.packb(message))
+    assert transfer is not None
+    assert msgpack.unpackb(transfer.reply) is None
+    assert not nodes[1].events + nodes[1].expired
+
+
+@given(
+    kind=st.sampled_from([Opened, View, Check, Exchange, ExpiredCopy]),
+    row=st.lists(st.none() | st.booleans() | st.integers() | st.floats() | st.binary(), max_size=5),
+)
+def test_decoding_fails_only_with_a_value_error(kind: Any, row: list[object]) -> None:
+    with contextlib.suppress(ValueError):
+        assert list(decode(kind, row)) == row
