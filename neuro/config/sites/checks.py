@@ -46,8 +46,8 @@ class ChecksConfig:
 
     origin_percent: int = option(
         INTEGER,
-        "Origin time for background checks, as a percentage of one origin worker. In a cluster, each "
-        "region has this budget. 0 disables the checks. The content recipes set 5",
+        "Origin time for background checks, as a percentage of one origin worker. In a cluster, "
+        "each region has this budget. 0 disables the checks. The content recipes set 5",
         default=0,
         minimum=0,
         maximum=100,

@@ -179,11 +179,6 @@ class Purge:
         """Whether any selector matches a cached response with the given primary key and tags."""
         return any(selector.matches(primary_key, tags) for selector in self.selectors)
 
-    @property
-    def is_replacement(self) -> bool:
-        """Whether this removes the old copies of pages that a check has replaced on one node."""
-        return self.actor.startswith(_REPLACEMENT_ACTOR)
-
     def to_bytes(self) -> bytes:
         """Encode the purge as a msgpack message for the purge log.
 

@@ -88,7 +88,10 @@ class Observer:
             if not (fetched.finding == Finding.UNCHANGED and copy.is_validated_by_date):
                 self._report(title, describe_fetch(copy, fetched, self._node))
         elif report.key and classify(report.content_type) in (PAGE, DATA):
-            self._report(title, Fetched(fetched.key, Outcome.UNUSABLE))
+            is_gone = fetched.finding == Finding.CHANGED
+            self._report(
+                title, Fetched(fetched.key, Outcome.UNUSABLE if is_gone else Outcome.FAILED)
+            )
 
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:
         _, _, client, _, handle, _, _, _, flags, _ = RECORD.unpack_from(block, offset)

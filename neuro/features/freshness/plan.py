@@ -181,12 +181,14 @@ class SitePlan:
         """
         page = self.pages.by_key.get(fetched.key)
         if page is None:
-            self.pages.record_single_fetch(fetched.key)
+            if fetched.outcome != Outcome.FAILED:
+                self.pages.record_single_fetch(fetched.key)
             return False
         was_cached = page.state == State.CACHED
-        shows_nothing_new = fetched.outcome in (Outcome.UNCHANGED, Outcome.UNUSABLE)
-        if reason == Reason.NAMED and page.is_outdated and shows_nothing_new:
-            # A sitemap can show an edit before the page does.
+        # A sitemap can show an edit before the page does, and a deployment may remove it briefly.
+        is_unchanged = page.is_outdated and fetched.outcome == Outcome.UNCHANGED
+        is_gone = (page.is_outdated or was_cached) and fetched.outcome == Outcome.UNUSABLE
+        if is_gone or (is_unchanged and reason == Reason.NAMED):
             self._late_checks.append((now_s + LATE_S, page.key))
         if fetched.previous_born_s:
             self._record_old_copy(started_s - (fetched.born_s - fetched.previous_born_s), now_s)
@@ -296,7 +298,7 @@ class SitePlan:
             self._waiting.remove(wait)
 
     def record_gone(self, key: bytes, now_s: float) -> None:
-        """Record that a client's revalidation has not brought a usable copy. A check shows why."""
+        """Record that a client's revalidation has found a page gone. A check must confirm that."""
         if (page := self.pages.by_key.get(key)) is not None:
             self._mark_outdated(page, now_s)
             self._queue(page, Reason.NAMED, now_s)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
-from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind
+from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, make_replacement_actor
 from neuro.features.freshness.checker import WAIT_S, Checker
 from neuro.features.freshness.messages import Decision, Hint, Outcome
 from neuro.features.freshness.observer import Observer
@@ -230,22 +230,29 @@ class Watchers(Service):
 
     def on_purge_ended(self, purge: Purge) -> None:
         """Fetch the pages again that a purge has matched, unless any client can cause it."""
-        if purge.actor == INVALIDATION_ACTOR or purge.is_replacement or not self.by_site:
+        if purge.actor == INVALIDATION_ACTOR or not self.by_site:
             return
         for selector in purge.selectors:
             if selector.kind is SelectorKind.URL:
-                self._record_purged_url(selector)
+                self._record_purged_url(selector, purge.actor)
                 continue
             if not self._purged:
                 self._tasks.spawn(run_in_slices(self._match_purges()))
             self._purged.append(selector)
 
-    def _record_purged_url(self, selector: Selector) -> None:
+    def _record_purged_url(self, selector: Selector, actor: str) -> None:
         title = self._edge.sites.find_title(split_key(selector.text).authority)
         if (watcher := self.by_site.get(title)) is not None:
             for page in filter(None, map(watcher.plan.pages.by_key.get, selector.urls())):
-                watcher.plan.record_missing(page, monotonic())
+                if not self._has_spared_owner(page.key, actor):
+                    watcher.plan.record_missing(page, monotonic())
             watcher.wake()
+
+    def _has_spared_owner(self, key: bytes, actor: str) -> bool:
+        """Whether a purge follows a check in this region. Other regions need the page again."""
+        peers = self._edge.peers
+        owner = None if peers is None else peers.find_site_owner(key)
+        return actor == make_replacement_actor(owner or self._node)
 
     def _match_purges(self) -> Iterator[None]:
         """Find the pages that the purges by prefix and by tag have matched, in steps."""

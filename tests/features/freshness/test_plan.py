@@ -216,6 +216,15 @@ def test_named_page_that_changes_late_is_checked_again(site: PlannedSite) -> Non
     assert not site.list_outdated()
 
 
+def test_page_that_a_deployment_removes_briefly_is_fetched_again(site: PlannedSite) -> None:
+    del site.versions[FRONT]
+    while FRONT in site.cache:
+        site.run(1)
+    site.edit(FRONT)
+    site.run(sweeps.LATE_S + 1)
+    assert FRONT in site.cache
+
+
 def test_change_of_every_page_is_followed_to_the_end(site: PlannedSite) -> None:
     site.edit(*site.keys)
     site.run(MINUTE_S)
