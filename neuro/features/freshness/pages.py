@@ -29,7 +29,7 @@ UNLISTED_MAX: Final = 2_000
 KEY_BYTES_MAX: Final = 1_024
 INTERVAL_S_MIN: Final = 600.0
 INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
-CHECK_PRICE: Final = 0.0005
+CHECK_PRICE: Final = 0.005
 """The outdated views that a routine check must be expected to avoid."""
 CRAWLER_DEMAND: Final = 0.1
 """The demand that a crawler's request adds. A person's view adds 1."""
@@ -282,8 +282,13 @@ class Pages:
     def has_varying_urls(self, page: Page) -> bool:
         """Whether a page has such a URL. Until it is compared, it is taken to be like most."""
         if page.has_varying_urls is None:
-            return self._varying_counts[True] > self._varying_counts[False]
+            return self.have_mostly_varying_urls
         return page.has_varying_urls
+
+    @property
+    def have_mostly_varying_urls(self) -> bool:
+        """Whether most of the compared pages have such a URL."""
+        return self._varying_counts[True] > self._varying_counts[False]
 
     # -------------------------------------------------------------- schedule
 
@@ -330,12 +335,11 @@ class Pages:
 
     def _find_interval_s(self, page: Page, now_s: float) -> float:
         """Return the interval that minimizes outdated views plus the price of the checks."""
+        if not page.demand:
+            return INTERVAL_S_MAX
         change_rate = self._rates.estimate_rate(
             CachedCopy.from_key(page.key, page.kind, 0, page.ttl_s)
         )
-        counted_s = max(INTERVAL_S_MIN, now_s - self._counted_since_s)
-        view_rate = page.demand / counted_s
-        if not view_rate:
-            return INTERVAL_S_MAX
+        view_rate = page.demand / max(INTERVAL_S_MIN, now_s - self._counted_since_s)
         interval_s = sqrt(2 * CHECK_PRICE / (change_rate * view_rate))
         return min(INTERVAL_S_MAX, max(INTERVAL_S_MIN, page.ttl_s, interval_s))

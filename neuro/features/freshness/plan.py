@@ -315,7 +315,7 @@ class SitePlan:
     def decide(self, copy: ExpiredCopy, now_s: float) -> Decision:
         """Return how to respond with a page whose TTL has ended."""
         if (page := self.pages.by_key.get(copy.key)) is None:
-            return Decision.WAIT if self.pages.is_single_view_expired(copy.key) else Decision.BUDGET
+            return self._decide_unchecked(copy, now_s)
         if copy.age_s > PAGE_AGE_S_MAX or self.pages.has_varying_urls(page):
             return Decision.WAIT
         if page.is_outdated:
@@ -324,6 +324,17 @@ class SitePlan:
         if not self.probes.is_recent(now_s) or (copy.has_origin_ttl and not page.is_stable):
             return Decision.BUDGET
         return Decision.SERVE
+
+    def _decide_unchecked(self, copy: ExpiredCopy, now_s: float) -> Decision:
+        """Decide about a page that may not be requested in the background.
+
+        Crawlers request many such pages, rarely, and submit no forms. They get a copy of any age,
+        and their request causes its revalidation.
+        """
+        is_ttl_binding = copy.has_origin_ttl or self.pages.have_mostly_varying_urls
+        if copy.is_for_crawler and self.probes.is_recent(now_s) and not is_ttl_binding:
+            return Decision.SERVE
+        return Decision.WAIT if self.pages.is_single_view_expired(copy.key) else Decision.BUDGET
 
     def record_decision(self, key: bytes, decision: Decision, now_s: float) -> None:
         """Record that a client is getting the result of `decide`."""

@@ -10,7 +10,7 @@ import pytest
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.features.freshness import probes, sweeps
 from neuro.features.freshness.budget import SAVED_S
-from neuro.features.freshness.messages import Decision, Fetched, Outcome, View
+from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Outcome, View
 from neuro.features.freshness.pages import LISTED_MAX, UNLISTED_MAX
 from neuro.features.freshness.plan import HINT_S, RECHECK_S, WAITING_MAX
 from neuro.features.freshness.queue import HINT_RESERVE, Reason
@@ -359,6 +359,18 @@ def test_page_of_one_client_is_never_requested_but_expires_with_a_sweep(site: Pl
     site.run(MINUTE_S)
     assert UNLISTED not in [key for _, key, _ in site.checks]
     assert site.view(UNLISTED) == Decision.WAIT
+
+
+def test_only_crawlers_get_an_unchecked_page_of_any_age(site: PlannedSite) -> None:
+    site.edit(UNLISTED)
+    site.view(UNLISTED)
+    site.hint()
+    site.run(MINUTE_S)
+    copy = ExpiredCopy(UNLISTED, 2 * PAGE_AGE_S_MAX, has_origin_ttl=False, is_for_crawler=True)
+    assert site.plan.decide(copy, site.now_s) == Decision.SERVE
+    assert site.plan.decide(copy._replace(is_for_crawler=False), site.now_s) == Decision.WAIT
+    assert site.plan.decide(copy._replace(has_origin_ttl=True), site.now_s) == Decision.WAIT
+    assert site.plan.decide(copy, site.now_s + TTL_S) == Decision.WAIT  # No probe is recent.
 
 
 def test_page_of_two_clients_is_swept(site: PlannedSite) -> None:
