@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from bench.freshness.site import DAY_S, RENDER_S, TTL_S, count_days, list_sitemap
 from bench.simulation.scenario_simulation import Features, Simulation
 from bench.simulation.simulated_cache import CacheCounters
-from neuro.features.learning.stale.change_history import PAGE
+from neuro.engine.cache.change_rates import PAGE
 
 if TYPE_CHECKING:
     from bench.simulation.prediction_annotated_trace import Request
@@ -26,33 +26,43 @@ class Result(NamedTuple):
     waits: float
     outdated: float
     fetches: float
+    crawler_waits: float
+    """The percentage of crawlers' requests for pages."""
 
     @classmethod
     def from_counters(cls, counters: CacheCounters, site: Scenario) -> Result:
         """Summarize a replay."""
-        percent, fetches = 100 / max(1, counters.views), counters.page_fetches / count_days(site)
-        return cls(counters.view_waits * percent, counters.outdated_views * percent, fetches)
+        percent = 100 / max(1, counters.views)
+        return cls(
+            waits=counters.view_waits * percent,
+            outdated=counters.outdated_views * percent,
+            fetches=counters.page_fetches / count_days(site),
+            crawler_waits=100 * counters.crawl_waits / max(1, counters.crawls),
+        )
 
     def __str__(self) -> str:
-        return f"{self.waits:.1f}; {self.outdated:.2f}; {self.fetches:,.0f}"
+        waits = f"{self.waits:.1f}; {self.crawler_waits:.1f}"
+        return f"{waits}; {self.outdated:.2f}; {self.fetches:,.0f}"
 
 
 def skip_warm_up(site: Scenario) -> Scenario:
-    """Return a site on which no page view counts during the first third of the page requests."""
+    """Return a site whose views and crawls count after the first third of the page requests."""
     requests, objects = site.traffic
     times = [each.at_s for each in requests if objects[each.object_index].kind == PAGE]
     from_s = times[len(times) // 3] if times else inf
-    scored = [each._replace(is_view=each.is_view and each.at_s >= from_s) for each in requests]
+    scored = []
+    for each in requests:
+        counts = each.at_s >= from_s
+        is_crawl = each.is_bot and objects[each.object_index].kind == PAGE
+        scored.append(each._replace(is_view=counts and each.is_view, is_crawl=counts and is_crawl))
     return replace(site, traffic=site.traffic._replace(requests=scored))
 
 
-def replay_neurocache(site: Scenario, *, uses_ppo: bool) -> Result:
+def replay_neurocache(site: Scenario) -> Result:
     """Replay a site with a content recipe."""
     simulation = Simulation(site, Features(checks=True))
     cache = simulation.cache
     cache.origin.latency_s = RENDER_S
-    for learner in (cache.staleness.learner, cache.refresh_ahead.learner):
-        learner.mode = "auto" if uses_ppo else "baseline"
     for _ in range(site.window_count):
         simulation.step()
     for request in site.traffic.requests[cache.counters.requests :]:
@@ -100,13 +110,17 @@ class Nginx:
 
     def _serve(self, request: Request) -> None:
         page, now_s = request.object_index, request.at_s
+        born_s = self._born_s.get(page)
+        has_waited = born_s is None or now_s - born_s > TTL_S + self._stale_s
+        if request.is_crawl:
+            self._counters.crawls += 1
+            self._counters.crawl_waits += has_waited
         if request.is_view:
-            born_s, changes = self._born_s.get(page), self._site.changes[page] or ()
             self._counters.views += 1
-            if born_s is None or now_s - born_s > TTL_S + self._stale_s:
-                self._counters.view_waits += 1
-            else:
-                self._counters.outdated_views += bisect(changes, born_s) != bisect(changes, now_s)
+            self._counters.view_waits += has_waited
+        if request.is_view and born_s is not None and not has_waited:
+            changes = self._site.changes[page] or ()
+            self._counters.outdated_views += bisect(changes, born_s) != bisect(changes, now_s)
         self._fetch_if_expired(page, now_s)
 
     def _fetch_if_expired(self, page: int, now_s: float) -> None:

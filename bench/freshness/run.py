@@ -9,6 +9,8 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from dataclasses import replace
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -16,7 +18,8 @@ from bench.freshness.caches import Nginx, Result, replay_neurocache, skip_warm_u
 from bench.freshness.site import SITES, apply_edits, list_sitemap, load_public, make_site
 from bench.prediction.log_formats import read_log
 from bench.results import print_progress, write_section
-from neuro.features.learning.stale.change_history import PAGE_AGE_S_MAX
+from bench.simulation.simulated_checks import Edit
+from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,45 +30,66 @@ EDITS_FILE: Final = Path(__file__).with_name("wordpress_edits.json")
 EDITS_A_DAY: Final = (3, 30)
 THEMES: Final = {"twentytwentythree": "", "twentytwentyone": ", sidebar"}
 PRODUCT: Final = "**NeuroCache**"
-TARGETS: Final = {
-    "wordpress-2016": Result(1.8, 0.06, 5_227),
-    "semicomplete": Result(0.7, 0, 6_112),
-    "epa": Result(2.5, 0.91, 23_407),
-    "nasa": Result(0, 0.14, 20_145),
-    "nasa-august": Result(0, 0.05, 22_896),
-    "wordpress-2016, 3 edits a day": Result(1.8, 0.06, 4_428),
-    "wordpress-2016, 3 edits a day, sidebar": Result(1.8, 0, 4_841),
-    "wordpress-2016, 30 edits a day": Result(1.8, 0.06, 10_612),
-    "wordpress-2016, 30 edits a day, sidebar": Result(7.6, 0, 13_679),
+CRAWLER: Final = "with a crawler"
+SAVES: Final = "saves as hints"
+WRITES: Final = "also a harmless write every 30 s"
+NO_SAVES: Final = "no save seen"
+HOURLY_TEXT: Final = "saves as hints, text that changes hourly"
+WRITE_INTERVAL_S: Final = 30
+_LOG_REFERENCES: Final = {
+    "epa": 0.83,
+    "nasa": 0.14,
+    "nasa-august": 0.0,
+    "semicomplete": 0.0,
+    "wordpress-2016": 0.06,
 }
-"""The results of an idealized model of the design."""
-WAIT_POINTS_MAX: Final = 2
+_EDIT_REFERENCES: Final = {
+    "wordpress-2016, 3 edits a day": (0.0, 0.37, 0.37),
+    "wordpress-2016, 3 edits a day, sidebar": (0.0, 0.06, 0.06),
+    "wordpress-2016, 30 edits a day": (0.92, 0.98, 1.04),
+    "wordpress-2016, 30 edits a day, sidebar": (4.66, 4.60, 4.48),
+}
+REFERENCES: Final = _LOG_REFERENCES | {
+    f"{name}, {variant}": outdated
+    for name, row in _EDIT_REFERENCES.items()
+    for variant, outdated in zip((SAVES, WRITES, NO_SAVES), row, strict=True)
+}
+"""The percentage of outdated views of version 0.5 on each log, and with edits that of a prototype
+of the plan.
+"""
+WAIT_POINTS_MAX: Final = 0.5
 OUTDATED_POINTS_MAX: Final = 0.2
-FETCH_FACTOR_MAX: Final = 1.2
+LEGEND: Final = (
+    "Each cell: % of people's views that wait; % of crawlers' requests that wait; % of the views\n"
+    "that are outdated; origin requests per day.\n"
+)
 
 
-def compare(site: Scenario, *, has_plugin: bool) -> dict[str, Result]:
+def compare(site: Scenario, product: Result) -> dict[str, Result]:
     """Return the result of each cache. The crawler may send as many requests as the checks."""
-    site = skip_warm_up(site)
-    product, stale = replay_neurocache(site, uses_ppo=True), Nginx(site).replay()
+    stale = Nginx(site).replay()
     crawls = product.fetches - stale.fetches
     results = {
         "nginx, stale for 10 h": Nginx(site, PAGE_AGE_S_MAX).replay(),
         "nginx, stale at any age": stale,
-        "with a crawler": Nginx(site, crawls_a_day=crawls).replay(),
+        CRAWLER: Nginx(site, crawls_a_day=crawls).replay(),
     }
-    if has_plugin:
-        caches = {
-            "with a purge plugin": Nginx(site, purges="related"),
-            "with both": Nginx(site, crawls_a_day=crawls, purges="related"),
-            "purging and crawling all at each edit": Nginx(
-                site, crawls_a_day=len(list_sitemap(site)), purges="all"
-            ),
-        }
-        results |= {title: cache.replay() for title, cache in caches.items()}
-    else:
-        results["NeuroCache, baseline instead of PPO"] = replay_neurocache(site, uses_ppo=False)
     return results | {PRODUCT: product}
+
+
+def compare_plugins(site: Scenario, results: dict[str, Result]) -> dict[str, Result]:
+    """Add the caches whose application purges them to the result of `compare`."""
+    others = dict(results)
+    product = others.pop(PRODUCT)
+    crawls = product.fetches - Nginx(site).replay().fetches
+    caches = {
+        "with a purge plugin": Nginx(site, purges="related"),
+        "with both": Nginx(site, crawls_a_day=crawls, purges="related"),
+        "purging and crawling all at each edit": Nginx(
+            site, crawls_a_day=len(list_sitemap(site)), purges="all"
+        ),
+    }
+    return others | {title: cache.replay() for title, cache in caches.items()} | {PRODUCT: product}
 
 
 def vary_edits(name: str, site: Scenario) -> Iterator[tuple[str, Scenario]]:
@@ -79,23 +103,52 @@ def vary_edits(name: str, site: Scenario) -> Iterator[tuple[str, Scenario]]:
             )
 
 
-def meets_target(result: Result, target: Result) -> bool:
-    """Whether a result is within the tolerances of its target."""
-    return (
-        result.waits <= target.waits + WAIT_POINTS_MAX
-        and result.outdated <= target.outdated + OUTDATED_POINTS_MAX
-        and result.fetches <= target.fetches * FETCH_FACTOR_MAX
-    )
+def vary_hints(site: Scenario) -> dict[str, Scenario]:
+    """Return variants of a site that differ in what a node sees, but not in the edits."""
+    first_s, last_s = site.traffic.requests[0].at_s, site.traffic.requests[-1].at_s
+    writes = map(Edit, range(int(first_s), int(last_s), WRITE_INTERVAL_S))
+    return {
+        SAVES: site,
+        WRITES: replace(site, edits=sorted([*site.edits, *writes])),
+        NO_SAVES: replace(site, edits=()),
+        HOURLY_TEXT: replace(site, has_hourly_text=True),
+    }
 
 
-def format_table(columns: dict[str, dict[str, Result]]) -> Iterator[str]:
-    """Yield the lines of a Markdown table with one column per site."""
+def list_misses(name: str, results: dict[str, Result]) -> list[str]:
+    """Return the targets that NeuroCache misses on a site."""
+    product, nginx = results[PRODUCT], results[CRAWLER]
+    excess = {
+        "waits": product.waits - nginx.waits - WAIT_POINTS_MAX,
+        "crawlers' waits": product.crawler_waits - nginx.crawler_waits - WAIT_POINTS_MAX,
+        "outdated views": product.outdated - REFERENCES.get(name, inf) - OUTDATED_POINTS_MAX,
+    }
+    return [target for target, points in excess.items() if points > 0]
+
+
+def format_targets(rows: dict[str, dict[str, Result]]) -> Iterator[str]:
+    """Yield the lines of a Markdown table with one row per site."""
+    yield "| Site | NeuroCache | nginx with a crawler | Outdated in the reference | Missed |"
+    yield "|---|---|---|---|---|"
+    for name, results in rows.items():
+        reference = f"{REFERENCES[name]:.2f}" if name in REFERENCES else ""
+        missed = ", ".join(list_misses(name, results))
+        yield f"| {name} | {results[PRODUCT]} | {results[CRAWLER]} | {reference} | {missed} |"
+
+
+def format_caches(columns: dict[str, dict[str, Result]]) -> Iterator[str]:
+    """Yield the lines of a Markdown table with one row per cache."""
     yield f"| Cache | {' | '.join(columns)} |"
     yield "|---|" + "---|" * len(columns)
     for cache in next(iter(columns.values())):
         yield f"| {cache} | {' | '.join(str(each[cache]) for each in columns.values())} |"
-    if columns.keys() <= TARGETS.keys():
-        yield f"| Target | {' | '.join(str(TARGETS[name]) for name in columns)} |"
+
+
+def measure(name: str, site: Scenario) -> dict[str, Result]:
+    """Replay a site in NeuroCache and in nginx."""
+    product = replay_neurocache(site)
+    print_progress(f"{name}: {product}")
+    return compare(site, product)
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -115,19 +168,20 @@ def main(arguments: list[str] | None = None) -> int:
     else:
         names = options.site or (["wordpress-2016"] if options.edits else SITES)
         sites = {name: load_public(name, options.traces) for name in names}
-    if options.edits:
-        sites = dict(each for name, site in sites.items() for each in vary_edits(name, site))
-    columns, missed = {}, []
-    for name, site in sites.items():
-        columns[name] = compare(site, has_plugin=options.edits)
-        print_progress(f"{name}: {columns[name][PRODUCT]}")
-        if name in TARGETS and not meets_target(columns[name][PRODUCT], TARGETS[name]):
-            missed.append(f"\n**Missed:** the target for {name}.")
-    legend = "Each cell: % of the views that wait; % that are outdated; origin requests per day.\n"
-    print(text := "\n".join([legend, *format_table(columns), *missed]))
+    rows, columns = {}, {}
+    for name, log in sites.items():
+        scored = skip_warm_up(log)
+        if not options.edits:
+            rows[name] = columns[name] = measure(name, scored)
+            continue
+        for title, site in vary_edits(name, scored):
+            for variant, varied in vary_hints(site).items():
+                rows[f"{title}, {variant}"] = measure(f"{title}, {variant}", varied)
+            columns[title] = compare_plugins(site, rows[f"{title}, {SAVES}"])
+    print(text := "\n".join([LEGEND, *format_caches(columns), "", *format_targets(rows)]))
     if options.write:
         write_section("freshness.md", "edits" if options.edits else "logs", text)
-    return int(bool(missed))
+    return int(any(list_misses(name, results) for name, results in rows.items()))
 
 
 if __name__ == "__main__":

@@ -14,8 +14,8 @@ from bench.simulation.log_clients import LogClients, is_probably_listed
 from bench.simulation.log_scenario import make_scenario
 from bench.simulation.prediction_annotated_trace import Access
 from bench.simulation.simulated_checks import Edit
+from neuro.engine.cache.change_rates import PAGE
 from neuro.features.learning.sessions.access_log_parser import AccessLogReader
-from neuro.features.learning.stale.change_history import PAGE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

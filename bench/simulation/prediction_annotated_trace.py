@@ -60,6 +60,8 @@ class Request(NamedTuple):
     is_view: bool = False
     """Whether a person views a page. Only the results depend on it."""
     client: str = ""
+    is_crawl: bool = False
+    """Whether it counts as a crawler's request for a page. Only the results depend on it."""
 
 
 class TraceObject(NamedTuple):

@@ -80,6 +80,8 @@ class Scenario:
     conditions: dict[int, Conditions]
     """Conditions keyed by the window in which they take effect, starting with 0."""
     edits: Sequence[Edit] = ()
+    has_hourly_text: bool = False
+    """Whether pages have a text such as "3 hours ago". Only background checks notice it."""
     _windows: dict[Features, list[Window]] = field(default_factory=dict, init=False)
 
     @property
@@ -101,7 +103,9 @@ class Simulation:
     def __init__(self, scenario: Scenario, features: Features = ALL) -> None:
         traffic, ttls_s, changes = scenario.traffic, scenario.lifetimes_s, scenario.changes
         self.cache = (
-            CheckedCache(traffic, ttls_s, changes, scenario.edits)
+            CheckedCache(
+                traffic, ttls_s, changes, scenario.edits, has_hourly_text=scenario.has_hourly_text
+            )
             if features.checks
             else SimulatedCache(traffic.objects, ttls_s, changes)
         )

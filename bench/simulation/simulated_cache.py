@@ -53,6 +53,8 @@ class CacheCounters:
     view_waits: int = 0
     outdated_views: int = 0
     """People's page views, those that waited, and the outdated ones, also within their TTL."""
+    crawls: int = 0
+    crawl_waits: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -94,7 +96,6 @@ class SimulatedCache:
         self.origin = SimulatedOrigin()
         self.rates = ChangeRates()
         self.origin_budget = OriginBudget(0, 0)
-        """Pays for the prefetches. A site with checks replaces it with that of its queue."""
         self.admission = Admission(lambda _: self.origin_budget)
         self.staleness = StalenessState(self.rates)
         self.budget = StalenessBudget(self.staleness)
@@ -116,8 +117,7 @@ class SimulatedCache:
         stored, size_bytes = self._stored.get(number), self._objects[number].size_bytes
         has_waited = False
         if stored is not None and (
-            self._is_fresh(stored, now_s)
-            or (self._may_use_budget(request) and self._serve_stale(stored, now_s))
+            self._is_fresh(stored, now_s) or self._serve_stale(stored, request)
         ):
             self._count(stored, now_s)
         else:
@@ -129,6 +129,9 @@ class SimulatedCache:
             self.counters.view_waits += has_waited
             if stored is not None and not has_waited:
                 self.counters.outdated_views += self._has_changed(stored, now_s)
+        if request.is_crawl:
+            self.counters.crawls += 1
+            self.counters.crawl_waits += has_waited
         self.counters.requests += 1
         self.counters.waits += has_waited
         self.counters.sent_bytes += size_bytes
@@ -145,8 +148,6 @@ class SimulatedCache:
         """Return an object's current state, or None if it has been replaced."""
         stored = self._handles.get(handle)
         if stored is None or self._stored.get(stored.number) is not stored:
-            return None
-        if self._is_invalidated(stored):
             return None
         number, cached = stored.number, stored.cached
         return ObjectState(
@@ -180,14 +181,26 @@ class SimulatedCache:
 
     # ------------------------------------- what background checks override
 
-    def _may_use_budget(self, request: Request) -> bool:
-        return not request.has_session_cookie
+    def _describe_new(self, number: int, now_s: float) -> CachedCopy:
+        return self._objects[number].to_cached_copy(number, now_s, self._lifetimes_s[number])
 
-    def _is_invalidated(self, _stored: Stored, /) -> bool:
-        return False
+    def _differs(self, stored: Stored, now_s: float) -> bool:
+        """Whether a revalidation finds a difference."""
+        return self._has_changed(stored, now_s)
 
-    def _describe(self, stored: Stored, _now_s: float, /) -> CachedCopy:
-        return stored.cached
+    def _train(self, old: Stored, fetch: Fetch, now_s: float, *, is_changed: bool) -> None:
+        self.budget.learn(
+            old.cached,
+            now_s,
+            is_changed=is_changed,
+            served_stale=fetch.served_stale,
+            waited=min(1, fetch.waited),
+        )
+
+    def _wake(self, now_s: float) -> None:
+        """Do the work that is due at `_wake_s`, and set the next time."""
+
+    # ------------------------------------------------------------- helpers
 
     def _refresh(self, due: DueRefresh, now_s: float) -> None:
         if self.origin.is_busy or int(due.key) in self._fetches:
@@ -195,13 +208,8 @@ class SimulatedCache:
         else:
             self._fetch(Fetch(int(due.key), due=due), now_s)
 
-    def _wake(self, now_s: float) -> None:
-        """Do the work that is due at `_wake_s`, and set the next time."""
-
-    # ------------------------------------------------------------- helpers
-
     def _is_fresh(self, stored: Stored, now_s: float) -> bool:
-        return now_s < stored.cached.expires_s and not self._is_invalidated(stored)
+        return now_s < stored.cached.expires_s
 
     def _get_latency_s(self, number: int) -> float:
         is_page = self._objects[number].kind == PAGE
@@ -226,15 +234,16 @@ class SimulatedCache:
             self.refresh_ahead.track(stored.handle, now_s)
 
     def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
-        return self.budget.is_active and self.budget.may_serve_stale(
-            self._describe(stored, at_s), at_s
-        )
+        return self.budget.is_active and self.budget.may_serve_stale(stored.cached, at_s)
 
     def _is_covered(self, key: bytes) -> bool:
         stored = self._stored[int(key)]
         return self._may_serve_stale(stored, 2 * stored.cached.expires_s - stored.cached.born_s)
 
-    def _serve_stale(self, stored: Stored, now_s: float) -> bool:
+    def _serve_stale(self, stored: Stored, request: Request) -> bool:
+        if request.has_session_cookie:
+            return False
+        now_s = request.at_s
         fetch = self._fetches.get(stored.number)
         if (fetch is not None and not fetch.is_background) or not self._may_serve_stale(
             stored, now_s
@@ -298,19 +307,13 @@ class SimulatedCache:
         self._account(fetch)
         is_changed = True
         if (old := self._stored.get(number)) is not None:
-            is_changed = self._has_changed(old, now_s)
-            self.budget.learn(
-                self._describe(old, now_s),
-                now_s,
-                is_changed=is_changed,
-                served_stale=fetch.served_stale,
-                waited=min(1, fetch.waited),
-            )
+            is_changed = self._differs(old, now_s)
+            self._train(old, fetch, now_s, is_changed=is_changed)
             self.rates.record(old.cached, now_s, is_changed=is_changed)
             if not old.is_tracked:
                 del self._handles[old.handle]
         self._handle_count += 1
-        cached = item.to_cached_copy(number, now_s, self._lifetimes_s[number])
+        cached = self._describe_new(number, now_s)
         stored = self._stored[number] = Stored(number, cached, self._handle_count)
         self._handles[stored.handle] = stored
         size_bytes = item.size_bytes * is_changed

@@ -1,59 +1,53 @@
-"""A simulated cache with background checks, as on a site with a content recipe.
+"""A simulated cache whose site is watched, as with a content recipe.
 
-It drives a node's `SitePlan` and `Listing` as `neuro.features.learning.checks.service` does. The
-sitemap lists every page without a query, and has no `lastmod`. Each edit invalidates the site's
-pages. Logs have no bodies, so the links of a site that is too large for a plan are not fetched.
+It drives a node's `SitePlan`, queue and budget as `watcher`, `checker`, `observer` and `serving` in
+`neuro.features.freshness` do. The sitemap lists every page without a query. It has no `lastmod` and
+never changes, and editors open no pages, so only the pages themselves can show an edit.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from http import HTTPStatus
-from itertools import chain
+from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
+from zlib import crc32
 
-from bench.simulation.log_clients import is_probably_listed, looks_like_html
+from bench.simulation.log_clients import is_probably_listed
 from bench.simulation.simulated_cache import Fetch, SimulatedCache
-from neuro.features.learning.checks.listing import PAGES_MAX, Listing
-from neuro.features.learning.checks.queue import Check, Reason
-from neuro.features.learning.checks.saved_plans import SavedPlan
-from neuro.features.learning.checks.site_checker import SITEMAP_S
-from neuro.features.learning.checks.site_plan import Copy, SitePlan
-from neuro.features.learning.stale.change_history import PAGE
+from neuro.engine.cache.change_rates import PAGE, CachedCopy
+from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Outcome, View
+from neuro.features.freshness.pages import PageAllowance, Pages
+from neuro.features.freshness.plan import PROBE_KEY, SitePlan
+from neuro.features.freshness.queue import Reason, RequestQueue
+from neuro.features.freshness.sitemap import SEARCH_INTERVAL_S, Sitemap
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from bench.simulation.prediction_annotated_trace import Request, Traffic
     from bench.simulation.simulated_cache import Changes, Stored
-    from neuro.features.learning.actions.expiry import DueRefresh
-    from neuro.features.learning.checks.site_plan import Page
-    from neuro.features.learning.stale.change_history import CachedCopy
+    from neuro.features.freshness.pages import Page
 
 ORIGIN_SHARE: Final = 0.05
 """The `origin_percent` of the content recipes, as a fraction."""
-SITEMAP_REQUESTS: Final = 2
-"""Origin requests of one read: `robots.txt` and the sitemap."""
-_POLL_S: Final = 10.0
+_BASE: Final = b"http://site.test/"
+_HOUR_S: Final = 3_600
 
 
 class Edit(NamedTuple):
-    """A write request of an editor."""
+    """A write request with a session, which is a hint for a node."""
 
     at_s: float
     related: tuple[int, ...] = ()
     """The objects that a purge plugin would name. Only other caches use them."""
 
 
-class _UnlimitedIndex:
-    free_count = 2 * PAGES_MAX
-
-    def add(self, site: str, page: Page) -> None:
-        pass
-
-    def remove(self, page: Page) -> None:
-        pass
+@dataclass(slots=True, eq=False)
+class _Check(Fetch):
+    is_background: bool = True
+    is_check: bool = True
+    reason: Reason = Reason.PROBE
 
 
 class CheckedCache(SimulatedCache):
@@ -65,102 +59,200 @@ class CheckedCache(SimulatedCache):
         lifetimes_s: Sequence[float],
         changes: Sequence[Changes],
         edits: Sequence[Edit],
+        *,
+        has_hourly_text: bool = False,
     ) -> None:
+        """Create an empty cache.
+
+        Args:
+            has_hourly_text: Whether each page has a text such as "3 hours ago". The node sees it
+                as a change, but a view of the old text does not count as outdated.
+        """
         super().__init__(traffic.objects, lifetimes_s, changes)
-        now_s, urls = traffic.requests[0].at_s, [each.url for each in traffic.objects]
-        self.plan = SitePlan(ORIGIN_SHARE, now_s)
-        self._listing = Listing("", self.plan, _UnlimitedIndex(), SavedPlan(0, 0, b"", [], {}))
-        self._keys = [
-            f"http://{number:09}/{url.partition('/')[2]}".encode(errors="replace")
-            for number, url in enumerate(urls)
+        self._now_s = self._resume_s = self._wake_s = now_s = traffic.requests[0].at_s
+        self._has_hourly_text = has_hourly_text
+        self._numbers: dict[bytes, int] = {}
+        for number, each in enumerate(traffic.objects):
+            key = _BASE + each.url.partition("/")[2].encode(errors="replace")
+            self._numbers[b"%b-%d" % (key, number) if key in self._numbers else key] = number
+        self._keys = [*self._numbers]
+        self._identities = [
+            CachedCopy.from_key(key, each.kind, 0, 0, each.size_bytes)
+            for key, each in zip(self._keys, traffic.objects, strict=True)
         ]
-        self._numbers = {key: number for number, key in enumerate(self._keys)}
-        self._sitemap = {key: 0 for key, n in self._numbers.items() if is_probably_listed(urls[n])}
-        self._first_clients: dict[int, str] = {}
-        self._edits_s = deque([*(edit.at_s for edit in edits), inf])
-        self._wake_s = self._sitemap_s = self._busy_until_s = now_s
+        listed = {
+            key: number
+            for key, number in self._numbers.items()
+            if self._is_page(number) and is_probably_listed(traffic.objects[number].url)
+        }
+        self._sitemap = Sitemap("found", "", listed)
+        self._robots_s = -inf
+        self.origin_budget.refill(now_s)
+        self.origin_budget.set_share(ORIGIN_SHARE)
+        pages = Pages(_BASE, self.rates, PageAllowance(), now_s)
+        self.plan = SitePlan(pages, RequestQueue(self.origin_budget), now_s)
+        self._hints_s = deque([*sorted(edit.at_s for edit in edits), inf])
+        self._waiting_views: dict[int, list[View]] = {}
+        self._is_idle = False
+        self._watcher = self._watch()
+
+    # --------------------------------------------------------------- clients
 
     def handle_request(self, request: Request) -> None:
+        number, waits = request.object_index, self.counters.waits
         super().handle_request(request)
-        number, plan = request.object_index, self.plan
-        is_bot = request.is_bot or request.has_session_cookie
-        if (page := plan.pages.get(self._keys[number])) is not None:
-            plan.record_view(page, is_bot=is_bot)
-        elif not is_bot and looks_like_html(self._objects[number].url):
-            is_shared = self._first_clients.setdefault(number, request.client) != request.client
-            page = self._listing.open_page(self._keys[number], request.at_s, is_shared=is_shared)
-            if page is not None:
-                plan.record_view(page)
-                if (stored := self._stored.get(number)) and not self._is_invalidated(stored):
-                    plan.record_copy(page, Copy(stored.cached.born_s, stored.cached.expires_s))
+        if not self._is_page(number) or request.has_session_cookie:
+            return
+        client = crc32(request.client.encode()) + 1
+        view = View(self._keys[number], client, is_crawler=request.is_bot)
+        if self.counters.waits > waits:
+            self._waiting_views.setdefault(number, []).append(view)
+        else:
+            self.plan.record_view(view, request.at_s)
+            self._notify(request.at_s)
 
-    def _may_use_budget(self, request: Request) -> bool:
-        is_page = self._objects[request.object_index].kind == PAGE
-        return super()._may_use_budget(request) and not (request.is_bot and is_page)
+    def _serve_stale(self, stored: Stored, request: Request) -> bool:
+        number, now_s = stored.number, request.at_s
+        if not self._is_page(number) or request.has_session_cookie:
+            return super()._serve_stale(stored, request)
+        self._now_s = now_s
+        decision = self._decide(stored, now_s, is_for_crawler=request.is_bot)
+        self.plan.record_decision(self._keys[number], decision, now_s)
+        if decision == Decision.BUDGET:
+            return super()._serve_stale(stored, request)
+        if decision == Decision.SERVE and number not in self._fetches:
+            self._fetch(Fetch(number, is_background=True), now_s)
+        return decision != Decision.WAIT
 
-    def _is_invalidated(self, stored: Stored) -> bool:
-        edited_s, cached = self.plan.edited_s, stored.cached
-        return edited_s is not None and cached.kind == PAGE and cached.born_s <= edited_s
+    def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
+        decision = Decision.BUDGET
+        if self._is_page(stored.number):
+            decision = self._decide(stored, at_s, is_for_crawler=False)
+        if decision == Decision.BUDGET:
+            return super()._may_serve_stale(stored, at_s)
+        return decision == Decision.SERVE
 
-    def _describe(self, stored: Stored, now_s: float) -> CachedCopy:
-        key, cached = self._keys[stored.number], stored.cached
-        risk = self.plan.estimate_risk(
-            key, cached.born_s, now_s, is_invalidated=self._is_invalidated(stored)
-        )
-        return cached._replace(risk=risk)
+    def _decide(self, stored: Stored, at_s: float, *, is_for_crawler: bool) -> Decision:
+        key, age_s = self._keys[stored.number], at_s - stored.cached.born_s
+        copy = ExpiredCopy(key, age_s, has_origin_ttl=False, is_for_crawler=is_for_crawler)
+        return self.plan.decide(copy, self._now_s)
 
-    def _refresh(self, due: DueRefresh, now_s: float) -> None:
-        key = self._keys[int(due.key)]
-        if not self.plan.queue.add(Check(Reason.EXPIRY, -due.p, key, due.deadline_s, due)):
-            self.refresh_ahead.record_cancelled(due)
-        self._wake_s = now_s
+    def _is_page(self, number: int) -> bool:
+        return self._objects[number].kind == PAGE
+
+    # --------------------------------------------------------------- fetches
+
+    def _describe_new(self, number: int, now_s: float) -> CachedCopy:
+        expires_s = now_s + self._lifetimes_s[number]
+        return self._identities[number]._replace(born_s=now_s, expires_s=expires_s)
+
+    def _differs(self, stored: Stored, now_s: float) -> bool:
+        if self._has_hourly_text and self._is_page(stored.number):
+            offset_s = crc32(self._keys[stored.number])
+            if (stored.cached.born_s + offset_s) // _HOUR_S != (now_s + offset_s) // _HOUR_S:
+                return True
+        return super()._differs(stored, now_s)
+
+    def _train(self, old: Stored, fetch: Fetch, now_s: float, *, is_changed: bool) -> None:
+        # A node also trains with checks. That takes most of a simulation's time, and the policy
+        # decides about no page that is checked.
+        if not fetch.is_check or fetch.served_stale:
+            super()._train(old, fetch, now_s, is_changed=is_changed)
 
     def _complete(self, fetch: Fetch, now_s: float) -> bool:
-        is_changed, plan = super()._complete(fetch, now_s), self.plan
-        if not (fetch.is_background or fetch.due or fetch.record):
-            plan.budget.record_client_time(self._get_latency_s(fetch.number))
-        if (page := plan.pages.get(self._keys[fetch.number])) is not None:
-            plan.budget.record_response(HTTPStatus.OK, self._get_latency_s(fetch.number), now_s)
-            plan.record_copy(page, Copy(now_s, self._stored[fetch.number].cached.expires_s))
-            plan.record_finding(page, is_changed=is_changed)
-            self._wake_s = now_s
+        number, old = fetch.number, self._stored.get(fetch.number)
+        is_changed = super()._complete(fetch, now_s)
+        if not self._is_page(number):
+            return is_changed
+        duration_s, reason = self._get_latency_s(number), None
+        if isinstance(fetch, _Check):
+            reason = fetch.reason
+            self.origin_budget.charge(duration_s)
+        outcome = Outcome.CHANGED if is_changed else Outcome.UNCHANGED
+        fetched = self._describe_copy(number, Outcome.STORED if old is None else outcome, old)
+        self.plan.record_fetch(fetched, now_s - duration_s, now_s, reason)
+        for view in self._waiting_views.pop(number, ()):
+            self.plan.record_view(view, now_s)
+        self._notify(now_s)
         return is_changed
 
+    def _describe_copy(self, number: int, outcome: Outcome, previous: Stored | None) -> Fetched:
+        return Fetched(
+            self._keys[number],
+            outcome,
+            born_s=self._stored[number].cached.born_s,
+            ttl_s=self._lifetimes_s[number],
+            previous_born_s=0 if previous is None else previous.cached.born_s,
+        )
+
+    # --------------------------------------------------------------- watcher
+
+    def _notify(self, now_s: float) -> None:
+        """Let an idle watcher react to an event."""
+        self._expire_pages(now_s)
+        if self._is_idle:
+            self._resume_s = self._wake_s = now_s
+
     def _wake(self, now_s: float) -> None:
-        plan = self.plan
-        if self._edits_s[0] <= now_s or plan.needs_invalidation:
-            while self._edits_s[0] <= now_s:
-                self._edits_s.popleft()
-            plan.record_edit(now_s)
-            self._sitemap_s = now_s
-        if plan.is_review_due(now_s):
-            deque(plan.review(now_s), maxlen=0)
-        for check in plan.queue.pop_late(now_s):
-            if check.refresh is not None:
-                self.refresh_ahead.record_cancelled(check.refresh)
-        if now_s >= max(self._sitemap_s, self._busy_until_s) and plan.budget.may_send(now_s):
-            self._read_sitemap(now_s)
-        while now_s >= self._busy_until_s and (due := plan.pop_check(now_s)):
-            self._send(due, now_s)
-        idle_s = now_s + _POLL_S if plan.queue else inf
-        next_s = self._busy_until_s if self._busy_until_s > now_s else idle_s
-        self._wake_s = max(now_s, min(next_s, plan.review_s, self._edits_s[0]))
+        self._now_s = now_s
+        while self._hints_s[0] <= now_s:
+            self.plan.record_hint(self._hints_s.popleft())
+            self._notify(now_s)
+        if self._resume_s <= now_s:
+            self._resume_s = next(self._watcher)
+        self._wake_s = min(self._resume_s, self._hints_s[0])
 
-    def _read_sitemap(self, now_s: float) -> None:
-        self._pay(SITEMAP_REQUESTS * self.origin.latency_s, now_s)
-        self.counters.fetches += SITEMAP_REQUESTS
-        self.counters.page_fetches += SITEMAP_REQUESTS
-        deque(chain(self._listing.prune(), self._listing.apply(self._sitemap, now_s)), maxlen=0)
-        self.plan.sitemap_edit_count, self._sitemap_s = self.plan.risk.edit_count, now_s + SITEMAP_S
+    def _watch(self) -> Iterator[float]:
+        """Send the plan's requests one at a time. Yields the time at which to continue."""
+        while True:
+            request = self.plan.pop_check(self._now_s)
+            self._expire_pages(self._now_s)
+            self._is_idle = request is None
+            if request is None:
+                yield self.plan.find_due_s(self._now_s)
+            elif request.key == PROBE_KEY:
+                yield from self._probe()
+            else:
+                yield from self._check(self.plan.pages.by_key[request.key], request.reason)
 
-    def _send(self, check: Check, now_s: float) -> None:
-        number = self._numbers[check.key]
-        if number not in self._fetches and (check.refresh or self.plan.is_needed(check, now_s)):
-            self._fetch(Fetch(number, is_background=True, due=check.refresh), now_s)
-            self._pay(self._get_latency_s(number), now_s)
-        elif check.refresh is not None:
-            self.refresh_ahead.record_cancelled(check.refresh)
+    def _probe(self) -> Iterator[float]:
+        started_s = self._now_s
+        if started_s >= self._robots_s + SEARCH_INTERVAL_S:
+            self._robots_s = started_s
+            yield from self._download()
+        yield from self._download()
+        deque(self.plan.record_sitemap(self._sitemap, self._now_s), maxlen=0)
+        if (page := self.plan.pages.choose_probed()) is not None:
+            yield from self._check(page, Reason.PROBE)
+        self.plan.probes.end(self._now_s, self._now_s - started_s, has_succeeded=True)
 
-    def _pay(self, duration_s: float, now_s: float) -> None:
-        self.plan.budget.charge(duration_s)
-        self._busy_until_s = now_s + duration_s
+    def _check(self, page: Page, reason: Reason) -> Iterator[float]:
+        started_s = self._now_s
+        if (number := self._numbers.get(page.key)) is None:  # The log has no front page.
+            yield from self._download()
+            missing = Fetched(page.key, Outcome.UNUSABLE)
+            self.plan.record_fetch(missing, started_s, self._now_s, reason)
+            return
+        stored = self._stored.get(number)
+        if stored is not None and reason == Reason.REQUIRED and page.lacks_known_copy:
+            found = self._describe_copy(number, Outcome.FOUND, stored)
+            self.plan.record_fetch(found, found.born_s, started_s, reason)
+            return
+        while number in self._fetches:  # A client's fetch may predate an edit.
+            yield self._now_s + self._get_latency_s(number)
+        self._fetch(_Check(number, reason=reason), self._now_s)
+        yield self._now_s + self._get_latency_s(number)
+
+    def _download(self) -> Iterator[float]:
+        """Request a file that is not cached, and that takes as long as a page."""
+        duration_s = self.origin.latency_s * self.origin.factor
+        self.counters.fetches += 1
+        self.counters.page_fetches += 1
+        yield self._now_s + duration_s
+        self.origin_budget.charge(duration_s)
+
+    def _expire_pages(self, now_s: float) -> None:
+        while self.plan.expired_keys:
+            stored = self._stored.get(self._numbers.get(self.plan.expired_keys.pop(), -1))
+            if stored is not None and stored.cached.expires_s > now_s:
+                stored.cached = stored.cached._replace(expires_s=now_s)
