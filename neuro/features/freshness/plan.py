@@ -370,8 +370,8 @@ class SitePlan:
         """Return when to call `pop_check` again after it has returned None, if nothing happens."""
         late_s = self._late_checks[0][0] if self._late_checks else inf
         due_s = min(self._probe_due_s, self.sweeps.due_s, self.pages.due_s, late_s)
-        is_waiting_for_budget = any(map(self.queue.count, CHECKS))
-        return min(due_s, now_s + RECHECK_S) if is_waiting_for_budget else due_s
+        # Other checks that wait for the budget are tried again after the next probe.
+        return min(due_s, now_s + RECHECK_S) if self.queue.count(Reason.PROBE) else due_s
 
     @property
     def _probe_due_s(self) -> float:
