@@ -1,6 +1,7 @@
 """Wagtail or django-oscar with some pages and the user alice.
 
 `cms_site.py NAME PORT PASSWORD install` creates the database, and `... serve` serves it.
+Any other step is a management command.
 The session cookie is renamed to `shop`, so that nothing can recognize it by its name.
 """
 
@@ -11,6 +12,7 @@ from typing import Any
 NAME, PORT, PASSWORD, STEP = sys.argv[1:]
 CONTRIB = ("auth", "contenttypes", "sessions", "messages", "staticfiles", "sitemaps")
 WAGTAIL = ("users", "documents", "images", "search", "admin", "api.v3")
+LOADERS = "django.template.loaders"
 MIDDLEWARE = [
     "django.middleware.gzip.GZipMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
@@ -41,7 +43,10 @@ def configure() -> None:
         MIDDLEWARE.append("oscar.apps.basket.middleware.BasketMiddleware")
         PROCESSORS.append("oscar.apps.search.context_processors.search_form")
         PROCESSORS.append("oscar.core.context_processors.metadata")
-    templates = {"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}
+    templates = {"BACKEND": "django.template.backends.django.DjangoTemplates", "DIRS": ["."]}
+    # The site's own templates are not cached, so that a test can deploy new ones.
+    cached = (f"{LOADERS}.cached.Loader", [f"{LOADERS}.app_directories.Loader"])
+    options = {"loaders": [f"{LOADERS}.filesystem.Loader", cached]}
     import_module("django.conf").settings.configure(
         **settings,
         SECRET_KEY=PASSWORD,
@@ -54,7 +59,7 @@ def configure() -> None:
         INSTALLED_APPS=apps,
         MIDDLEWARE=MIDDLEWARE,
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
-        TEMPLATES=[templates | {"DIRS": ["."], "OPTIONS": {"context_processors": PROCESSORS}}],
+        TEMPLATES=[templates | {"OPTIONS": options | {"context_processors": PROCESSORS}}],
     )
     import_module("django").setup()
 
@@ -80,6 +85,9 @@ def add_wagtail() -> None:
     models.Site.objects.create(hostname="site.test", root_page=home, is_default_site=True)
     for slug in ("a", "b", "c", "new", *(f"story-{n}" for n in range(95))):
         home.add_child(instance=import_module("blog.models").Story(title=slug, slug=slug))
+    due = import_module("django.utils.timezone").now()
+    draft = import_module("blog.models").Story(title="Scheduled", live=False, go_live_at=due)
+    home.add_child(instance=draft).save_revision(approved_go_live_at=due)
     private = models.Collection.add_root(name="Root").add_child(name="Private")
     models.CollectionViewRestriction.objects.create(collection=private, restriction_type="login")
     file = import_module("django.core.files.base").ContentFile(b"alice", "secret.png")
@@ -102,6 +110,8 @@ if STEP == "install":
     users = import_module("django.contrib.auth.models").User.objects
     users.create_superuser("alice", "alice@example.org", PASSWORD)
     (add_oscar if NAME == "oscar" else add_wagtail)()
+elif STEP != "serve":
+    call_command(STEP)
 else:
     add_urls()
     call_command("runserver", f"127.0.0.1:{PORT}", "--noreload", "--skip-checks")

@@ -64,7 +64,6 @@ ServerName localhost
 Listen 127.0.0.1:{port}
 PidFile apache.pid
 ErrorLog apache.log
-CustomLog requests.log "%{{X-Forwarded-Proto}}i %{{NeuroCache-Purpose}}i %r %>s %{{ms}}T"
 DefaultRuntimeDir .
 User nobody
 Group nogroup

@@ -70,10 +70,16 @@ def start_django(site: Installation, name: str) -> None:
     site.write("wagtailcore/page.html", page + menu)
     site.write("blog/__init__.py", "")
     site.write("blog/models.py", WAGTAIL_MODELS)
-    modules = f"{FETCHED}/python:{site.folder}"
-    command = (sys.executable, HERE / "cms_site.py", name, str(site.port), PASSWORD)
-    site.run(*command, "install", PYTHONPATH=modules)
-    site.start(*command, "serve", PYTHONPATH=modules)
+    run_django(site, name, "install")
+    site.start(*_make_command(site, name, "serve"), PYTHONPATH=f"{FETCHED}/python:{site.folder}")
+
+
+def run_django(site: Installation, name: str, step: str) -> None:
+    site.run(*_make_command(site, name, step), PYTHONPATH=f"{FETCHED}/python:{site.folder}")
+
+
+def _make_command(site: Installation, name: str, step: str) -> list[str]:
+    return [sys.executable, str(HERE / "cms_site.py"), name, str(site.port), PASSWORD, step]
 
 
 def start_gitea(site: Installation) -> None:

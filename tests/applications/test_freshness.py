@@ -1,16 +1,12 @@
-"""With only a recipe, real applications are cached before their first visitor and stay current.
+"""With only a recipe, every change of a real application appears within a minute.
 
-`pytest -s` shows the measurements.
+These tests run in real time and mostly wait. `pytest -rP` shows the measured times.
 """
 
 from __future__ import annotations
 
 import contextlib
-import difflib
-import faulthandler
-import gzip
 import itertools
-import re
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -18,154 +14,210 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.applications.deployment import Deployment, open_deployment
-from tests.applications.editors import GHOST, MEDIAWIKI, WAGTAIL, WORDPRESS, Application
-from tests.applications.harness import is_hit
+from neuro.features.freshness.budget import CLIENT_SHARE, SAVED_S
+from neuro.features.freshness.queue import HINT_RESERVE
+from neuro.features.freshness.saved_sites import SavedSite, save_sites
+from tests.applications import editors
+from tests.applications.deployment import HOST, Deployment, open_deployment
+from tests.applications.editors import WORDPRESS, WORDPRESS_API, Change, log_in_to_wordpress
+from tests.applications.scenario import Scenario
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     import httpx
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_deadlines, pytest.mark.needs("nginx")]
 
-FIRST_VIEWS_S = 300
-CURRENT_S = 60
+PARTITION_S = 30
+ORIGIN_SHARE = 0.05
+"""The budget of the recipes."""
+FORGED_PER_S = 10
 FORGED_PATHS = (
     "/?wc-ajax=add_to_cart",
+    "/?vote=1",
     "/wp-admin/admin-ajax.php?action=heartbeat",
     "/wp-admin/post.php",
-    "/wp-json/wp/v2/posts/101",
+    f"{WORDPRESS_API}/posts/101",
 )
-ACCEPTED_PATH = "/index.php"
-"""An edit path at which WordPress responds to any request with 200."""
+LIVELY_PLUGIN = """<?php
+// The front page and each tenth post show the votes, and all pages have random teasers.
+if (isset($_GET['vote'])) { update_option('votes', get_option('votes') + 1); exit('counted'); }
+if (isset($_GET['wc-ajax'])) exit('added');
+add_action('wp_footer', function () {
+    echo '<aside id="lively"><ul>';
+    foreach (array_rand(range(0, 84), 3) as $n) echo "<li><a href='/story-$n/'>Story $n</a></li>";
+    echo '</ul>';
+    if (is_home() || get_the_ID() % 10 == 0) echo '<p>', (int) get_option('votes'), ' votes</p>';
+    echo '</aside>';
+});
+// WordPress does this itself since version 6.5.
+add_filter('wp_sitemaps_posts_entry',
+    fn($entry, $post) => $entry + ['lastmod' => get_post_modified_time('c', true, $post)], 10, 2);
+"""
 
 
-class Scenario:
-    """An application behind new nodes, with a logged-in editor."""
-
-    def __init__(self, site: Deployment, application: Application, node_count: int = 1) -> None:
-        # A scenario may exceed the suite's limit for a test, and each of its waits has a deadline.
-        faulthandler.cancel_dump_traceback_later()
-        self.site, self.application = site, application
-        self.problems: list[str] = []
-        application.install(site)
-        robots = re.findall(r"Sitemap: (\S+)", site.origin.get("/robots.txt").text)
-        self.listed = self._list_pages(robots[0] if robots else "/sitemap.xml")
-        self.paths = self.listed + application.unlisted
-        assert len(self.listed) >= 95
-        site.start_nodes(application.recipe, node_count)
-        self.editor = site.open_client()
-
-    def check_first_views(self) -> None:
-        took_s = wait_for(self._is_idle, time.monotonic(), FIRST_VIEWS_S)
-        share = 1 - self.crawl_listed()[1]
-        print(f"{share:.0%} of {len(self.listed)} first views without a wait after {took_s:.0f} s")
-        self.expect(share >= 0.95, f"first views waited: {self.site.read_checks()}")
-
-    def check_edits(self) -> None:
-        self.application.log_in(self.editor)
-        wait_for(self._is_idle, time.monotonic(), CURRENT_S)
-        before = self._crawl()
-        for edit in self.application.edits:
-            for path in edit(self.editor):
-                saved_s = time.monotonic()
-                for page in [self.read(self.site.view(path)) for _ in self.site.nodes]:
-                    self.expect(page != before[path], f"{path} is old")
-                    self.compare(path, page)
-                for other in self.paths[::-20]:
-                    self.site.view(other)
-                    self.compare(other, self.read(self.site.view(other)))
-                took_s = wait_for(self._is_idle, saved_s, CURRENT_S)
-                before = self._crawl()
-                print(f"{edit.__name__} {path}: all pages checked after {took_s:.0f} s")
-            for path, page in before.items():
-                self.compare(path, page)
-        assert not self.problems
-
-    def expect(self, is_met: bool, problem: str) -> None:
-        """Record a problem and continue, because a scenario takes minutes to repeat."""
-        if not is_met:
-            print(problem)
-            self.problems.append(problem)
-
-    def read(self, response: httpx.Response) -> str:
-        """Return the status and the body, without the volatile parts."""
-        return f"{response.status_code}\n{re.sub(self.application.volatile, '', response.text)}"
-
-    def compare(self, path: str, page: str) -> None:
-        """Expect that a page equals the origin's."""
-        current = self.read(self.site.origin.get(path))
-        lines = difflib.unified_diff(page.split("\n"), current.split("\n"), path, n=0)
-        self.expect(page == current, "\n".join(lines)[:600])
-
-    def crawl_listed(self) -> tuple[dict[str, httpx.Response], float]:
-        """Return the listed pages, and the share of them that came from the origin."""
-        # `Cache-Status` does not show whether a peer had a hit.
-        is_cluster = len(self.site.nodes) > 1
-        before = count_origin_requests(self.site, "-") if is_cluster else 0
-        responses = {path: self.site.view(path) for path in self.listed}
-        misses = sum(not is_hit(each) for each in responses.values())
-        waits = count_origin_requests(self.site, "-") - before if is_cluster else misses
-        return responses, waits / len(responses)
-
-    def _crawl(self) -> dict[str, str]:
-        responses, waiting_share = self.crawl_listed()
-        self.expect(waiting_share <= 0.05, f"{waiting_share:.0%} waited: {self.site.read_checks()}")
-        responses |= {path: self.site.view(path) for path in self.application.unlisted}
-        return {path: self.read(response) for path, response in responses.items()}
-
-    def _is_idle(self) -> bool:
-        before = self.site.read_checks()
-        time.sleep(1)
-        return all(
-            now["sitemap"] == "found" and not now["due"] and now["checks"] == earlier["checks"]
-            for earlier, now in zip(before, self.site.read_checks(), strict=True)
-        )
-
-    def _list_pages(self, url: str) -> list[str]:
-        body = self.site.origin.get(url).content
-        text = (gzip.decompress(body) if url.endswith(".gz") else body).decode()
-        paths: list[str] = re.findall(f"<loc>{self.site.url}(.*?)</loc>", text)
-        is_index = "<sitemapindex" in text
-        return [page for path in paths for page in self._list_pages(path)] if is_index else paths
+@pytest.mark.parametrize(
+    "name", ["wordpress", "ghost", "mediawiki", "wagtail", "static", "headless"]
+)
+def test_every_change_appears_in_time(name: str) -> None:
+    application: editors.Application = getattr(editors, name.upper())
+    with open_deployment() as site:
+        scenario = Scenario(site, application)
+        scenario.start()
+        for change in application.change(site):
+            scenario.follow(change)
+        assert not scenario.problems
 
 
-def count_origin_requests(site: Deployment, purpose: str = "") -> int:
-    """Count the nodes' requests in Apache's log. Those for a client have the purpose `-`."""
-    return (site.folder / "requests.log").read_text().count(f"\nhttp {purpose}")
+# ------------------------------------------------------------------ a cluster
 
 
-def wait_for(is_true: Callable[[], bool], since_s: float, limit_s: float) -> float:
-    """Poll a condition that takes time to evaluate, and return the seconds since `since_s`."""
-    while not is_true():
-        assert time.monotonic() - since_s < limit_s
-    return time.monotonic() - since_s
+@pytest.mark.root
+@pytest.mark.needs("ip")
+@pytest.mark.needs("nft")
+def test_every_change_appears_in_time_on_three_nodes() -> None:
+    with open_deployment() as site:
+        scenario = Scenario(site, WORDPRESS)
+        scenario.start(3)
+        for change in WORDPRESS.change(site):
+            scenario.follow(change)
+        assert not scenario.problems
 
 
-def browse(scenario: Scenario) -> float:
-    """View each listed page within about 30 seconds, and return the share of views that waited."""
-    waits = 0
-    for path in scenario.listed:
-        waits += not is_hit(scenario.site.view(path))
-        time.sleep(0.3)
-    print(f"{waits} of {len(scenario.listed)} views waited")
-    return waits / len(scenario.listed)
+@pytest.mark.root
+@pytest.mark.needs("ip")
+@pytest.mark.needs("nft")
+def test_saves_during_a_restart_and_a_partition_appear_in_time() -> None:
+    with open_deployment() as site:
+        scenario = Scenario(site, WORDPRESS)
+        scenario.start(3)
+        for change in save_during_faults(site):
+            # The origin's log does not show when a node has caught up.
+            scenario.follow(change, may_view_early=False)
+        assert not scenario.problems
+
+
+def save_during_faults(site: Deployment) -> Iterator[Change]:
+    """Edit inner pages, which no probe shows, and withdraw one."""
+    cluster, editor = site.cluster, log_in_to_wordpress(site.open_client())
+    (watcher,) = site.read_checks()["watchers"]
+    other = next(node for node in cluster.ids if node != watcher)
+
+    def edit(node: int, story: int, **fields: str) -> float:
+        with site.entering_at(node):
+            editor.post(f"{WORDPRESS_API}/posts/{100 + story}", json=fields).raise_for_status()
+        return time.time()
+
+    saved_s = edit(watcher, 41, content="Saved just before a crash")
+    cluster.kill(watcher)
+    edit(other, 42, content="Saved during a restart")
+    cluster.spawn(watcher).wait_until_ready()
+    yield Change("restart of the watcher", "/story-41/", saved_s=saved_s)
+
+    with isolating(site, other):
+        saved_s = edit(other, 43, content="Saved at an isolated node")
+    yield Change("partition of the editor's node", "/story-43/", saved_s=saved_s)
+
+    with isolating(site, watcher):
+        saved_s = edit(other, 44, content="Saved without the watcher")
+        edit(watcher, 45, status="draft")
+    yield Change("partition of the watcher", "/story-44/", saved_s=saved_s)
 
 
 @contextlib.contextmanager
-def send_forged_requests(site: Deployment, *paths: str) -> Iterator[None]:
-    """Send 10 write requests per second with an invented session."""
+def isolating(site: Deployment, node: int) -> Iterator[None]:
+    """Cut a node off from the others until `PARTITION_S` after the block."""
+    network = site.cluster.network
+    for other in set(site.cluster.ids) - {node}:
+        network.block(node, other)
+        network.block(other, node)
+    yield
+    time.sleep(PARTITION_S)
+    network.heal()
+
+
+# ------------------------------------------------------------ forged requests
+
+
+def install_lively_wordpress(site: Deployment) -> None:
+    editors.install_wordpress(site)
+    site.write("www/wp-content/mu-plugins/lively.php", LIVELY_PLUGIN)
+
+
+LIVELY_WORDPRESS = WORDPRESS._replace(
+    install=install_lively_wordpress, volatile=f'{WORDPRESS.volatile}|<aside id="lively">.*</aside>'
+)
+
+
+@pytest.mark.parametrize("fill", [1.0, HINT_RESERVE], ids=["first minutes", "after hours"])
+def test_forged_requests_cause_no_waits_and_hide_no_edit(fill: float) -> None:
+    """After hours, forged requests have spent the share of the budget that is meant for hints."""
+    with open_deployment() as site:
+        scenario = Scenario(site, LIVELY_WORDPRESS)
+        data = site.cluster.make_directory(1) / "data"
+        data.mkdir(mode=0o700)
+        save_sites(data, {HOST: SavedSite(fill)})
+        started_s = time.time()
+        scenario.start()
+        editor = log_in_to_wordpress(site.open_client())
+        quiet_count = scenario.count_waits(lambda: browse(scenario))
+        with send_forged_requests(site):
+            wait_count = scenario.count_waits(lambda: browse(scenario))
+            print(f"{wait_count} views waited with forged requests, and {quiet_count} without")
+            scenario.expect(wait_count <= quiet_count, "forged requests have made views wait")
+            editor.post(f"{WORDPRESS_API}/posts/121", json={"content": "New"})
+            scenario.follow_page(Change("edit with a new lastmod", "/story-21/"))
+            editor.post(f"{WORDPRESS_API}/posts/110", json={"content": "New"})
+            scenario.follow_page(Change("edit of a page with votes, opened", "/story-10/", editor))
+            editor.delete(f"{WORDPRESS_API}/posts/140")
+            scenario.follow_page(Change("withdrawal", "/story-40/"))
+            (tag,) = editor.get(f"{WORDPRESS_API}/tags?slug=tag1").json()
+            editor.post(f"{WORDPRESS_API}/tags/{tag['id']}", json={"description": "New"})
+            scenario.follow_page(Change("edit without a lastmod, opened", "/tag/tag1/", editor))
+        check_budget(site, fill, started_s)
+        assert not scenario.problems
+
+
+def browse(scenario: Scenario) -> None:
+    """View each listed page within about 30 seconds."""
+    for path in scenario.listed:
+        scenario.site.view(path)
+        time.sleep(0.3)
+
+
+def check_budget(site: Deployment, fill: float, started_s: float) -> None:
+    """Compare the origin's log with the budget, which had the share `fill` at the start."""
+    requests = site.list_origin_requests()
+    checks = [each for each in requests if each.is_background]
+    views = [each for each in requests if each.method == "GET" and not each.is_background]
+    spent_s = sum(each.ended_s - each.started_s for each in checks)
+    elapsed_s = time.time() - started_s
+    income_s = ORIGIN_SHARE * elapsed_s
+    income_s += CLIENT_SHARE * sum(each.ended_s - each.started_s for each in views)
+    saved_s = fill * ORIGIN_SHARE * SAVED_S
+    print(f"{len(checks)} checks took {spent_s:.0f} s of {elapsed_s:.0f} s")
+    for earlier, later in itertools.pairwise(checks):
+        assert later.started_s > earlier.ended_s - 0.01, "two checks at a time"
+    assert spent_s <= saved_s + income_s
+    # All of that time was charged, so the limit also holds when the savings are spent.
+    assert site.read_checks()["budget_s"] <= saved_s + income_s - spent_s + 1
+
+
+@contextlib.contextmanager
+def send_forged_requests(site: Deployment) -> Iterator[None]:
+    """Send write requests with an invented session and a cart."""
     client, stopped = site.open_client(), threading.Event()
     client.headers["cookie"] = "wordpress_logged_in_1=alice; woocommerce_cart_hash=1"
 
     def send() -> None:
-        for path in itertools.cycle(paths):
-            if stopped.wait(0.1):
+        for path in itertools.cycle(FORGED_PATHS):
+            if stopped.wait(max(0.0, started_s + len(sent) / FORGED_PER_S - time.monotonic())):
                 return
             sent.append(pool.submit(client.post, path, data={"action": "heartbeat"}))
 
     sent: list[Future[httpx.Response]] = []
+    started_s = time.monotonic()
     with ThreadPoolExecutor(8) as pool:
         sender = pool.submit(send)
         try:
@@ -177,38 +229,3 @@ def send_forged_requests(site: Deployment, *paths: str) -> Iterator[None]:
     statuses = [each.result().status_code for each in sent if not each.cancelled()]
     print(f"the origin has kept up with {len(statuses)} of {len(sent)} forged requests")
     assert {*statuses} == {200, 302, 401}
-
-
-@pytest.mark.parametrize(
-    "application", [GHOST, MEDIAWIKI, WAGTAIL], ids=["ghost", "mediawiki", "wagtail"]
-)
-def test_pages_are_cached_and_current(application: Application) -> None:
-    with open_deployment() as site:
-        scenario = Scenario(site, application)
-        scenario.check_first_views()
-        scenario.check_edits()
-
-
-def test_wordpress_is_cached_and_current_on_one_node_and_on_three() -> None:
-    requests = {}
-    for node_count in (1, 3):
-        with open_deployment() as site:
-            scenario = Scenario(site, WORDPRESS, node_count)
-            scenario.check_first_views()
-            scenario.check_edits()
-            requests[node_count] = count_origin_requests(site)
-    print(f"origin requests by number of nodes: {requests}")
-    assert 0 < requests[3] <= 1.2 * requests[1]
-
-
-def test_forged_requests_cause_no_waits_and_hide_no_edit() -> None:
-    with open_deployment() as site:
-        scenario = Scenario(site, WORDPRESS)
-        WORDPRESS.log_in(scenario.editor)
-        scenario.check_first_views()
-        with send_forged_requests(site, ACCEPTED_PATH, *FORGED_PATHS):
-            assert browse(scenario) <= 0.02
-            for edit in WORDPRESS.edits:
-                for path in itertools.islice(edit(scenario.editor), 2):
-                    scenario.compare(path, scenario.read(site.view(path)))
-        assert not scenario.problems
