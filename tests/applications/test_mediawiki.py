@@ -126,7 +126,7 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
     assert "my_wikiUserName" in cookies
     # With these cookies, MediaWiki makes a user bypass the cache for 10 s after an edit.
     await alice.context.clear_cookies(name=re.compile("^(UseDC|UseCDNCache)$"))
-    # The logout form is at an edit path, so it has invalidated the pages.
+    # The logout is a hint, so a check may replace the copy between the two requests.
     async with asyncio.timeout(DEADLINE_S):
         while not await gets_anonymous_copy(site, alice):
             await asyncio.sleep(0.1)

@@ -2,6 +2,9 @@
 
 A function is named after its section in docs/reference/browser-differences.md, and returns whether
 that section describes a difference. It uses only what the visitor and the origin can observe.
+
+The recipes' background checks need no rule. The shop's public pages never change, so a copy after its
+TTL equals the origin's. A check of an uncacheable URL would have no visitor's address.
 """
 
 from __future__ import annotations

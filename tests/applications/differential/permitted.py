@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import re
 
+from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from tests.applications.differential.comparison import Difference, Exchange
+from tests.applications.differential.messages import Received
 from tests.applications.differential.resources import TEXT_TYPES
 from tests.applications.differential.site_model import split_target
 
@@ -71,6 +73,16 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
         case ("response header", "etag", None, _):
             return exchange.proxied.request.method == "HEAD"  # Django has an ETag only for GET.
     return False
+
+
+def is_permitted_check(received: Received) -> bool:
+    """Whether "Cached responses" describes a request that no client has sent, such as a probe.
+
+    That section also permits `stale-checked` and `stale-outdated`, which need no rule: a purge or
+    a write follows each change in this test, and no page may be outdated after those.
+    """
+    is_anonymous = ANONYMOUS_ADDRESS in received.headers.get("x-forwarded-for", ANONYMOUS_ADDRESS)
+    return received.method == "GET" and is_anonymous and "cookie" not in received.headers
 
 
 def _may_have_proxy(exchange: Exchange) -> bool:

@@ -14,9 +14,15 @@ from pathlib import Path
 from tests.applications.differential.client import PROTOCOLS, Client
 from tests.applications.differential.comparison import Difference, Exchange, Side, find_differences
 from tests.applications.differential.deployment import Deployment
-from tests.applications.differential.messages import CONDITIONS, Request, Response, offer_dictionary
+from tests.applications.differential.messages import (
+    CONDITIONS,
+    Received,
+    Request,
+    Response,
+    offer_dictionary,
+)
 from tests.applications.differential.origins import Origins
-from tests.applications.differential.permitted import PERMITTED
+from tests.applications.differential.permitted import PERMITTED, is_permitted_check
 from tests.applications.differential.site_model import Site
 from tests.applications.differential.sites import Table, choose_combinations, write_files
 from tests.applications.differential.workload import (
@@ -29,7 +35,7 @@ from tests.applications.differential.workload import (
 from tests.support.ports import reserve_ports
 from tests.support.program import SOURCES
 
-_COUNTED_STATUSES = ("hit", "fwd=stale", "collapsed", "peer")
+_COUNTED_STATUSES = ("hit", "fwd=stale", "collapsed", "peer", "stale-checked")
 _DICTIONARY_PAGE_COUNT = 4
 _SHIELD_KEYS = (
     "hosts",
@@ -159,6 +165,9 @@ class _Run:
                 for side in (exchange.direct, exchange.proxied):
                     side.received = received[side.request.headers["user-agent"]]
                 self._check(exchange, history)
+            for agent, requests in received.items():
+                if agent.startswith("neurocache/"):
+                    self._check_background_requests(requests)
 
     def _request_page(self, page: Page, state: str) -> list[tuple[Exchange, list[str]]]:
         """Read a page over each protocol, and sometimes send another kind of request."""
@@ -223,6 +232,13 @@ class _Run:
     def _disconnect(self) -> None:
         while self._clients:
             self._clients.popitem()[1].close()
+
+    def _check_background_requests(self, requests: list[Received]) -> None:
+        for received in requests:
+            if is_permitted_check(received):
+                self._result.counts["checks"] += 1
+            else:
+                self._result.failures.setdefault("background check", []).append(str(received))
 
     def _check(self, exchange: Exchange, history: list[str]) -> None:
         counts = self._result.counts

@@ -26,7 +26,7 @@ from tests.support.repository import ROOT
 def test_nodes_cause_only_permitted_differences(seed: int, node_count: int, tmp_path: Path) -> None:
     result = run(Options(seed, node_count), tmp_path)
     assert not result.failures, result.describe_failures()
-    exercised = {"hit", "fwd=stale", *(rule.__name__ for rule in PERMITTED)}
+    exercised = {"hit", "fwd=stale", "checks", *(rule.__name__ for rule in PERMITTED)}
     assert exercised <= result.counts.keys()
     assert result.counts["deltas"]
     assert ("peer" in result.counts) == (node_count > 1)
