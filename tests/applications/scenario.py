@@ -48,6 +48,7 @@ class Scenario:
         self.listed = self._list_pages(robots[0] if robots else "/sitemap.xml")
         assert len(self.listed) >= 95
         self.paths = self.listed + application.unlisted
+        self._unlisted = set(application.unlisted)
         self._pages = {path: self._read_origin(path) for path in self.paths}
         """What the origin has last sent."""
 
@@ -68,6 +69,7 @@ class Scenario:
         saved_s = change.saved_s or changed_s
         old = self._pages
         self._pages = {}
+        self._unlisted.discard(change.path)
         paths = sorted(self.paths, key=lambda path: path != change.path)
         if change.opened_by is not None:
             self._follow_opened(change, change.opened_by)
@@ -82,7 +84,8 @@ class Scenario:
         viewed_s = time.time()
         views = self._view(sorted(paths, key=lambda path: path not in changed))
         times = self._find_check_times(changed_s)
-        last_s = max((times[path] for path in changed if path in times), default=saved_s)
+        fetched = times.keys() & set(changed) - self._unlisted
+        last_s = max((times[path] for path in fetched), default=saved_s)
         print(
             f"{change.name}: {len(changed)} changed pages fetched after {last_s - saved_s:.1f} s, "
             f"all pages viewed after {viewed_s - saved_s:.1f} s"
@@ -137,11 +140,11 @@ class Scenario:
     def _has_checked(self, changed: Collection[str], since_s: float) -> bool:
         """Whether the nodes have fetched these pages, or expired those that they may not fetch."""
         times = self._find_check_times(since_s)
-        known = self._find_check_times(0)
-        # Pages that only one client has viewed expire when a sweep starts.
-        if any(path not in known for path in changed) and len(times) < UNCHANGED_MAX:
+        # Unlisted pages that only one client has viewed expire when a sweep starts.
+        if not self._unlisted.isdisjoint(changed) and len(times) < UNCHANGED_MAX:
             return False
-        last_s = max((times.get(path, inf) for path in changed if path in known), default=since_s)
+        listed = set(changed) - self._unlisted
+        last_s = max((times.get(path, inf) for path in listed), default=since_s)
         return last_s + REPLACE_S < time.time()
 
     def _is_warm(self) -> bool:

@@ -197,7 +197,9 @@ def check_budget(site: Deployment, fill: float, started_s: float) -> None:
     income_s += CLIENT_SHARE * sum(each.ended_s - each.started_s for each in views)
     saved_s = fill * ORIGIN_SHARE * SAVED_S
     print(f"{len(checks)} checks took {spent_s:.0f} s of {elapsed_s:.0f} s")
-    for earlier, later in itertools.pairwise(checks):
+    # Prefetches of other URLs may run in parallel.
+    page_checks = [each for each in checks if each.path.startswith(("/story-", "/wp-sitemap"))]
+    for earlier, later in itertools.pairwise(page_checks):
         assert later.started_s > earlier.ended_s - 0.01, "two checks at a time"
     assert spent_s <= saved_s + income_s
     # All of that time was charged, so the limit also holds when the savings are spent.
