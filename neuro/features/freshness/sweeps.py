@@ -104,16 +104,24 @@ class Sweeps:
             if COMPLETE_SWEEPS_MIN * len(pages) * budget.mean_s <= spare_s:
                 is_complete = True
         count_max = int(SPENT_SHARE * budget.level_s / budget.mean_s)
-        unfinished = [
-            sweep
-            for sweep in self._running
-            if sweep.has_found or (sweep.is_complete and not is_complete)
-        ]
-        sweep = Sweep(now_s, deque(pages[: max(0, count_max)]), is_complete)
-        self._running = [*unfinished[-SUSPENDED_MAX:], sweep]
+        self._add(Sweep(now_s, deque(pages[: max(0, count_max)]), is_complete))
         self.started_s = now_s
         self._evidence_s = inf
         self._wants_complete = False
+
+    def _add(self, sweep: Sweep) -> None:
+        """Put a new sweep before the others, except one that is nearly done.
+
+        If each sweep began again with the first page, a slow origin's last pages would never be
+        reached. The new one skips the pages that the other checks meanwhile.
+        """
+        unfinished = [each for each in self._running if each.has_found or each.is_complete]
+        first = []
+        if unfinished and len(unfinished[-1].pages) * self._budget.mean_s <= LATE_S:
+            first.append(unfinished.pop())
+        if sweep.is_complete:
+            unfinished = [each for each in unfinished if each.has_found]
+        self._running = [*unfinished[-SUSPENDED_MAX:], sweep, *first]
 
     def _schedule_after_hint(self, now_s: float) -> None:
         if self._is_hinted and self._hint_sweep_s + self.gap_s <= now_s:

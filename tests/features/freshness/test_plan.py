@@ -293,6 +293,15 @@ def test_sweep_continues_after_a_later_one_has_ended() -> None:
     assert not site.list_outdated()
 
 
+def test_later_sweeps_do_not_delay_the_last_pages_of_a_short_one() -> None:
+    site = PlannedSite(render_s=0.35).warm()
+    site.edit(site.keys[1], site.keys[-1])
+    site.edit(site.keys[2], shows_in_sitemap=True)
+    site.hint()
+    site.run(55)
+    assert not site.list_outdated()
+
+
 def test_sweep_spends_a_bounded_share_of_the_budget() -> None:
     site = PlannedSite(1_000).warm()
     site.budget.level_s = level_s = site.budget.capacity_s / 5
