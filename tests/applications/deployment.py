@@ -165,6 +165,10 @@ class Deployment(Installation):
                 requests.append(OriginRequest(started_s, float(ended), is_background, method, path))
         return requests
 
+    def read_last_request_s(self) -> float:
+        """Return the Unix time at which the nodes' last request has ended."""
+        return (self._recorder.folder / "requests.log").stat().st_mtime
+
     def _start_recorder(self, host: str, recipe: str) -> str:
         """Start the nginx for the nodes, and return the site's configuration."""
         port = self._recorder.port

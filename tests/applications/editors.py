@@ -71,6 +71,9 @@ for ($n = 0; $n < 85; $n++) wp_insert_post([
     'import_id' => 100 + $n, 'post_title' => "Story $n", 'post_status' => 'publish',
     'post_content' => str_repeat("Words of story $n. ", 99), 'tags_input' => ['tag' . $n % 10],
     'post_author' => 1, 'post_date' => gmdate('Y-m-d H:i:s', 1.6e9 + 4e5 * $n)]);
+// The order of posts with the same date is undefined.
+wp_update_post(['ID' => 1, 'post_date' => '2019-01-01 00:00:00']);
+wp_update_post(['ID' => get_page_by_path('locked', OBJECT, 'post')->ID, 'post_date' => '2019-01-02 00:00:00']);
 // A scheduled post that is due, and that the next call of wp-cron.php publishes.
 $id = wp_insert_post(['post_title' => 'Scheduled', 'post_name' => 'scheduled', 'post_author' => 1,
     'post_status' => 'future', 'post_date' => gmdate('Y-m-d H:i:s', time() + 3600)]);

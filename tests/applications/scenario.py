@@ -32,6 +32,7 @@ VIEWS_S = 2
 """The time before `CURRENT_S` at which the views of all pages start."""
 REPLACE_S = 2
 """The time from a check to its effect on all nodes."""
+IDLE_S = 1
 POLL_S = 0.25
 
 
@@ -76,21 +77,23 @@ class Scenario:
             paths.remove(change.path)
         deadline_s = saved_s + CURRENT_S - VIEWS_S
         for path in paths:
+            _wait(self._is_origin_idle, deadline_s)  # The checks share the host's cores.
             if time.time() < deadline_s:
                 self._pages[path] = self._read_origin(path)
-        changed = [path for path, page in self._pages.items() if page != old[path]]
-        self.expect(change.path in changed, f"{change.name}: the origin has not changed")
+        changed = self._list_changed(old)
         _wait(lambda: may_view_early and self._has_checked(changed, changed_s), deadline_s)
         viewed_s = time.time()
-        views = self._view(sorted(paths, key=lambda path: path not in changed))
+        self._compare(change, self._view(sorted(paths, key=lambda path: path not in changed)))
+
+        changed = self._list_changed(old)
+        self.expect(change.path in changed, f"{change.name}: the origin has not changed")
         times = self._find_check_times(changed_s)
-        fetched = times.keys() & set(changed) - self._unlisted
-        last_s = max((times[path] for path in fetched), default=saved_s)
+        listed = set(changed) - self._unlisted
+        last_s = max((times.get(path, inf) for path in listed), default=saved_s)
         print(
             f"{change.name}: {len(changed)} changed pages fetched after {last_s - saved_s:.1f} s, "
             f"all pages viewed after {viewed_s - saved_s:.1f} s"
         )
-        self._compare(change, views)
 
     def follow_page(self, change: Change) -> None:
         """Expect only that the page which a change names is current within its limit."""
@@ -131,6 +134,12 @@ class Scenario:
             f"viewed after {viewed_s - saved_s:.1f} s"
         )
         self._compare(change, views)
+
+    def _list_changed(self, old: dict[str, str]) -> list[str]:
+        return [path for path, page in self._pages.items() if page != old[path]]
+
+    def _is_origin_idle(self) -> bool:
+        return time.time() - self.site.read_last_request_s() > IDLE_S
 
     def _find_check_times(self, since_s: float) -> dict[str, float]:
         """Return when each page's first background request since a time has ended."""
