@@ -20,10 +20,10 @@ from neuro.features.freshness.queue import HINT_RESERVE
 
 SAVED_S: Final = 86_400
 """The period whose steady income the bucket holds."""
-RECENT_S: Final = 300.0
+RECENT_S: Final = 60.0
 """The same for the income from clients. A busy site has many prefetches to pay in advance."""
 CAPACITY_S_MIN: Final = 10.0
-CLIENT_SHARE: Final = 0.25
+CLIENT_SHARE: Final = 0.4
 """Income for each second of origin time that clients cause."""
 COST_S_MIN: Final = 0.005
 """What a faster response is charged, because it costs this node time too."""

@@ -9,11 +9,8 @@ from pydantic import Field, TypeAdapter
 
 from neuro.edge.api.parameters import Node, Site
 from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router, Services
-from neuro.edge.background_fetcher import BackgroundFetcher
-from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache.key import with_scheme
 from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
-from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.features.freshness.feature import PAGE_VIEWS_PATH, FreshnessFeature
 from neuro.features.freshness.sitemap import SitemapReader
@@ -24,7 +21,7 @@ from neuro.features.freshness.status import (
     WarmResult,
     sum_by_site,
 )
-from neuro.features.freshness.warming import Explainer, warm_url
+from neuro.features.freshness.warming import Explainer, describe_pause, download_file, warm_url
 
 _WARM_PAGES_MAX: Final = 5_000
 _PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
@@ -73,7 +70,10 @@ async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[Site
     if (site := services.edge.sites.find(query.authority)) is None:
         raise ApiError(400, "no site of this node has this URL")
     base = query.scheme + b"://" + query.authority
-    reader = SitemapReader(site, base, feature.parser, partial(_download, feature.fetcher))
+    if pause_s := feature.sender.find_pause_s(base + b"/"):
+        raise ApiError(400, describe_pause(pause_s))
+    download = partial(download_file, feature.fetcher, feature.sender)
+    reader = SitemapReader(site, base, feature.parser, download)
     sitemap = await reader.read(is_complete=True, time_s_max=inf)
     # Both schemes may share a cache key.
     pages = [with_scheme(key, query.scheme) for key in islice(sitemap.pages, _WARM_PAGES_MAX)]
@@ -84,8 +84,3 @@ async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[Site
     elif not sitemap.pages:
         detail += " Without a sitemap, only the front page is warmed."
     return Json({"urls": [url.decode() for url in distinct_urls], "detail": detail})
-
-
-async def _download(fetcher: BackgroundFetcher, url: bytes, headers: Headers) -> FetchResult | None:
-    download = fetcher.download(url, headers)
-    return None if download is None else await download

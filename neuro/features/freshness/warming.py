@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.explain_query import ExplainQuery
+    from neuro.engine.http.headers import Headers
     from neuro.features.explain.status import Explanation
     from neuro.features.freshness.sender import Sender
     from neuro.features.freshness.status import WarmResult
@@ -61,6 +62,21 @@ class _WarmJob:
     def end(self, result: FetchResult, _duration_s: float) -> None:
         if not self.result.done():
             self.result.set_result(result)
+
+
+async def _send(
+    sender: Sender, key: bytes, start: Callable[[], asyncio.Future[FetchResult] | None]
+) -> FetchResult | None:
+    job = _WarmJob(start, asyncio.get_running_loop().create_future())
+    sender.warm(key, job, TIMEOUT_S)
+    return await job.result
+
+
+async def download_file(
+    fetcher: BackgroundFetcher, sender: Sender, url: bytes, headers: Headers
+) -> FetchResult | None:
+    """Download a file of the sitemap for the operator. Returns None if that is not allowed."""
+    return await _send(sender, url, partial(fetcher.download, url, headers))
 
 
 async def warm_url(
@@ -108,9 +124,7 @@ async def _warm_variant(
             return {"result": "failed", "reason": describe_pause(pause_s)}
         is_stale = decision["cache_status"] == "STALE"
         start = partial(fetcher.warm, key, query.headers, is_stale=is_stale)
-        job = _WarmJob(start, asyncio.get_running_loop().create_future())
-        sender.warm(key, job, TIMEOUT_S)
-        if (result := await job.result) is None:
+        if (result := await _send(sender, key, start)) is None:
             return {"result": "uncacheable", "reason": "optimized images are not warmed"}
         fetched = result
         if fetched.outcome == FetchOutcome.SKIPPED:

@@ -82,7 +82,7 @@ async def list_patterns(
 
 @router.route("GET", "/api/v1/prediction", Access.PUBLIC)
 async def get_prediction(services: Services) -> Json[Prediction]:
-    """Get prefetch results and the remaining prefetch budgets."""
+    """Get prefetch results and the remaining budget."""
     return Json(services.features[TrainingFeature].describe_prediction())
 
 

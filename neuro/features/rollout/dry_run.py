@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.config.rule_sources import RuleLocator
 from neuro.edge.sites.host_routing import HostTable
 from neuro.edge.sites.site_policy_builder import make_rules
+from neuro.engine.access_log_feed import RECORD_FLAGS_OFFSET
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import primary_of, url_of
 from neuro.engine.http.headers import Headers

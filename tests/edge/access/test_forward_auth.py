@@ -123,7 +123,7 @@ async def test_responses_are_shared_only_if_the_rule_says_so_and_never_downstrea
                 assert reply.get(b"set-cookie") == b"new=" + user
                 assert reply.get(b"cache-control") == b"private, max-age=600"
                 assert not any(reply.get(line.partition(b":")[0].lower()) for line in TARGETED)
-        fetcher = edge.service.learning.make_fetcher(())
+        fetcher = edge.service.freshness.fetcher
         assert fetcher.find_origin(b"http://site.test/other")
         assert fetcher.fetch(b"http://site.test/shared/other") is None
     assert origin.counts == {b"/app/": 2, b"/shared/": 1}

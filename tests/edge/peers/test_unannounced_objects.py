@@ -107,7 +107,7 @@ async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
     async with run_cluster(start_edge, origin.url, count=2, rules=rules) as cluster:
         owner, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
-        fetcher = other.edge.service.learning.make_fetcher(())
+        fetcher = other.edge.service.freshness.fetcher
         copy = fetcher.copy_from_peer(b"http://site.test/a")
         assert copy is not None
         assert (await copy).outcome == FetchOutcome.STORED

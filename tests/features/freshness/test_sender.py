@@ -11,7 +11,13 @@ import pytest
 
 from neuro.config.sections.policy import PolicyConfig
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
-from neuro.engine.settings import BackgroundLimits, PredictionSettings
+from neuro.engine.settings import (
+    BackgroundLimits,
+    OriginMember,
+    OriginSettings,
+    OriginsSettings,
+    PredictionSettings,
+)
 from neuro.features.freshness.messages import Exchange
 from neuro.features.freshness.origin_load import PARALLEL_MAX, RETRY_AFTER_S_MAX, OriginLoad
 from neuro.features.learning.actions.owner_relay import Offer
@@ -109,7 +115,8 @@ async def test_prefetch_pauses_checks_unless_only_its_url_fails(
 
 async def test_origin_of_a_route_has_its_own_pause(origin: ScriptedOrigin) -> None:
     rules = read_site('[[site.route]]\npath = ["/api/*"]\norigins = ["http://127.0.0.1:9"]')
-    async with run_sender(origin, rules=rules) as (sender, _):
+    routes = (OriginsSettings((OriginMember(OriginSettings("http://127.0.0.1:9")),)),)
+    async with run_sender(origin, rules=rules, routes=routes) as (sender, _):
         await prefetch(sender, b"api/a").respond(503)
         assert prefetch(sender, b"api/b").was_dropped
         assert prefetch(sender, b"page").fetch is not None

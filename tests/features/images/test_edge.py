@@ -58,7 +58,7 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
             headers=Headers([(b"Accept", b"image/webp")]),
         )
         key = edge.service.explainer.explain(query)["stored"]["key"]
-        refresh = edge.service.learning.make_fetcher(()).revalidate(key.encode())
+        refresh = edge.service.freshness.fetcher.revalidate(key.encode())
         assert refresh is not None
         await refresh
         assert (

@@ -155,7 +155,7 @@ async def test_prefetch_follows_route() -> None:
         origin.responses[b"/v2/api/a"] = PAGE
         async with run_edge(None) as edge:
             await edge.service.reload(make(HOSTS + route_to(origin)))
-            fetcher = edge.service.learning.make_fetcher(())
+            fetcher = edge.service.freshness.fetcher
             assert fetcher.find_origin(b"http://site.test/unrouted") is None
             assert fetcher.find_origin(b"http://site.test/api/a") == origin.url
             prefetch = fetcher.fetch(b"http://site.test/api/a")

@@ -70,6 +70,6 @@ def test_a_predictor_that_lies_costs_little() -> None:
     without = SimulatedNode(forgotten_after_s=30)  # Objects are popular only briefly.
     lied_to = SimulatedNode(fixed_probability=0.99, forgotten_after_s=30)
     without.price.disabled = ("refresh",)
-    # The budget allows 25% more origin requests, each at 1/5 of the cost of a miss.
-    assert lied_to.play(requests) < 1.05 * without.play(requests)
+    # The budget allows 40% more origin time, at 1/5 of the cost of a miss.
+    assert lied_to.play(requests) < 1.08 * without.play(requests)
     assert lied_to.own > 100

@@ -22,7 +22,7 @@ FRESH = b"Cache-Control: max-age=600"
 
 
 async def prefetch(edge: Edge, key: bytes = KEY) -> FetchResult:
-    started = edge.service.learning.make_fetcher(()).fetch(key)
+    started = edge.service.freshness.fetcher.fetch(key)
     return FetchResult() if started is None else await started
 
 
@@ -61,7 +61,7 @@ async def test_rejected_prefetch_is_reported_and_not_repeated(
         await request.respond(b"no", FRESH, b"Retry-After: 7", status=b"%d No" % status)
 
     async with run_edge(origin.url) as edge:
-        fetcher = edge.service.learning.make_fetcher(())
+        fetcher = edge.service.freshness.fetcher
         assert fetcher.needs_prefetch(KEY)
         assert (await prefetch(edge))[:3] == (FetchOutcome.FAILED, status, 7)
         assert edge.slab.acquire(KEY) is None
@@ -101,7 +101,7 @@ async def test_heuristic_ttl_follows_the_hits_of_the_same_lifetime(
         born_s, expires_s = read_times(edge)
         learned = LearnedValues(edge.service.engine)
         learned.set_hit_count(KEY, 10**6, born_s - 10**6, expires_s + expiry_offset_s)
-        refresh = edge.service.learning.make_fetcher(()).revalidate(KEY)
+        refresh = edge.service.freshness.fetcher.revalidate(KEY)
         assert refresh is not None
         await refresh
         born_s, expires_s = read_times(edge)
@@ -113,4 +113,4 @@ async def test_refresh_is_skipped_if_the_url_has_begun_to_vary(
 ) -> None:
     origin.gives(b"/a", b"page", FRESH, b"Vary: X-Theme")
     await edge.get(b"/a")
-    assert edge.service.learning.make_fetcher(()).revalidate(KEY) is None
+    assert edge.service.freshness.fetcher.revalidate(KEY) is None

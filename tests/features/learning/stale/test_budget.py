@@ -6,14 +6,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
+from neuro.features.learning.ppo.learner import Mode
 from neuro.features.learning.stale.budget import CAPACITY_MIN
 from tests.features.learning.stale.simulated_site import LIFETIME_S, PAGES, Site
 
-ROUNDS_TO_RECOVER = 1
 
-
-def make_steady() -> Site:
-    site = Site()
+def make_steady(mode: Mode = "auto") -> Site:
+    site = Site(mode=mode)
     assert 0 not in site.go_round(), "nothing is known at first"
     site.go_round()
     assert len(site.go_round()) == PAGES
@@ -54,12 +53,15 @@ def test_what_changes_at_every_view_is_left_alone_and_costs_the_others_nothing()
     assert site.go_round(restless) == [page for page in range(PAGES) if page not in restless]
 
 
-def test_deployment_costs_at_most_the_bucket_and_stale_hits_resume() -> None:
-    site = make_steady()
+@pytest.mark.parametrize(("mode", "has_resumed"), [("auto", True), ("baseline", False)])
+def test_deployment_costs_at_most_the_bucket_and_the_learned_policy_resumes_first(
+    mode: Mode, has_resumed: bool
+) -> None:
+    site = make_steady(mode)
     assert len(site.go_round(range(PAGES))) <= CAPACITY_MIN
-    for _ in range(ROUNDS_TO_RECOVER):
+    for _ in range(16):
         site.go_round()
-    assert len(site.go_round()) > 0.9 * PAGES
+    assert (len(site.go_round()) > 0.9 * PAGES) == has_resumed
 
 
 def test_no_page_older_than_10_hours_is_served_stale() -> None:

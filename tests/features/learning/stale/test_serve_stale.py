@@ -251,7 +251,7 @@ async def test_object_known_to_be_gone_is_not_served_stale(origin: ScriptedOrigi
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, b"/a")
         page.status = b"410 Gone"
-        prefetch = edge.service.learning.make_fetcher(()).fetch(b"http://site.test/a")
+        prefetch = edge.service.freshness.fetcher.fetch(b"http://site.test/a")
         assert prefetch is not None
         await prefetch
         for _ in range(REVALIDATIONS):

@@ -48,6 +48,8 @@ def test_abandoned_object_is_refreshed_at_most_once() -> None:
 
 def test_steady_object_stays_fresh_through_a_lifetime_without_requests() -> None:
     site = Site()
+    site.budget.record_client_time(LATENCY_S, 100_000)
+    site.budget.refill = lambda now_s: None  # type: ignore[method-assign]  # The savings stay.
     site.run(200 * TTL_S, {b"front page": 1 / TTL_S})  # 37% of the lifetimes have no request.
     assert site.misses < 0.1 * site.hits
 

@@ -10,6 +10,7 @@ import pytest
 from bench.simulation.prediction_annotated_trace import Request, TraceObject
 from bench.simulation.simulated_cache import SimulatedCache
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S
+from neuro.engine.settings import PrefetchParameters
 from neuro.features.freshness.budget import CAPACITY_S_MIN, CLIENT_SHARE
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ TTL_S = 60
 
 def make_cache(mode: Mode = "auto") -> SimulatedCache:
     cache = SimulatedCache([TraceObject("", 1_000, 0)] * FEEDS, [TTL_S] * FEEDS, [()] * FEEDS)
+    cache.admission.configure(PrefetchParameters())
     cache.refresh_ahead.learner.mode = mode
     cache.refresh_ahead.record_latency(b"", 0.2)
     return cache
