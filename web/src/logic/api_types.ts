@@ -498,10 +498,11 @@ export interface Failures {
   last_ago_s: number;
 }
 
-/** The prefetch queue. */
+/** The prefetches and the warming in the queues of all sites. */
 export interface FetchQueue {
   waiting: number;
   running: number;
+  /** Waiting requests that the node's limits on requests or bytes hold back */
   held: number;
   /** Dropped prefetches by reason */
   rejected: Record<string, number>;
@@ -1130,16 +1131,16 @@ export interface PolicyScore {
   reward: number;
 }
 
-/** Prefetch results and the remaining prefetch budgets. */
+/** Prefetch results and the remaining budget. */
 export interface Prediction {
   /** If false, all other fields are absent */
   enabled: boolean;
-  /** Minimum expected benefit of a prefetch; rises as the budgets run out */
+  /** Minimum expected benefit of a prefetch; rises as `budget` runs out */
   threshold?: number;
   /** Misses because an object was fetched, and expired, early */
   hits_lost?: number;
-  /** Remaining share of each budget, 0 to 1 */
-  budgets?: Record<string, number>;
+  /** Remaining share of the origin time that prefetches may spend, 0 to 1, for the site with the least left */
+  budget?: number;
   refresh?: Refresh;
   next?: Next;
   /** The part of `next` to which GPT-2 gave the highest probability */

@@ -40,14 +40,17 @@ def poll(cache: SimulatedCache, ttls_min: float, ttls_max: float, *, is_periodic
         cache.handle_request(request)
 
 
-@pytest.mark.parametrize("period_ttls", [(1.3, 2), (2, 4), (8, 15)])
+@pytest.mark.parametrize(
+    ("period_ttls", "waste_max"), [((1.3, 2), CLIENT_SHARE), ((2, 4), 0.1), ((8, 15), 0.1)]
+)
 def test_polled_objects_are_refreshed_before_the_next_request(
-    period_ttls: tuple[float, float],
+    period_ttls: tuple[float, float], waste_max: float
 ) -> None:
+    """With a short period, it pays to keep the object fresh as far as the budget allows."""
     poll(cache := make_cache(), *period_ttls, is_periodic=True)
     counters = cache.counters
     assert counters.waits < 0.4 * counters.requests
-    assert counters.fetches < 1.1 * counters.requests
+    assert counters.fetches < (1 + waste_max) * counters.requests
 
 
 def test_saved_time_is_that_of_the_waits_that_the_baseline_causes() -> None:
