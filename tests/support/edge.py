@@ -235,6 +235,7 @@ async def run_edge(
         limits=limits or EdgeLimits(),
         cdn_id=cdn_id,
         prediction=prediction,
+        excluded_urls=(prediction.patterns.exclude or ()) if prediction else (),
         trusted_proxies=tuple(map(ip_network, trusted_proxies)),
         trusts_forwarded_host=trusts_forwarded_host,
         object_api=object_api

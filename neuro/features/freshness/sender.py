@@ -111,6 +111,7 @@ class Sender(Service):
             self._timer.cancel()
         for queue in [*self._waiting]:
             self._drop_late(queue, inf)
+        self._waiting.clear()
 
     def set_limits(self, limits: BackgroundLimits) -> None:
         """Apply the node's limits on all background requests."""
