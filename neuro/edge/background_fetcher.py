@@ -75,12 +75,6 @@ class BackgroundFetcher:
         self._sites: SiteTable | None = None
         self._public: dict[bytes, Site] = {}  # Recent results of `_evaluate` for these sites.
 
-    def find_origin(self, key: bytes) -> str | None:
-        """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
-        request = make_anonymous_request(primary_of(key))
-        site = self._prepare_request(request)
-        return None if site is None else site.origins.choose(request).url
-
     def make_key(self, query: ExplainQuery) -> bytes:
         """Compute the primary cache key of a request, using the query rules of its site."""
         site = self.get_sites().find(query.authority)

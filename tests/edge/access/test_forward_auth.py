@@ -124,7 +124,7 @@ async def test_responses_are_shared_only_if_the_rule_says_so_and_never_downstrea
                 assert reply.get(b"cache-control") == b"private, max-age=600"
                 assert not any(reply.get(line.partition(b":")[0].lower()) for line in TARGETED)
         fetcher = edge.service.freshness.fetcher
-        assert fetcher.find_origin(b"http://site.test/other")
+        assert fetcher.find_public_site(b"http://site.test/other")
         assert fetcher.fetch(b"http://site.test/shared/other") is None
     assert origin.counts == {b"/app/": 2, b"/shared/": 1}
     assert (len(server.requests), server.connection_count) == (4, 1)

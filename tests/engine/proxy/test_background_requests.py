@@ -319,7 +319,7 @@ async def test_no_prefetch_if_anonymous_clients_are_denied(start_edge: Any, orig
     access = AccessRule(allow=(ip_network("127.0.0.0/8"),))
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), access=(access,))
     async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
-        assert edge.service.prediction.fetcher.find_origin(KEY) is None
+        assert edge.service.prediction.fetcher.find_public_site(KEY) is None
 
 
 @pytest.mark.parametrize(
@@ -350,7 +350,7 @@ async def test_synthetic_responses_are_not_prefetched(
     start_edge: Any, origin: Any, url: bytes
 ) -> None:
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        assert edge.service.prediction.fetcher.find_origin(b"http://" + url) is None
+        assert edge.service.prediction.fetcher.find_public_site(b"http://" + url) is None
 
 
 async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(

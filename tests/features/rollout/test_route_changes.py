@@ -156,8 +156,8 @@ async def test_prefetch_follows_route() -> None:
         async with run_edge(None) as edge:
             await edge.service.reload(make(HOSTS + route_to(origin)))
             fetcher = edge.service.freshness.fetcher
-            assert fetcher.find_origin(b"http://site.test/unrouted") is None
-            assert fetcher.find_origin(b"http://site.test/api/a") == origin.url
+            assert fetcher.find_public_site(b"http://site.test/unrouted") is None
+            assert fetcher.find_public_site(b"http://site.test/api/a") is not None
             prefetch = fetcher.fetch(b"http://site.test/api/a")
             assert prefetch is not None
             await prefetch

@@ -201,7 +201,7 @@ async def test_hand_rule_predicts_while_cpu_time_is_scarce(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scarce = Allowance(has_spare=False, is_scarce=True)
-    monkeypatch.setattr(speculation_rules, "BUSY_MS", 0)  # No rules are reused.
+    monkeypatch.setattr(speculation_rules, "BUSY_S", 0)  # No rules are reused.
     for path in (b"/a", b"/b"):
         origin.gives(path, b"<a href=/b>", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
@@ -222,7 +222,7 @@ async def test_only_popular_pages_are_parsed_while_cpu_time_is_scarce(
 
     monkeypatch.setattr(CpuBudget, "get_allowance", allow)
     monkeypatch.setattr(predictor, "FAIRNESS_S", math.inf)  # No site becomes protected.
-    monkeypatch.setattr(speculation_rules, "BUSY_MS", 0)
+    monkeypatch.setattr(speculation_rules, "BUSY_S", 0)
     for path in (b"/a", b"/b"):
         origin.gives(path, b"<a href=/b>", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:

@@ -138,7 +138,7 @@ async def test_https_site_is_prefetched_over_https(origin: Any, start_edge: Any)
     async with start_edge(
         origin.url, prediction=GENEROUS, rules=site, redirects_to_https=True
     ) as edge:
-        found = edge.service.prediction.fetcher.find_origin(b"http://site.test/")
+        found = edge.service.prediction.fetcher.find_public_site(b"http://site.test/")
     assert found == origin.url
 
 
@@ -155,7 +155,7 @@ async def test_private_response_is_neither_refreshed_nor_prefetched(
             await edge.get(target, AGENT)
         keys = [b"http://site.test" + target for target in targets]
         revalidated = [fetcher.revalidate(key) is not None for key in keys]
-        fetched = [fetcher.find_origin(key) is not None for key in keys]
+        fetched = [fetcher.find_public_site(key) is not None for key in keys]
     assert revalidated == fetched == [True, False, False, False]
 
 

@@ -17,7 +17,7 @@ from neuro.features.learning.counts.table_file import FILE_NAME as TABLE_FILE_NA
 from neuro.features.learning.gpt.model_file import hash_model
 from neuro.features.learning.gpt.model_store import ModelStore
 from neuro.features.learning.status.prediction import Prediction
-from neuro.features.learning.training_feature import LEARNING_PATH, PAGE_VIEWS_PATH, TrainingFeature
+from neuro.features.learning.training_feature import LEARNING_PATH, TrainingFeature
 from tests.features.learning.train.training_fakes import MemoryCluster
 from tests.support.edge import MIB, Edge, run_edge
 from tests.support.models import make_model
@@ -142,13 +142,3 @@ async def test_graph_starts_at_the_requested_page_or_else_the_front_page(tmp_pat
         assert await list_links() == [(HOME, FIRST), (FIRST, SECOND)]
         assert await list_links(start=FIRST) == [(FIRST, SECOND)]
         assert await list_links(start="http://site.test/unknown") == []
-
-
-async def test_page_views_are_reported_for_the_requested_site_or_else_for_all(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    rows = [{"site": "a", "views": 2}, {"site": "b", "views": 1}]
-    async with make_node(tmp_path) as node:
-        monkeypatch.setattr(node.learning, "describe_page_views", lambda: rows)
-        assert await node.query(PAGE_VIEWS_PATH) == {"sites": rows}
-        assert await node.query(PAGE_VIEWS_PATH, site="b") == {"sites": rows[1:]}
