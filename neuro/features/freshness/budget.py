@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from math import exp
 from typing import Final
 
-from neuro.features.freshness.queue import HINT_RESERVE
-
 SAVED_S: Final = 86_400
 """The period whose steady income the bucket holds."""
 RECENT_S: Final = 60.0
@@ -37,6 +35,8 @@ class OriginBudget:
     def __init__(self, share: float, now_s: float) -> None:
         self.share = share
         """The steady income, as a fraction of one origin worker. Only the watcher has one."""
+        self.prefetch_reserve = 0.0
+        """The share of a day's savings that prefetches leave unspent. The queue sets it."""
         self._recent_income_s = 0.0
         self._prefetch_debt_s = 0.0
         self._prefetch_mean_s = 0.0
@@ -95,7 +95,7 @@ class OriginBudget:
         """The unspent fraction of what prefetches may spend, up to 1. It can be negative."""
         spare_s = min(
             self._prefetch_capacity_s - self._prefetch_debt_s,
-            self.level_s - HINT_RESERVE * self.share * SAVED_S,
+            self.level_s - self.prefetch_reserve * self.share * SAVED_S,
         )
         return spare_s / self._prefetch_capacity_s
 

@@ -93,6 +93,7 @@ class RequestQueue:
 
     def __init__(self, budget: OriginBudget) -> None:
         self.budget = budget
+        budget.prefetch_reserve = HINT_RESERVE
         self.reserves = RESERVES
         self._heaps: dict[Reason, list[Request]] = {}
         self._requests: dict[tuple[Reason, bytes], Request] = {}

@@ -9,7 +9,7 @@ from bench.simulation.simulated_cache import SimulatedCache
 from neuro.config.sections.policy import PolicyConfig
 from neuro.engine.settings import PrefetchParameters
 from neuro.features.freshness.budget import CAPACITY_S_MIN, CLIENT_SHARE, RECENT_S, OriginBudget
-from neuro.features.freshness.queue import HINT_RESERVE
+from neuro.features.freshness.queue import HINT_RESERVE, RequestQueue
 from neuro.features.learning.actions.admission import THRESHOLD_MIN, Admission, PrefetchRecord
 
 KEY = b"http://site.test/"
@@ -21,7 +21,7 @@ class Site:
     """One site's budget, and a node's price."""
 
     def __init__(self, share: float = 0) -> None:
-        self.budget = OriginBudget(share, 0)
+        self.budget = RequestQueue(OriginBudget(share, 0)).budget
         self.budget.record_prefetch_cost(LATENCY_S)
         self.admission = Admission(lambda _: self.budget)
 
