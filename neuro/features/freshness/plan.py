@@ -358,7 +358,7 @@ class SitePlan:
     def find_due_s(self, now_s: float) -> float:
         """Return when to call `pop_check` again after it has returned None, if nothing happens."""
         late_s = self._late_checks[0][0] if self._late_checks else inf
-        due_s = min(self._probe_due_s, self.sweeps.due_s, self.pages.due_s, late_s)
+        due_s = min(self._probe_due_s, self._sweep_due_s, self.pages.due_s, late_s)
         is_waiting_for_budget = any(map(self.queue.count, CHECKS))
         return min(due_s, now_s + RECHECK_S) if is_waiting_for_budget else due_s
 
@@ -366,11 +366,16 @@ class SitePlan:
     def _probe_due_s(self) -> float:
         return self.probes.find_due_s(self._hint_s, self.sweeps.gap_s / MISSED_MAX)
 
+    @property
+    def _sweep_due_s(self) -> float:
+        """A sweep before the first read of the sitemap would know hardly any pages."""
+        return inf if self.probes.is_first_running else self.sweeps.due_s
+
     def _queue_due(self, now_s: float) -> None:
         if self._probe_due_s <= now_s:
             self.probes.begin(now_s)
             self.queue.add(Request(Reason.PROBE, -inf, PROBE_KEY))
-        if self.sweeps.due_s <= now_s:
+        if self._sweep_due_s <= now_s:
             self.sweeps.start(now_s)
             self.expired_keys += self.pages.expire_single_views()
         while self._late_checks and self._late_checks[0][0] <= now_s:

@@ -44,6 +44,11 @@ class Probes:
         """The origin time that a regular probe can afford."""
         return INCOME_SHARE * self._budget.share * INTERVAL_S_MAX
 
+    @property
+    def is_first_running(self) -> bool:
+        """Whether a probe is in progress, and none has succeeded yet."""
+        return self._is_running and self.succeeded_s == -inf
+
     def is_recent(self, now_s: float) -> bool:
         """Whether a change of the front page or the sitemap would have been found by now."""
         return now_s - self.succeeded_s <= MISSED_MAX * max(INTERVAL_S_MAX, self.interval_s)

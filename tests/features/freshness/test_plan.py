@@ -140,6 +140,14 @@ def test_sweeps_for_harmless_hints_become_rare_until_a_change(site: PlannedSite)
     assert site.plan.sweeps.gap_s < sweeps.GAP_S_MAX / 4
 
 
+def test_sweep_for_a_hint_at_the_start_waits_for_the_sitemap(site: PlannedSite) -> None:
+    site.edit(site.keys[1])
+    site.restart()
+    site.hint()
+    site.run(5)
+    assert not site.list_outdated()
+
+
 def test_start_with_old_copies_counts_as_a_hint(site: PlannedSite) -> None:
     site.edit(site.keys[-1])
     site.restart()
