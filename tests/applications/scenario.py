@@ -87,7 +87,7 @@ class Scenario:
 
         changed = self._list_changed(old)
         self.expect(change.path in changed, f"{change.name}: the origin has not changed")
-        times = self._find_check_times(changed_s)
+        times = self._find_check_times(changed_s if may_view_early else saved_s)
         listed = set(changed) - self._unlisted
         last_s = max((times.get(path, inf) for path in listed), default=saved_s)
         print(
