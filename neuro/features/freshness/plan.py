@@ -79,7 +79,7 @@ class SitePlan:
     def __init__(self, pages: Pages, queue: RequestQueue, now_s: float) -> None:
         self.pages = pages
         self.queue = queue
-        self.probes = Probes(queue.budget)
+        self.probes = Probes(pages, queue.budget)
         self.sweeps = Sweeps(pages, queue.budget)
         self.changes: deque[Change] = deque(maxlen=CHANGES_MAX)
         self.change_count = 0

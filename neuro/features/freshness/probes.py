@@ -9,6 +9,7 @@ from neuro.features.freshness.queue import HINT_RESERVE
 
 if TYPE_CHECKING:
     from neuro.features.freshness.budget import OriginBudget
+    from neuro.features.freshness.pages import Pages
 
 INTERVAL_S_MIN: Final = 10.0
 INTERVAL_S_MAX: Final = 50.0
@@ -26,7 +27,8 @@ MISSED_MAX: Final = 3
 class Probes:
     """The schedule of one site's probes."""
 
-    def __init__(self, budget: OriginBudget) -> None:
+    def __init__(self, pages: Pages, budget: OriginBudget) -> None:
+        self._pages = pages
         self._budget = budget
         self.started_s = -inf
         self.succeeded_s = -inf
@@ -37,7 +39,13 @@ class Probes:
     def interval_s(self) -> float:
         """The time between regular probes."""
         affordable_s = self._cost_s / (INCOME_SHARE * self._budget.share)
-        return max(INTERVAL_S_MIN, min(INTERVAL_S_MAX, affordable_s), affordable_s / 2)
+        return max(INTERVAL_S_MIN, min(self._useful_s, affordable_s), affordable_s / 2)
+
+    @property
+    def _useful_s(self) -> float:
+        """The longest interval after which a sweep of a small site still ends within a minute."""
+        sweep_s = len(self._pages.by_key) * self._budget.mean_s
+        return INTERVAL_S_MAX - sweep_s if sweep_s < INTERVAL_S_MAX else INTERVAL_S_MAX
 
     @property
     def time_s_max(self) -> float:

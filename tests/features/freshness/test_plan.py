@@ -41,7 +41,7 @@ def test_new_site_fetches_each_listed_page_once() -> None:
     assert not site.replaced
 
 
-@pytest.mark.parametrize(("render_s", "interval_s"), [(0.01, 10), (0.2, 32), (0.5, 50), (2, 160)])
+@pytest.mark.parametrize(("render_s", "interval_s"), [(0.01, 10), (0.2, 32), (0.5, 45), (2, 160)])
 def test_probe_interval_follows_the_cost(render_s: float, interval_s: float) -> None:
     site = PlannedSite(10, render_s).warm()
     site.run(600)
@@ -231,6 +231,15 @@ def test_page_that_a_deployment_removes_briefly_is_fetched_again(site: PlannedSi
     site.edit(FRONT)
     site.run(sweeps.LATE_S + 1)
     assert FRONT in site.cache
+
+
+def test_change_of_every_page_without_a_hint_appears_within_a_minute() -> None:
+    site = PlannedSite(render_s=0.3).warm()
+    probes = site.plan.probes
+    site.run(probes.started_s + probes.interval_s + 1 - site.now_s)  # Just after a probe.
+    site.edit(*site.keys)
+    site.run(MINUTE_S)
+    assert not site.list_outdated()
 
 
 def test_change_of_every_page_is_followed_to_the_end(site: PlannedSite) -> None:
