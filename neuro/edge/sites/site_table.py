@@ -227,6 +227,14 @@ class SiteTable:
             if count % OPEN_STEP_SITES == 0:
                 yield
 
+    def open_checked(self) -> Iterator[None]:
+        """Create the handlers of all sites with background checks, and yield after each one."""
+        for site in self._sites:
+            config = site.settings.rules
+            if not site.handler and config is not None and config.has_checks:
+                self._open(site)
+                yield
+
     def list_open(self) -> list[Site]:
         """Return the request handlers that have been created so far."""
         return [site.handler for site in self._sites if site.handler]

@@ -83,7 +83,7 @@ class SiteWatcher:
         self._variant = Majority(saved.variant)
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._active_s = monotonic()
+        self._active_s = -inf
         self._activity = Changes()
         self._download_s = 0.0
         budget = self.queue.budget
@@ -276,8 +276,8 @@ class SiteWatcher:
 
     async def _wait_for_probe_limit(self) -> None:
         """Wait for the node's limit on probes. A visitor ends the long wait of an idle site."""
-        has_been_probed = self.plan.probes.succeeded_s > -inf
-        if has_been_probed and monotonic() - self._active_s > INTERVAL_S_MIN:
+        is_first = self.sitemap is None
+        if not is_first and monotonic() - self._active_s > INTERVAL_S_MIN:
             delay_s = _reserve(self._parts.idle_probes)
             if not delay_s or not await self._activity.sleep(delay_s):
                 return

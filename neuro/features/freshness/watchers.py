@@ -107,16 +107,30 @@ class Watchers(Service):
     # ------------------------------------------------------------ assignment
 
     def set_sites(self, sites: Sequence[Site]) -> None:
-        """Follow the configuration."""
-        self.sites.clear()
-        self.sites.update({site.rules.title: site for site in sites if site.has_checks})
-        self.observer.index_sites()
+        """Follow the configuration. `sites` are the open ones, and the others are opened soon."""
+        self._index_sites(sites)
         for title, watcher in [*self.by_site.items()]:
             if watcher.site is not self.sites.get(title):
                 self._stop(title)
-        self._saved = {title: each for title, each in self._saved.items() if title in self.sites}
+        titles = self._edge.sites.titles
+        self._saved = {title: each for title, each in self._saved.items() if title in titles}
         self._nodes = {title: node for title, node in self._nodes.items() if title in self.sites}
         self._changes.notify()
+
+    def _index_sites(self, sites: Sequence[Site]) -> None:
+        self.sites.clear()
+        self.sites.update({site.rules.title: site for site in sites if site.has_checks})
+        self.observer.index_sites()
+
+    def _open_sites(self) -> Iterator[None]:
+        """Open the sites with checks in steps. Most sites otherwise open at their first request."""
+        table = self._edge.sites
+        for _ in table.open_checked():
+            yield
+            if table is not self._edge.sites:
+                return
+        if table is self._edge.sites:
+            self._index_sites(table.list_open())
 
     def find_watcher(self, title: str) -> int | None:
         """Return the peer that watches a site, or None if this node does."""
@@ -143,10 +157,13 @@ class Watchers(Service):
                 await self._changes.sleep(SAVE_S if is_alone else ASSIGN_S)
 
     def _assign(self, *, may_have_lost_hints: bool) -> Iterator[None]:
+        yield from self._open_sites()
         for title in [*self.sites]:
             if (site := self.sites.get(title)) is None:
                 continue
             node = self._nodes[title] = self._choose_watcher(site)
+            if title in self.by_site and self.by_site[title].site is not site:
+                self._stop(title)
             if node is None and title not in self.by_site:
                 saved = self._saved.pop(title, SavedSite())
                 self.by_site[title] = SiteWatcher(site, self._parts, saved)

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from neuro.edge.sites.site_table import EAGER_SITES_MAX
 from tests.support.node_process import (
     DEADLINE_S,
     ServedNode,
@@ -247,6 +248,17 @@ def test_save_at_another_host_of_the_domain_is_a_hint(tmp_path: Path, blog: Blog
         save(node, "cms.site.test")
         wait_for_change(node, 1)
         assert view(node, PATHS[5]) == "second"
+
+
+@pytest.mark.slow
+def test_site_after_the_eagerly_opened_ones_is_watched(tmp_path: Path, blog: Blog) -> None:
+    others = "".join(
+        f'[[site]]\nhosts = ["s{number}.test"]\norigins = ["{blog.url}"]\n'
+        for number in range(EAGER_SITES_MAX)
+    )
+    (config := tmp_path / "site.toml").write_text(others + CONFIG % blog.url)
+    with served(tmp_path, f"--config={config}"):
+        wait_until_checked(blog)
 
 
 @pytest.mark.extended
