@@ -320,11 +320,8 @@ fn sendReport(state: *const State, ending: Ending) void {
     const is_page = current != null and current.?.traits.kind.is_page;
     // Checks let a page be served long after its expiry, and compare the next version with it.
     if (settings.has_checks and is_page) retain(ending.input, current.?);
-    const limits = if (settings.has_checks and is_page)
-        &message_budgets.page_results
-    else
-        &message_budgets.stale_results;
-    if (is_used and !is_required and !control_plane.admit(ending.input, limits)) {
+    const weight = if (is_used and !is_required) sampleResult(ending, is_page) else state.weight;
+    if (weight == 0) {
         // Python retains the objects that a budget covers. Retaining others only costs space.
         return retain(ending.input, current orelse return);
     }
@@ -332,7 +329,7 @@ fn sendReport(state: *const State, ending: Ending) void {
     const numbers = [_]u64{
         @backingInt(finding),
         ending.input.loop().now_us,
-        state.weight,
+        weight,
         @intFromBool(state.has_waited),
         if (has_head) ending.fetch.?.first_byte_us else 0,
         if (current) |object| slab.handleOf(object) else 0,
@@ -364,6 +361,16 @@ fn sendReport(state: *const State, ending: Ending) void {
 fn retain(input: *const Input, object: *Object) void {
     if (object.status() != 200 or object.expires() <= object.born()) return;
     if (input.loop().slab.arena.probe.isWritable()) object.setRetained(true);
+}
+
+/// Return the number of fetches that an optional report represents, or 0 if it is not sent.
+fn sampleResult(ending: Ending, is_page: bool) u32 {
+    const input = ending.input;
+    const unreported = &input.context.unreported;
+    if (input.snapshot.settings.has_checks and is_page) {
+        return control_plane.sample(input, &unreported.page_results, &message_budgets.page_results);
+    }
+    return control_plane.sample(input, &unreported.stale_results, &message_budgets.stale_results);
 }
 
 /// Return a copy of the replaced page's body, which leaves the slab when the miss ends.

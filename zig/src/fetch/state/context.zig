@@ -26,6 +26,8 @@ pub const Context = struct {
         local_responses: u32 = 0,
         peer_responses: u32 = 0,
         staleness: u32 = 0,
+        stale_results: u32 = 0,
+        page_results: u32 = 0,
     } = .{},
     /// Until this time, the results of revalidations after a stale query are not batched.
     urgent_results_until_ms: u64 = 0,
