@@ -16,7 +16,6 @@ OTHER_URLS = {
     "neuro/config/validation.py",  # Settings.
     "neuro/config/value_types.py",
     "neuro/engine/cache/purge_rule.py",  # URLs as an operator types them.
-    "neuro/features/learning/checks/write_history.py",  # The Referer header.
     "neuro/edge/parsing/html_references.py",  # Links.
 }
 

@@ -11,8 +11,7 @@ from collections import Counter
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from neuro.features.freshness.pages import INTERVAL_S_MAX
-from neuro.features.freshness.sweeps import GAP_S_MIN
+from neuro.features.freshness.sweeps import GAP_S_MAX, GAP_S_MIN
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -30,8 +29,11 @@ class Majority:
         self._kept_until_s = -inf
         self._delay_s = GAP_S_MIN
 
-    def record(self, value: bytes, client: int, now_s: float) -> None:
-        """Count a client's use of a value, which wins with twice the clients of the current one."""
+    def record(self, value: bytes, client: int, now_s: float, *, is_usual: bool = True) -> None:
+        """Count a client's use of a value, which wins with over twice the current one's clients.
+
+        One client is enough only for the first value, and only if that is a usual one.
+        """
         self._by_client.pop(client, None)
         self._by_client[client] = value
         if len(self._by_client) > CLIENTS_MAX:
@@ -39,10 +41,13 @@ class Majority:
         if value == self.value or now_s < self._kept_until_s:
             return
         counts = Counter(self._by_client.values())
-        if counts[value] > 2 * counts[self.value]:
+        current_count = counts[self.value]
+        if self.value or not is_usual:
+            current_count = max(1, current_count)
+        if counts[value] > 2 * current_count:
             self.value = value
             self._kept_until_s = now_s + self._delay_s
-            self._delay_s = min(INTERVAL_S_MAX, 2 * self._delay_s)
+            self._delay_s = min(GAP_S_MAX, 2 * self._delay_s)
 
 
 class BaseUrl:
@@ -72,11 +77,12 @@ class BaseUrl:
         if not host or not self._has_named_host(base):
             return
         # Another port is right only behind a port mapping, and then no visitor has a usual one.
-        if not port or port in self._own_ports or base == self._named:
+        is_usual = not port or port in self._own_ports or base == self._named or not self._named
+        if is_usual:
             self._has_usual_visitors = True
         elif self._has_usual_visitors:
             return
-        self._majority.record(base, client, now_s)
+        self._majority.record(base, client, now_s, is_usual=is_usual)
 
     def _has_named_host(self, base: bytes) -> bool:
         host, _ = _split_authority(base)

@@ -105,6 +105,7 @@ class PageAllowance:
     """The number of pages that the sites of a node can still add."""
 
     free_count: int = NODE_PAGES_MAX
+    free_single_views: int = NODE_PAGES_MAX
 
 
 class Pages:
@@ -118,6 +119,8 @@ class Pages:
         """The keys in the sitemap."""
         self.is_partial = False
         """Whether the sitemap has more pages than the table can hold."""
+        self.has_removed_many = False
+        """Whether the queue may have many requests for removed pages. The plan resets this."""
         self.front_key = front_key
         self._rates = rates
         self._allowance = allowance
@@ -139,13 +142,14 @@ class Pages:
         """Return a page that may be requested, which is added if the limits allow it."""
         if (page := self.by_key.get(key)) is not None:
             return page
-        if len(self.by_key) >= self._count_max or self._allowance.free_count <= 0:
+        is_crowded = self.is_partial and self._allowance.free_count <= 0
+        if is_crowded or len(self.by_key) >= self._count_max:
             self._remove_least_demanded()
         if len(key) > KEY_BYTES_MAX or self._allowance.free_count <= 0:
             return None
         page = self.by_key[key] = Page(key)
         self._allowance.free_count -= 1
-        self._single_views.pop(key, None)
+        self._remove_single_view(key)
         self.schedule(page, now_s)
         return page
 
@@ -160,6 +164,8 @@ class Pages:
         """Remove all pages."""
         self._allowance.free_count += len(self.by_key)
         self.by_key.clear()
+        self._allowance.free_single_views += len(self._single_views)
+        self._single_views.clear()
 
     def set_entries(self, entries: Collection[bytes], now_s: float) -> Iterator[None]:
         """Follow a new sitemap, in steps."""
@@ -192,6 +198,8 @@ class Pages:
         optional.sort(key=lambda page: page.rank)
         for page in optional[len(optional) // 2 :]:
             self.remove(page)
+        self._schedule = sorted(entry for entry in self._schedule if entry[1] in self.by_key)
+        self.has_removed_many = True
 
     # ---------------------------------------------------------------- demand
 
@@ -223,7 +231,7 @@ class Pages:
         return key in self._single_views and self._single_views[key].is_expired
 
     def expire_single_views(self) -> list[bytes]:
-        """Return the cached pages that a sweep may not request, each one once for each copy."""
+        """Return the cached pages that may not be requested, each one once for each copy."""
         keys = [key for key, view in self._single_views.items() if not view.is_expired]
         for key in keys:
             self._single_views[key].is_expired = True
@@ -232,11 +240,15 @@ class Pages:
     def forget(self, prefixes: tuple[bytes, ...]) -> None:
         """Erase what clients' requests have shown about the keys with these prefixes."""
         for key in [key for key in self._single_views if key.startswith(prefixes)]:
-            del self._single_views[key]
+            self._remove_single_view(key)
         for page in [page for page in self.by_key.values() if page.key.startswith(prefixes)]:
             page.demand = 0
             if not self.is_listed(page.key):
                 self.remove(page)
+
+    def may_be_invented(self, page: Page) -> bool:
+        """Whether a page is missing from a sitemap that the site has."""
+        return bool(self.entries) and not self.is_listed(page.key)
 
     def list_by_demand(self) -> list[Page]:
         """Return the pages that may have a copy, the most demanded first."""
@@ -246,10 +258,16 @@ class Pages:
     def _open_single_view(self, key: bytes) -> _SingleView:
         if len(key) > KEY_BYTES_MAX:
             return _SingleView()
-        view = self._single_views.setdefault(key, _SingleView())
-        if len(self._single_views) > UNLISTED_MAX:
-            self._single_views.popitem(last=False)
+        if (view := self._single_views.get(key)) is None:
+            view = self._single_views[key] = _SingleView()
+            self._allowance.free_single_views -= 1
+            if len(self._single_views) > UNLISTED_MAX or self._allowance.free_single_views < 0:
+                self._remove_single_view(next(iter(self._single_views)))
         return view
+
+    def _remove_single_view(self, key: bytes) -> None:
+        if self._single_views.pop(key, None) is not None:
+            self._allowance.free_single_views += 1
 
     def _halve_demand(self) -> None:
         self._counted_since_s += HALF_LIFE_S

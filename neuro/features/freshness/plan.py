@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 
@@ -185,6 +187,9 @@ class SitePlan:
                 self.pages.record_single_fetch(fetched.key)
             return False
         was_cached = page.state == State.CACHED
+        if was_cached and reason is None and fetched.outcome == Outcome.STORED:
+            return False  # A client has got another variant, which says nothing about this one.
+        is_explained = page.checked_s < self._evidence_s
         # A sitemap can show an edit before the page does, and a deployment may remove it briefly.
         is_unchanged = page.is_outdated and fetched.outcome == Outcome.UNCHANGED
         is_gone = (page.is_outdated or was_cached) and fetched.outcome == Outcome.UNUSABLE
@@ -201,10 +206,12 @@ class SitePlan:
                 self._record_changed(page, fetched, now_s)
         self._record_state(page, fetched, started_s, now_s)
         if fetched.outcome == Outcome.CHANGED:
-            return page.is_stable or reason in (Reason.NAMED, Reason.OPENED)
+            return page.is_stable or is_explained or reason in (Reason.NAMED, Reason.OPENED)
         # The owner had nothing to compare, or has nothing now, but other nodes may have a copy.
         may_differ = was_cached or reason in (Reason.NAMED, Reason.OPENED)
-        lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE, Outcome.CACHE_FULL)
+        if fetched.outcome == Outcome.CACHE_FULL:
+            return reason == Reason.NAMED
+        lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE)
         return reason is not None and lacks_copy and (may_differ or bool(fetched.previous_born_s))
 
     def _record_unchanged(self, page: Page) -> None:
@@ -246,6 +253,7 @@ class SitePlan:
         if not self.changes or now_s - self.changes[-1].updated_s > GAP_S_MIN:
             self.changes.append(Change(now_s, evidence, key))
             self.change_count += 1
+            self.expired_keys += self.pages.expire_single_views()
         self.changes[-1].updated_s = now_s
         return self.changes[-1]
 
@@ -383,16 +391,18 @@ class SitePlan:
         return inf if self.probes.is_first_running else self.sweeps.due_s
 
     def _queue_due(self, now_s: float) -> None:
+        if self.pages.has_removed_many:
+            self.pages.has_removed_many = False
+            self.queue.retain(CHECKS, lambda key: key == PROBE_KEY or key in self.pages.by_key)
         if self._probe_due_s <= now_s:
             self.probes.begin(now_s)
             self.queue.add(Request(Reason.PROBE, -inf, PROBE_KEY))
         if self._sweep_due_s <= now_s:
             self.sweeps.start(now_s)
-            self.expired_keys += self.pages.expire_single_views()
         while self._late_checks and self._late_checks[0][0] <= now_s:
             due_s, key = self._late_checks.popleft()
             self.queue.add(Request(Reason.NAMED, 0, key, due_s))
-        while (due := self.pages.pop_due(now_s)) is not None:
+        for due in islice(iter(partial(self.pages.pop_due, now_s), None), UNLISTED_MAX):
             self._queue(*due, now_s)
         # If the income cannot keep all pages cached, doing so must leave the hints' share.
         budget = self.queue.budget

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from asyncio import Future
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from neuro.engine.background_fetches import FetchResult
     from neuro.features.freshness.budget import OriginBudget
@@ -45,14 +45,13 @@ class Reason(IntEnum):
 HINT_RESERVE: Final = 0.5
 """The share of the budget below which a hint causes no probe and starts no sweep."""
 PROBE_RESERVE: Final = 0.02
-OPENED_RESERVE: Final = 0.1
 SWEEP_RESERVE: Final = 0.15
 OPTIONAL_RESERVE: Final = 0.6
 RESERVES: Final = {
     Reason.PROBE: 0.0,
     Reason.NAMED: PROBE_RESERVE,
     Reason.REQUIRED: PROBE_RESERVE,
-    Reason.OPENED: OPENED_RESERVE,
+    Reason.OPENED: SWEEP_RESERVE,
     Reason.SWEEP: SWEEP_RESERVE,
     Reason.VIEWED: OPTIONAL_RESERVE,
     Reason.ROUTINE: OPTIONAL_RESERVE,
@@ -139,8 +138,11 @@ class RequestQueue:
             del self._requests[reason, request.key]
         return late
 
-    def clear(self, reasons: Iterable[Reason]) -> None:
-        """Remove all requests with these reasons."""
+    def retain(self, reasons: Iterable[Reason], is_kept: Callable[[bytes], bool]) -> None:
+        """Remove the requests with these reasons whose keys are not kept."""
         for reason in reasons:
-            for request in self._heaps.pop(reason, ()):
-                del self._requests[reason, request.key]
+            heap = self._heaps.pop(reason, [])
+            self._heaps[reason] = sorted(request for request in heap if is_kept(request.key))
+            for request in heap:
+                if not is_kept(request.key):
+                    del self._requests[reason, request.key]

@@ -1,7 +1,8 @@
 """Passes messages between the nodes of a region and the watcher of each site.
 
-Nothing touches consensus. A hint is repeated until it arrives. Other events may be lost, which only
-delays a check. If a call fails, the caller does the safe thing by itself.
+Nothing touches consensus. A hint and the report of a changed page are repeated until they arrive.
+Other events may be lost, which only delays a check. If a call fails, the caller does the safe thing
+by itself.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from neuro.features.freshness.messages import (
     Fetched,
     Hint,
     Opened,
+    Outcome,
     View,
     decode,
 )
@@ -40,7 +42,7 @@ PATH: Final = b"/freshness"
 BATCH_S: Final = 0.25
 """The least time between two messages with events."""
 EVENTS_MAX: Final = 2_048
-"""Events other than hints that may wait, and keys in one message."""
+"""Optional events that may wait, and keys in one message."""
 MESSAGE_BYTES_MAX: Final = 16 << 20
 CALL_TIMEOUT_S: Final = scale_deadline(30.0)
 _EVENTS: Final[dict[str, type[Any]]] = {
@@ -85,7 +87,7 @@ class Relay(Service):
             return
         if isinstance(event, Hint):
             self._hinted.add(title)
-        elif len(self._events) < EVENTS_MAX:
+        elif len(self._events) < (2 * EVENTS_MAX if _must_arrive(event) else EVENTS_MAX):
             self._events.append((title, event))
         self._has_pending.set()
 
@@ -136,7 +138,7 @@ class Relay(Service):
         rows = [(title, type(event).__name__, event) for title, event in events]
         if await self._call(node, "events", rows) is None:
             for title, event in events:
-                if isinstance(event, Hint):
+                if _must_arrive(event):
                     self.report(title, event)
 
     async def _call(self, node: int, *message: object) -> Any:
@@ -187,3 +189,9 @@ class Relay(Service):
                 self._handler.expire(keys)
                 return True
         return None
+
+
+def _must_arrive(event: Event) -> bool:
+    """Whether other nodes could keep an old page if the watcher missed an event."""
+    is_changed = isinstance(event, Fetched) and event.outcome in (Outcome.CHANGED, Outcome.UNUSABLE)
+    return is_changed or isinstance(event, Hint)

@@ -101,6 +101,8 @@ class Sender(Service):
         """The queues with jobs, in the order of their turns, and the origins of those jobs."""
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
+        self._jobs_yield_until_s = -inf
+        """A check that waits for the node's limits goes before all jobs."""
         self._limits: BackgroundLimits | None = None
         self.set_limits(limits)
 
@@ -169,6 +171,8 @@ class Sender(Service):
         origin = self.open_origin(site, key)
         async with origin.checks:
             while origin.paused_for_s or self.is_limited:
+                if self.is_limited:
+                    self._jobs_yield_until_s = monotonic() + 2 * RETRY_S
                 await asyncio.sleep(1 if origin.paused_for_s else RETRY_S)  # A hint may end it.
             self._request_limit.charge(1)
             yield
@@ -225,7 +229,10 @@ class Sender(Service):
         origins = {name: self._open_named(name) for name in self._waiting.get(queue, ())}
         postponed = []
         has_started = False
-        while not self.is_limited and not all(each.is_full for each in origins.values()):
+        is_check_waiting = monotonic() < self._jobs_yield_until_s
+        while not (is_check_waiting or self.is_limited) and not all(
+            each.is_full for each in origins.values()
+        ):
             if (request := queue.pop(JOBS)) is None:
                 break
             origin = origins[request.origin]

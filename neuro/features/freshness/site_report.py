@@ -32,13 +32,13 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
     ]
     for url, reason in islice(sitemap.skipped if sitemap else (), SKIPPED_MAX - len(skipped)):
         skipped.append({"url": url, "reason": reason})
-    unlisted_count = sum(page.key not in plan.pages.entries for page in pages)
+    known_count = max(len(pages), len(plan.pages.entries)) - redirect_count
     probed_s = plan.probes.succeeded_s
     return {
         "site": watcher.site.rules.title,
         "watchers": [node],
         "state": _find_state(watcher),
-        "pages": len(plan.pages.entries) + unlisted_count - redirect_count,
+        "pages": known_count,
         "cached": sum(page.state == State.CACHED for page in pages),
         "due": sum(map(plan.queue.count, CHECKS)) + plan.sweeps.remaining_count,
         "skipped": skipped,
@@ -70,7 +70,9 @@ def _find_state(watcher: SiteWatcher) -> CheckState:
         return "paused"
     if monotonic() < watcher.plan.full_until_s:
         return "cache_full"
-    if any(queue.count(reason) and not queue.may_pay(reason) for reason in CHECKS):
+    if watcher.is_limited or any(
+        queue.count(reason) and not queue.may_pay(reason) for reason in CHECKS
+    ):
         return "out_of_budget"
     return "running"
 

@@ -35,6 +35,7 @@ from neuro.features.freshness.listed_pages import (
     PageDecoder,
     adopt_base,
 )
+from neuro.features.freshness.pages import UNSTABLE_CHANGES
 from neuro.features.freshness.sitemap_files import (
     Content,
     Download,
@@ -78,7 +79,7 @@ class Sitemap:
     """Like `removed` and `modified`, this refers to the previous read, and is empty at first."""
     removed: list[bytes] = field(default_factory=list)
     modified: list[bytes] = field(default_factory=list)
-    """The pages with another lastmod, except those that also had one at the read before."""
+    """The pages with another lastmod, except those that get a new one at every read."""
     has_changed: bool = False
     """Whether one of these lists has a page, or any entry of the feed differs."""
     skipped: list[tuple[str, str]] = field(default_factory=list)
@@ -107,8 +108,8 @@ class _File:
     entries: FileEntries = FileEntries()  # noqa: RUF009  (it is immutable)
     children: dict[Url, int] = field(default_factory=dict)
     """The files that it names, with the hashes of their lastmod."""
-    modified_keys: Collection[bytes] = ()
-    """The pages whose lastmod has changed at its last read."""
+    modified_keys: dict[bytes, int] = field(default_factory=dict)
+    """The pages whose lastmod has changed at its last read, and at how many reads in a row."""
 
     @property
     def is_absent(self) -> bool:
@@ -229,9 +230,11 @@ class SitemapReader:
         try:
             content = await self._loader.download(url)
         except FileUnusable as error:
-            if error.problem.state != "missing":  # RFC 9309 sections 2.3.1.3 and 2.3.1.4.
+            # RFC 9309 sections 2.3.1.3 and 2.3.1.4: after a server error, known rules still apply.
+            is_missing = error.problem.state == "missing"
+            if not is_missing and (error.ends_read or not (self._roots or self._configured)):
                 raise
-            content = None
+            content = None if is_missing or not self._roots else self._robots
         content = content or Content(url, b"", None, None)
         content = content._replace(body=content.body[: robots.BYTES_MAX])
         if content.body != self._robots.body:
@@ -304,7 +307,7 @@ class SitemapReader:
         content = await self._loader.download(file.location or file.url, file.etag)
         digest = file.digest if content is None else await compute_digest(content.body)
         if content is None or digest == file.digest:
-            file.modified_keys = ()
+            file.modified_keys = {}
         else:
             task = "feed" if file.is_feed else "sitemap"
             rules = self._robots
@@ -339,9 +342,9 @@ class SitemapReader:
         old = await collect(block for block in file.entries.blocks if block not in same)
         new = await collect(block for block in entries.blocks if block not in same)
         changes = self._changes
-        modified = dict.fromkeys(key for key, value in new.items() if old.get(key, value) != value)
-        changes.modified += [key for key in modified if key not in file.modified_keys]
-        file.modified_keys = modified
+        modified = [key for key, value in new.items() if old.get(key, value) != value]
+        file.modified_keys = {key: file.modified_keys.get(key, 0) + 1 for key in modified}
+        changes.modified += [key for key in modified if file.modified_keys[key] < UNSTABLE_CHANGES]
         if old.keys() != new.keys():
             changes.needs_new_table = True
             changes.entered.update((key, new[key]) for key in new if key not in old)

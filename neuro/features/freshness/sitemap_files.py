@@ -88,7 +88,7 @@ class FileLoader:
             result = await self._download(url.base + url.target, headers)
             if result is None:
                 reason = "is denied or redirected by the site's rules"
-                raise FileUnusable("unavailable", url, reason)
+                raise FileUnusable("missing", url, reason)
             self.origin_s += result.first_byte_us / _US_PER_S
             if result.status == HTTPStatus.NOT_MODIFIED and headers is not _HEADERS:
                 return None

@@ -95,7 +95,7 @@ class Sweeps:
 
     def start(self, now_s: float) -> None:
         """Start the sweep that is due."""
-        pages = self._pages.list_by_demand()
+        pages = self._list_pages()
         budget = self._budget
         is_complete = self._wants_complete
         if self._hint_due_s <= now_s:
@@ -108,6 +108,13 @@ class Sweeps:
         self.started_s = now_s
         self._evidence_s = inf
         self._wants_complete = False
+
+    def _list_pages(self) -> list[Page]:
+        """Return the pages in order of demand, but only a few unlisted ones before the others."""
+        pages = self._pages.list_by_demand()
+        unlisted = [page for page in pages if self._pages.may_be_invented(page)]
+        last = dict.fromkeys(unlisted[UNCHANGED_MAX:])
+        return [page for page in pages if page not in last] + list(last)
 
     def _add(self, sweep: Sweep) -> None:
         """Put a new sweep before the others, except one that is nearly done.
@@ -156,5 +163,5 @@ class Sweeps:
         if is_changed:
             sweep.has_found = True
             sweep.unchanged_count = 0
-        else:
+        elif not self._pages.may_be_invented(page):
             sweep.unchanged_count += 1

@@ -96,6 +96,11 @@ class SiteWatcher:
                 page.demand = demand
         self.wake()
 
+    @property
+    def is_limited(self) -> bool:
+        """Whether the node's limits on background requests hold back the checks."""
+        return self._parts.sender.is_limited
+
     def close(self) -> list[asyncio.Task[None]]:
         """Stop watching, and return the canceled tasks. A request in flight continues."""
         self.queue.budget.set_share(0)
@@ -188,7 +193,7 @@ class SiteWatcher:
         tasks = [task for task in self._tasks.values() if task.cancel()]
         self._tasks.clear()
         self.plan.pages.close()
-        self.queue.clear(CHECKS)
+        self.queue.retain(CHECKS, lambda _: False)
         return tasks
 
     def wake(self) -> None:
@@ -234,6 +239,11 @@ class SiteWatcher:
     async def _check(self, page: Page, reason: Reason) -> tuple[Outcome, float]:
         """Check a page, and return the outcome and the origin time."""
         parts, peers = self._parts, self._parts.edge.peers
+        origin = parts.sender.open_origin(self.site, page.key)
+        if origin is not self.origin and origin.paused_for_s:  # Waiting would stop the probes.
+            paused = Fetched(page.key, Outcome.FAILED, problem="the origin of its route is paused")
+            self._record_result(paused, monotonic(), reason)
+            return paused.outcome, 0.0
         async with parts.sender.take_turn(self.site, page.key):
             check = Check(
                 key=page.key,

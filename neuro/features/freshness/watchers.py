@@ -190,6 +190,8 @@ class Watchers(Service):
 
     def apply(self, title: str, event: Event) -> None:
         """Pass an event to a watcher on this node."""
+        if isinstance(event, Hint):
+            self._comparer.record_purge()
         if (watcher := self.by_site.get(title)) is not None:
             watcher.apply(event)
 

@@ -21,7 +21,8 @@ short time slices on the event loop, never on the engine's threads, so no reques
 Pages are parsed in a separate process (`neuro.edge.parsing`). All learning shares one CPU budget
 (`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
 
-`checks` keeps cached objects current: before they expire, after edits, and from the sitemap.
+`actions` also refreshes popular objects before they expire. All of its requests wait in the queues
+of the freshness feature, which learning reaches through `freshness_interface`.
 
 `ppo` has the reinforcement learning of per-object decisions. `eviction` trains the actor that
 decides admission and eviction in the engine. `stale` enforces the staleness budget.

@@ -26,11 +26,18 @@ def test_one_client_cannot_outvote_another() -> None:
     assert majority.value == b"xx"
 
 
+def test_one_client_cannot_replace_a_saved_value() -> None:
+    majority = Majority(b"de")
+    majority.record(b"xx", 1, LATER_S)
+    assert majority.value == b"de"
+
+
 def test_changes_become_rare() -> None:
     majority, changes = Majority(), 0
     for second in range(3_600):
         previous = majority.value
-        majority.record(b"%d" % second, 1, second)
+        for client in range(3):
+            majority.record(b"%d" % second, client, second)
         changes += majority.value != previous
     assert 1 < changes < 3_600 / GAP_S_MIN / 10
 
@@ -45,8 +52,9 @@ def test_sitemap_names_the_host_and_visitors_only_its_scheme() -> None:
 
 def test_no_number_of_clients_can_choose_a_port_once_visitors_use_a_usual_one() -> None:
     base = BaseUrl(CONFIGURED, b"", [8080])
-    assert visit(base, CONFIGURED + b":81", range(1), 0) == CONFIGURED + b":81"
-    assert visit(base, CONFIGURED + b":8080", range(1, 4)) == CONFIGURED + b":8080"
+    assert visit(base, CONFIGURED + b":81", range(1), 0) == CONFIGURED
+    assert visit(base, CONFIGURED + b":81", range(3), 0) == CONFIGURED + b":81"
+    assert visit(base, CONFIGURED + b":8080", range(3, 10)) == CONFIGURED + b":8080"
     assert visit(base, CONFIGURED + b":81", range(100), 2 * LATER_S) == CONFIGURED + b":8080"
 
 

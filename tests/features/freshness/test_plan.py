@@ -10,10 +10,10 @@ import pytest
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.features.freshness import probes, sweeps
 from neuro.features.freshness.budget import SAVED_S
-from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Outcome, View
+from neuro.features.freshness.messages import Decision, Fetched, Outcome, View
 from neuro.features.freshness.pages import LISTED_MAX, UNLISTED_MAX
 from neuro.features.freshness.plan import HINT_S, RECHECK_S, WAITING_MAX
-from neuro.features.freshness.queue import HINT_RESERVE, Reason
+from neuro.features.freshness.queue import HINT_RESERVE, SWEEP_RESERVE, Reason
 from tests.features.freshness.planned_site import BASE, FRONT, SHARE, START_S, TTL_S, PlannedSite
 
 MINUTE_S = 60
@@ -377,26 +377,67 @@ def test_sitemap_that_is_too_large_is_not_fetched_but_its_edits_are_found() -> N
 # --------------------------------------------------------------------------------- unlisted pages
 
 
-def test_page_of_one_client_is_never_requested_but_expires_with_a_sweep(site: PlannedSite) -> None:
+def test_page_of_one_client_is_never_requested_but_expires_with_a_change(site: PlannedSite) -> None:
     site.edit(UNLISTED)
     site.view(UNLISTED)
-    site.view(UNLISTED)
+    site.hint()
+    site.run(MINUTE_S)
+    assert site.view(UNLISTED) is None
+    site.edit(site.keys[5])
     site.hint()
     site.run(MINUTE_S)
     assert UNLISTED not in [key for _, key, _ in site.checks]
     assert site.view(UNLISTED) == Decision.WAIT
 
 
-def test_only_crawlers_get_an_unchecked_page_of_any_age(site: PlannedSite) -> None:
-    site.edit(UNLISTED)
-    site.view(UNLISTED)
-    site.hint()
+def test_popular_invented_urls_do_not_end_a_sweep(site: PlannedSite) -> None:
+    invented = [b"%b/robots.txt?%d" % (BASE, number) for number in range(200)]
+    site.edit(*invented)
+    for client in (1, 2, 3):
+        for key in invented:
+            site.view(key, client)
+    site.run(5)
+    site.edit(*site.keys)
     site.run(MINUTE_S)
-    copy = ExpiredCopy(UNLISTED, 2 * PAGE_AGE_S_MAX, has_origin_ttl=False, is_for_crawler=True)
-    assert site.plan.decide(copy, site.now_s) == Decision.SERVE
-    assert site.plan.decide(copy._replace(is_for_crawler=False), site.now_s) == Decision.WAIT
-    assert site.plan.decide(copy._replace(has_origin_ttl=True), site.now_s) == Decision.WAIT
-    assert site.plan.decide(copy, site.now_s + TTL_S) == Decision.WAIT  # No probe is recent.
+    assert not site.list_outdated()
+
+
+def test_client_that_fetches_another_variant_does_not_cancel_a_check(site: PlannedSite) -> None:
+    site.edit(site.keys[-1])
+    site.hint()
+    site.run(1)
+    site.plan.record_fetch(Fetched(site.keys[-1], Outcome.STORED), site.now_s + 99, site.now_s)
+    site.run(MINUTE_S)
+    assert not site.list_outdated()
+
+
+def test_every_change_of_the_whole_site_replaces_a_page_on_other_nodes(site: PlannedSite) -> None:
+    for _ in range(5):
+        site.edit(*site.keys)
+        site.run(2 * MINUTE_S)
+    assert site.replaced.count(site.keys[-1]) == 5
+
+
+def test_opened_pages_cannot_take_the_budget_from_sweeps(site: PlannedSite) -> None:
+    def forge() -> None:
+        site.hint()
+        site.open(site.keys[1])
+
+    site.budget.level_s = SWEEP_RESERVE * site.budget.capacity_s
+    site.run(600, forge)
+    site.edit(*site.keys[:6])
+    site.run(300, forge)
+    assert not site.list_outdated()
+
+
+def test_requests_for_removed_pages_leave_the_queue(site: PlannedSite) -> None:
+    site.budget.level_s = -site.budget.capacity_s
+    for number in range(2 * UNLISTED_MAX):
+        for client in (1, 2):
+            site.plan.record_view(View(b"%b/?%d" % (BASE, number), client), site.now_s)
+        if not number % 100:
+            site.run(0.01)
+    assert len(site.plan.queue) <= site.page_count + UNLISTED_MAX
 
 
 def test_page_of_two_clients_is_swept(site: PlannedSite) -> None:

@@ -131,14 +131,15 @@ async def test_hints_and_events_are_one_message_to_the_watcher(nodes: dict[int, 
     assert [node.message_count for node in nodes.values()] == [1, 0, 0]
 
 
-async def test_hint_is_repeated_until_it_arrives(nodes: dict[int, Node]) -> None:
+async def test_hints_and_changes_are_repeated_until_they_arrive(nodes: dict[int, Node]) -> None:
     nodes[1].is_reachable = False
     nodes[2].relay.report("site", Hint())
     nodes[2].relay.report("site", View(KEY, 8))
+    nodes[2].relay.report("site", Fetched(KEY, Outcome.CHANGED))
     await asyncio.sleep(60)
     nodes[1].is_reachable = True
     await asyncio.sleep(2 * BATCH_S)
-    assert nodes[1].events == [Hint()]
+    assert nodes[1].events == [Hint(), Fetched(KEY, Outcome.CHANGED)]
 
 
 @pytest.mark.parametrize("successor", [2, 3])

@@ -55,7 +55,7 @@ export function PageViews({ site, node }: { site: string; node: number }) {
           ...makeViewTiles([row]),
           ["Crawler views without a wait", percent(crawlerShare), `of ${plural(row.crawler_views, "view")} since the start`],
           checks
-            ? ["Pages cached", count(checks.cached), `of ${plural(checks.pages, "known page")}`]
+            ? ["Pages cached", count(checks.cached), `of ${plural(checks.pages, "known page")}, at their last check`]
             : ["Pages cached", NONE, node ? "this node does not watch the site" : "background checks are off"],
         ]}
       />
