@@ -264,12 +264,13 @@ async def test_unusable_sitemap_lists_nothing_and_says_why(files: Files) -> None
         assert detail in found.detail
 
 
-async def test_denied_sitemap_is_unavailable(origin: ScriptedOrigin) -> None:
+async def test_denied_sitemap_is_missing(origin: ScriptedOrigin) -> None:
     origin.gives(b"/robots.txt", b"", status=b"404 Not Found")
     origin.gives(b"/sitemap.xml", b"", b"Location: /.neurocache/x", status=b"302 Found")
+    origin.gives(b"/", b"<html></html>", b"Content-Type: text/html")
     async with run_checked_edge(origin.url, checks=ChecksConfig()) as edge:
         found = await edge.make_sitemap_reader().read(is_complete=True, time_s_max=0)
-    assert (found.state, "site's rules" in found.detail) == ("unavailable", True)
+    assert (found.state, "site's rules" in found.detail) == ("missing", True)
 
 
 async def test_nothing_is_listed_while_robots_txt_fails(files: Files) -> None:
