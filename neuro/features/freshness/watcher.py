@@ -83,7 +83,7 @@ class SiteWatcher:
         self._variant = Majority(saved.variant)
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._active_s = monotonic()
+        self._active_s = -inf
         self._activity = Changes()
         self._download_s = 0.0
         budget = self.queue.budget
@@ -95,6 +95,11 @@ class SiteWatcher:
             if (page := self.plan.pages.open(key, monotonic())) is not None:
                 page.demand = demand
         self.wake()
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether the node's limits on background requests hold back the checks."""
+        return self._parts.sender.is_limited
 
     def close(self) -> list[asyncio.Task[None]]:
         """Stop watching, and return the canceled tasks. A request in flight continues."""
@@ -188,7 +193,7 @@ class SiteWatcher:
         tasks = [task for task in self._tasks.values() if task.cancel()]
         self._tasks.clear()
         self.plan.pages.close()
-        self.queue.clear(CHECKS)
+        self.queue.retain(CHECKS, lambda _: False)
         return tasks
 
     def wake(self) -> None:
@@ -234,6 +239,11 @@ class SiteWatcher:
     async def _check(self, page: Page, reason: Reason) -> tuple[Outcome, float]:
         """Check a page, and return the outcome and the origin time."""
         parts, peers = self._parts, self._parts.edge.peers
+        origin = parts.sender.open_origin(self.site, page.key)
+        if origin is not self.origin and origin.paused_for_s:  # Waiting would stop the probes.
+            paused = Fetched(page.key, Outcome.FAILED, problem="the origin of its route is paused")
+            self._record_result(paused, monotonic(), reason)
+            return paused.outcome, 0.0
         async with parts.sender.take_turn(self.site, page.key):
             check = Check(
                 key=page.key,
@@ -276,8 +286,8 @@ class SiteWatcher:
 
     async def _wait_for_probe_limit(self) -> None:
         """Wait for the node's limit on probes. A visitor ends the long wait of an idle site."""
-        has_been_probed = self.plan.probes.succeeded_s > -inf
-        if has_been_probed and monotonic() - self._active_s > INTERVAL_S_MIN:
+        is_first = self.sitemap is None
+        if not is_first and monotonic() - self._active_s > INTERVAL_S_MIN:
             delay_s = _reserve(self._parts.idle_probes)
             if not delay_s or not await self._activity.sleep(delay_s):
                 return
