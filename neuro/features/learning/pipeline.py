@@ -109,7 +109,6 @@ class Pipeline(Service):
         self._links = ListedLinks(
             self.predictor, self.scheduler, store.slab, feed.cpu, freshness.find_partial_listing
         )
-        self.predictor.on_parse = self._links.record_view
         self._freshness = freshness
         self._purged: list[Selector] = []
         self._navigation = self.predictor.navigation
@@ -320,6 +319,7 @@ class Pipeline(Service):
             block = records.poll(STEP_RECORDS)
             with isolate_failure:
                 self.predictor.read_records(block, is_busy=count >= BUSY_RECORDS)
+                self._links.record_accesses(block)
             yield
 
     def _finish_tick(self) -> Iterator[None]:

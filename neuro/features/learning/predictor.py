@@ -55,8 +55,6 @@ class Predictor:
         self.documents = PageReader(slab, navigation, self.objects, parser, excluded)
         self.model = ActiveModel(ModelStore(directory) if directory else None)
         self.file = TableFile(directory if self.is_enabled else None, navigation.urls, self.objects)
-        self.on_parse: Callable[[native.Url, int, int], None] = lambda *_: None
-        """Receives a served document whose parsing has started, its handle and its client."""
         self._cpu = cpu
         self._reviewed_s = 0.0
 
@@ -136,4 +134,3 @@ class Predictor:
         with isolate_failure:
             self.documents.parse(url, handle, was_served=True)
             self.documents.call_when_parsed(handle, predict)
-            self.on_parse(url, handle, client)

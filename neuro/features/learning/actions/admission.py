@@ -105,8 +105,7 @@ class Admission:
 
     def compute_threshold(self, fill: float) -> float:
         """Return the price of a request, which rises exponentially as a budget drains."""
-        growth: float = (THRESHOLD_EMPTY / THRESHOLD_MIN) ** (1 - max(0.0, fill))
-        return max(self.floor, THRESHOLD_MIN * growth)
+        return max(self.floor, _compute_budget_price(fill))
 
     def compute_price(self, key: bytes, size_bytes: int, reason: Reason) -> float:
         """Return the odds of use from which a transfer of this size is worthwhile."""
@@ -117,6 +116,16 @@ class Admission:
     def meets_price(self, key: bytes, p: float, size_bytes: int) -> bool:
         """Whether to prefetch an object that is used with probability `p` while it is fresh."""
         return _reaches(p, self.compute_price(key, size_bytes, "prefetch"))
+
+    def meets_listed_price(self, key: bytes, p: float) -> bool:
+        """Whether to prefetch a page of the sitemap that one visitor opens with probability `p`.
+
+        The checks would fetch it anyway if they could, and it stays cached for later visitors. Its
+        price is therefore 0 with a full budget, and rises like the threshold.
+        """
+        if "prefetch" in self.disabled or (budget := self._open_budget(key)) is None:
+            return False
+        return _reaches(p, _compute_budget_price(budget.prefetch_fill) - THRESHOLD_MIN)
 
     def meets_lowest_price(self, p: float, size_bytes: int) -> bool:
         """Whether a node with a full budget would admit a prefetch."""
@@ -141,6 +150,11 @@ class Admission:
     def _price_size(self, size_bytes: int) -> float:
         mean_bytes = self.mean_bytes.value
         return self.floor * (size_bytes / mean_bytes if mean_bytes else 1)
+
+
+def _compute_budget_price(fill: float) -> float:
+    growth: float = (THRESHOLD_EMPTY / THRESHOLD_MIN) ** (1 - max(0.0, fill))
+    return THRESHOLD_MIN * growth
 
 
 def _reaches(p: float, price: float) -> bool:

@@ -179,7 +179,7 @@ class PrefetchScheduler(Service):
         Returns:
             The Unix time until which the same candidate need not be offered again, or 0.
         """
-        if not self.admission.meets_lowest_price(offer.p, offer.size_bytes):
+        if not (offer.is_listed or self.admission.meets_lowest_price(offer.p, offer.size_bytes)):
             return 0
         if (owner := self.relay.find_owner(offer.key)) is None:
             return self._consider_own(offer)
@@ -200,7 +200,7 @@ class PrefetchScheduler(Service):
         """Queue a prefetch of one of this node's keys if it meets the threshold."""
         if offer.source not in self.outcomes:  # A peer has named an unknown source.
             return 0
-        if not self.admission.meets_price(offer.key, offer.p, offer.size_bytes):
+        if not self._meets_price(offer):
             return 0
         if (until_s := self._find_covered_s(offer)) or self.relay.find_owner(offer.key):
             return until_s
@@ -217,6 +217,11 @@ class PrefetchScheduler(Service):
         job = PrefetchJob(offer, record, self.outcomes[offer.source], self)
         self.sender.prefetch(offer.key, job, offer.p, WAIT_S)
         return 0
+
+    def _meets_price(self, offer: Offer) -> bool:
+        if offer.is_listed:
+            return self.admission.meets_listed_price(offer.key, offer.p)
+        return self.admission.meets_price(offer.key, offer.p, offer.size_bytes)
 
     def _find_covered_s(self, offer: Offer) -> float:
         """Return until when a prefetch would avoid no wait, or else 0."""

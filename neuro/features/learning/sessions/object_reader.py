@@ -14,7 +14,7 @@ from zlib import crc32
 from neuro.edge.browser_headers import Variants
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of
-from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.engine.cache.sensitive_urls import find_secret, is_excluded
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -69,18 +69,24 @@ class ObjectReader:
         url = self._urls.find(self._slab.hash(key)[0])
         return url if url is not None and url.key else None
 
-    def add(self, key: bytes, *, is_document: bool) -> Url:
-        """Return the URL with this primary cache key. Its `key` is empty if it is private."""
+    def add(self, key: bytes, *, is_document: bool, is_listed: bool = False) -> Url:
+        """Return the URL with this primary cache key. Its `key` is empty if it is private.
+
+        Args:
+            is_listed: Whether the site's sitemap has published the URL, which is then no secret.
+        """
         key_hash = self._slab.hash(key)[0]
+        is_published = is_listed and not is_excluded(key, self._excluded)
         if (url := self._urls.find(key_hash)) is not None:
             has_become_document = url.key and is_document and not url.is_page
-            if not has_become_document:
+            has_become_public = is_published and not url.key
+            if not (has_become_document or has_become_public):
                 # A variant of another type must not cost a page its counts.
                 if url.is_page and is_document:
                     url.is_document = True
                 return url
             self._urls.remove(url)
-        if find_secret(key, self._excluded):
+        if not is_published and find_secret(key, self._excluded):
             return self._urls.add(key_hash, b"", self.name_site(key))
         return self._urls.add(
             key_hash, key, self.name_site(key), is_document=is_document, is_page=is_page(key)

@@ -34,6 +34,21 @@ async def test_only_a_listed_link_of_a_viewed_page_is_prefetched(
 
 
 @pytest.mark.slow
+async def test_links_are_offered_at_a_later_view_once_the_sitemap_is_known(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    origin.gives(b"/start", b'<a href="%b">a</a>' % LISTED, *PAGE)
+    origin.gives(LISTED, b"listed", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        pipeline = edge.service.prediction
+        await edge.get(b"/start", AGENT)
+        await wait_for(lambda: pipeline.predictor.documents._links)
+        monkeypatch.setattr(pipeline._links, "_find_listing", lambda _: {BASE + LISTED})
+        await edge.get(b"/start", AGENT)
+        await wait_for(lambda: pipeline.scheduler.outcomes["links"].fetched)
+
+
+@pytest.mark.slow
 async def test_popular_page_is_prefetched_after_a_purge_that_no_client_has_caused(
     origin: Any, start_edge: Any
 ) -> None:

@@ -69,6 +69,16 @@ def test_capacity_follows_the_recent_traffic() -> None:
     assert busy.count_admitted(0.99) > 1_000
 
 
+def test_unlikely_listed_pages_leave_the_budget_to_other_prefetches() -> None:
+    site = Site(share=0.05)
+    count = 0
+    while site.admission.meets_listed_price(KEY, 0.02):
+        site.admission.try_charge(KEY, 0.02)
+        count += 1
+    assert 0 < count < BURST / 10
+    assert site.admission.meets_price(KEY, 0.1, 0)
+
+
 def test_savings_for_checks_do_not_pay_for_more_prefetches() -> None:
     assert 0 < Site(share=0.05).count_admitted(0.99) <= BURST
 
