@@ -62,12 +62,13 @@ class WorkBudget:
         self.event_count += count
         return count
 
-    def sample(self, count: int, sampled_max: int) -> range:
+    def sample(self, count: int) -> range:
         """Charge and return evenly spaced indexes of at least 1 of `count` > 0 events.
 
-        The step of the range is the number of events that each one represents.
+        The step of the range is the number of events that each one represents. One sample has at
+        most a second's income, so that it cannot delay the event loop.
         """
-        step = min(count, max(ceil(count / sampled_max), round(1 / self.share)))
+        step = min(count, max(ceil(count / self._per_s), round(1 / self.share)))
         indexes = range(_random.randrange(step), count, step)
         self.take(len(indexes))
         return indexes

@@ -19,7 +19,6 @@ from neuro.server.reports.node_status import _describe_origin, describe_cache
 from neuro.server.reports.object_search import ROWS_MAX, search_objects
 from neuro.server.reports.origin_health import WINDOW_SAMPLES, OriginHealth
 from neuro.server.reports.stats_sampler import (
-    BLOCK_RECORDS_MAX,
     NAMES_KEPT,
     TopTraffic,
 )
@@ -28,6 +27,7 @@ from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS
 from tests.cli.parsing import parse
 from tests.telemetry.samples import engine_stats, slab_stats, upstream_stats
 
+SAMPLED_MAX, _ = LIMITS["top_lists"]
 NOW_S = 1_800_000_000
 _RECORD = struct.Struct("=QQQQQQIHBBQ")
 KEYS = {1: b"http://a.test/one", 2: b"http://b.test/two", 3: b"cache:/three"}
@@ -242,21 +242,21 @@ def test_of_many_events_some_stand_for_all() -> None:
         return KEYS.get(handle)
 
     traffic = TopTraffic(find_key)
-    traffic.pick(record(1) * 10 * BLOCK_RECORDS_MAX)
+    traffic.pick(record(1) * 10 * SAMPLED_MAX)
     found = traffic.describe(1)
-    assert found["requests"] == found["urls"][0]["requests"] == 10 * BLOCK_RECORDS_MAX
+    assert found["requests"] == found["urls"][0]["requests"] == 10 * SAMPLED_MAX
     assert len(requested) == 1  # the name is known by then
 
 
 def test_names_are_bounded_and_old_windows_leave(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(LIMITS, "top_lists", (1, 4 * NAMES_MAX))
+    monkeypatch.setitem(LIMITS, "top_lists", (SAMPLED_MAX, 4 * NAMES_MAX))
     traffic = TopTraffic(lambda handle: b"http://h%d.test/" % handle)
     traffic.tick(1.0)
-    for start in range(1, 2 * NAMES_MAX, BLOCK_RECORDS_MAX):
-        traffic.pick(b"".join(record(start + index) for index in range(BLOCK_RECORDS_MAX)))
+    for start in range(1, 2 * NAMES_MAX, SAMPLED_MAX):
+        traffic.pick(b"".join(record(start + index) for index in range(SAMPLED_MAX)))
     window = traffic._windows[-1]
-    assert len(window.urls) <= NAMES_MAX + BLOCK_RECORDS_MAX
-    assert len(window.hosts) <= NAMES_MAX + BLOCK_RECORDS_MAX
+    assert len(window.urls) <= NAMES_MAX + SAMPLED_MAX
+    assert len(window.hosts) <= NAMES_MAX + SAMPLED_MAX
     traffic.tick(1.0 + WINDOW_S)
     assert len(window.urls) == NAMES_KEPT
     for index in range(2, WINDOWS + 2):

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 KEYS_MAX: Final = 8_192
 KEY_BYTES_MAX: Final = 1_024
 LIST_BYTES_MAX: Final = KEYS_MAX * (KEY_BYTES_MAX + 1)
-BLOCK_RECORDS_MAX: Final = 50
-"""Most access records sampled per block, which take about 1 ms."""
 COPIES_AT_ONCE: Final = 16
 """Concurrent copies: enough to hide intercontinental latency without overloading the peers."""
 POLL_S: Final = 0.25
@@ -72,7 +70,7 @@ class RecentHits:
 
         Always returns b"", so that the access feed queues nothing for this subscriber.
         """
-        sample = self.budget.sample(len(block) // RECORD_BYTES, BLOCK_RECORDS_MAX)
+        sample = self.budget.sample(len(block) // RECORD_BYTES)
         records = (_RECORD.unpack_from(block, index * RECORD_BYTES) for index in sample)
         handles = Counter(handle for handle, outcome in records if outcome != Outcome.MISS)
         for handle, times in handles.items():

@@ -132,8 +132,8 @@ class PeerService(Service):
         self._certificates = PeerCertificates(parts.identify, self._on_certificates_changed)
         self._pools: dict[int, PeerPool] = {}
         self._published = b""
-        self.routes_version = 0
-        """Increases whenever the owner of a key may have changed."""
+        self.route_listeners: list[Callable[[], None]] = []
+        """Each is called whenever the owner of a key may have changed."""
         self._tls_stamps: object = None
         self._is_running = False
         self._accepts_redirects = False
@@ -309,8 +309,9 @@ class PeerService(Service):
         )
         if (encoded := encode(view)) != self._published:
             self._published = encoded
-            self.routes_version += 1
             self._engine.control(Control.SET_CLUSTER, encoded)
+            for listener in self.route_listeners:
+                listener()
 
     async def _watch_readiness(self) -> None:
         """Keep peers from redirecting clients to this node while it might not serve them."""

@@ -15,6 +15,7 @@ from neuro.engine.cache.key import url_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome
+from neuro.features.freshness.sender import RETRY_S
 from neuro.features.freshness.stored_copies import hash_tags, read_copy, remove_other_variants
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
 WAIT_S: Final = scale_deadline(10.0)
 """The time limit for a client's fetch of the same page, and for the comparison."""
-POLL_S: Final = 0.05
 _OUTCOMES: Final = {
     Finding.UNKNOWN: Outcome.STORED,
     Finding.UNCHANGED: Outcome.UNCHANGED,
@@ -117,7 +117,7 @@ class Checker:
             result = await fetch
             if result.outcome != FetchOutcome.SKIPPED:
                 return result, monotonic() - started_s
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(RETRY_S)
         return FetchResult(), 0.0
 
     async def _describe(

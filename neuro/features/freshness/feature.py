@@ -24,7 +24,6 @@ from neuro.features.freshness.site_report import describe_site
 from neuro.features.freshness.status import NodePageViews, sum_by_site
 from neuro.features.freshness.watchers import Watchers
 from neuro.telemetry.alerts import make_alerts
-from neuro.telemetry.site_metrics import SITES_MAX
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -115,6 +114,7 @@ class FreshnessFeature(Feature):
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         self._page_views.retain_sites(sites)
+        self.comparer.retain_sites(self._edge.sites.titles)
         self.watchers.set_sites(sites)
         self.sender.retain_sites(sites)
 
@@ -202,7 +202,7 @@ class FreshnessFeature(Feature):
         return sum_by_site(row for row in rows if site in ("", row["site"]))
 
     def read_metrics(self) -> Iterator[Stats]:
-        yield NodePageViews, {"sites": self.describe_page_views()[:SITES_MAX]}
+        yield NodePageViews, {"sites": self.describe_page_views()}
 
     def list_alerts(self, _status: object) -> list[Alert]:
         failed = {

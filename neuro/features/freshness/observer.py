@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.edge.browser_headers import find_selecting_headers, is_public_variant
+from neuro.edge.browser_headers import HEADER_BYTES_MAX, find_selecting_headers, is_public_variant
+from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache.change_rates import DATA, PAGE, classify
@@ -13,7 +14,6 @@ from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.checker import describe_fetch
 from neuro.features.freshness.messages import Fetched, Hint, Opened, Outcome, View
-from neuro.features.freshness.pages import KEY_BYTES_MAX
 from neuro.features.freshness.stored_copies import read_copy
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
 from neuro.util.key_parts import split_key
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from neuro.features.freshness.fetch_results import FetchedObject
     from neuro.features.freshness.messages import Event
 
-SAMPLED_MAX: Final = 256
-"""Most access records that are read from one block."""
 RELATED_SITES_MAX: Final = 4
 """Other sites that a hint reaches, because a headless CMS has its own host."""
 
@@ -71,7 +69,7 @@ class Observer:
     def record_accesses(self, block: bytes) -> bytes:
         """Report the views in a sample of access records. Returns no records, for `AccessFeed`."""
         if self._watched and block:
-            sample = self._work.sample(len(block) // RECORD_BYTES, SAMPLED_MAX)
+            sample = self._work.sample(len(block) // RECORD_BYTES)
             for index in sample:
                 with isolate_failure:
                     self._record_access(block, index * RECORD_BYTES, sample.step)
@@ -98,7 +96,7 @@ class Observer:
         if flags & COOKIE_FLAG or (copy := read_copy(self._slab, handle)) is None:
             return
         title = self._edge.sites.find_title(split_key(copy.key).authority)
-        if title in self._watched and len(copy.key) <= KEY_BYTES_MAX:
+        if title in self._watched and len(copy.key) <= URL_LENGTH_MAX:
             is_crawler = not flags & OPEN_FLAG
             variant = _describe_variant(copy.meta) if copy.kind == PAGE else b""
             self._report(title, View(copy.key, client, weight, is_crawler, variant))
@@ -114,7 +112,7 @@ class Observer:
     def _record_opened(self, query: Query) -> None:
         key = query.request.key
         title = self._edge.sites.find_title(split_key(key).authority)
-        if title in self._watched and len(key) <= KEY_BYTES_MAX:
+        if title in self._watched and len(key) <= URL_LENGTH_MAX:
             [client] = PackedReader(query.payload).read_integers(1)
             self._report(title, Opened(key, client))
 
@@ -132,4 +130,4 @@ def _describe_variant(meta: EntryMeta) -> bytes:
     if (headers := find_selecting_headers(meta)) is None:
         return b""
     lines = headers.without(ENCODING).append(ENCODING, AS_BROWSERS).to_bytes()
-    return lines if len(lines) <= KEY_BYTES_MAX else b""
+    return lines if len(lines) <= HEADER_BYTES_MAX else b""

@@ -35,16 +35,15 @@ from neuro.util.service import Service, run_tasks
 from neuro.util.worker_process import WorkerUnavailable
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Container
 
     from neuro.edge.parsing.parser import Parser
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.native import Slab
     from neuro.util.clock import Clock
 
-SITES_MAX: Final = 4_096
 PAGES_MAX: Final = 8_192
-"""Pages whose last comparison is kept. A typical one takes 500 bytes."""
+"""Entries of a table that keeps something about pages until their next fetch (500 bytes each)."""
 NAMES_MAX: Final = 8
 """Ignored regions of one page that `ctl explain` shows."""
 PAIR_GAP_S_MAX: Final = 5.0
@@ -124,6 +123,10 @@ class PageComparer(Service):
         else:
             self._queued_bytes += len(job.bodies) + JOB_BYTES_MIN
             self._jobs.put_nowait(job)
+
+    def retain_sites(self, titles: Container[str]) -> None:
+        """Drop the regions of all other sites."""
+        self._sites = {title: each for title, each in self._sites.items() if title in titles}
 
     def record_purge(self) -> None:
         """Record a purge or a hint. An edit may lie between the renderings before and after it."""
@@ -237,7 +240,7 @@ class PageComparer(Service):
         differing_regions = {each.region for each in differences}
         ignored_regions = {each.region for each in ignored if not each.is_hidden}
         first = _FirstRendering(report, differing_regions, ignored_regions)
-        put_newest(self._first_renderings, report.handle, first, SITES_MAX)
+        put_newest(self._first_renderings, report.handle, first, PAGES_MAX)
 
     def _exclude_edits(
         self, comparison: Comparison, first: _FirstRendering, second: FetchReport
@@ -264,9 +267,7 @@ class PageComparer(Service):
             self._pages[hash(key)] = _LastComparison(ignored_names=previous.ignored_names)
 
     def _open_site(self, title: str) -> VolatileRegions:
-        site = self._sites.get(title) or VolatileRegions()
-        put_newest(self._sites, title, site, SITES_MAX)
-        return site
+        return self._sites.setdefault(title, VolatileRegions())
 
 
 def decode_comparison(value: Any) -> Comparison:

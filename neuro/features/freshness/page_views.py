@@ -23,6 +23,7 @@ from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.fetch_results import US_PER_S
+from neuro.features.freshness.page_comparer import PAGES_MAX
 from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.key_parts import split_key
@@ -37,10 +38,6 @@ if TYPE_CHECKING:
     from neuro.features.freshness.status import SiteChecks, SitePageViews
     from neuro.native import Engine, Slab
 
-SAMPLED_MAX: Final = 128
-"""Most access records that are read from one block, in about 2 ms."""
-KEYS_MAX: Final = 8_192
-"""Cache keys whose views await the next fetch (about 4 MB). The least recent one is dropped."""
 COPIES_MAX: Final = 3
 """Variants and versions of one page whose views are kept."""
 _CLOCK_ERROR_S: Final = 0.5
@@ -115,7 +112,7 @@ class PageViewCounter:
         self._work = feed.add_budget(WorkBudget("page_views"))
         self._sites: dict[str, _SiteCounts] = {}
         self._pages: OrderedDict[int, _Page] = OrderedDict()
-        """By the hashes of their primary keys and their variants' keys."""
+        """By the hashes of their primary keys and their variants' keys, least recent first."""
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         """Drop the counts of all other sites."""
@@ -124,7 +121,7 @@ class PageViewCounter:
 
     def record_accesses(self, block: bytes) -> bytes:
         """Track a sample of a block of access records. Returns no records, for `AccessFeed`."""
-        sample = self._work.sample(len(block) // RECORD_BYTES, SAMPLED_MAX)
+        sample = self._work.sample(len(block) // RECORD_BYTES)
         for index in sample:
             record = RECORD.unpack_from(block, index * RECORD_BYTES)
             *_, flags, _ = record
@@ -222,6 +219,6 @@ class PageViewCounter:
         for each in (self._slab.hash(key)[0], primary_hash):
             self._pages[each] = page
             self._pages.move_to_end(each)
-        while len(self._pages) > KEYS_MAX:
+        while len(self._pages) > PAGES_MAX:
             self._pages.popitem(last=False)
         return page

@@ -14,6 +14,7 @@ from enum import Enum, auto
 from math import inf, sqrt
 from typing import TYPE_CHECKING, Final
 
+from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
 from neuro.features.freshness.queue import Reason
 
@@ -26,7 +27,6 @@ NODE_PAGES_MAX: Final = 100_000
 LISTED_MAX: Final = 20_000
 """If a sitemap is larger, only the pages that are viewed or named are kept."""
 UNLISTED_MAX: Final = 2_000
-KEY_BYTES_MAX: Final = 1_024
 INTERVAL_S_MIN: Final = 600.0
 INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
 CHECK_PRICE: Final = 0.005
@@ -89,7 +89,7 @@ class Page:
     @property
     def rank(self) -> float:
         """Its order in the queue. Among pages without demand, short URLs such as `/` go first."""
-        return len(self.key) / KEY_BYTES_MAX * CRAWLER_DEMAND - self.demand
+        return len(self.key) / URL_LENGTH_MAX * CRAWLER_DEMAND - self.demand
 
 
 @dataclass(slots=True)
@@ -141,7 +141,7 @@ class Pages:
             return page
         if len(self.by_key) >= self._count_max or self._allowance.free_count <= 0:
             self._remove_least_demanded()
-        if len(key) > KEY_BYTES_MAX or self._allowance.free_count <= 0:
+        if len(key) > URL_LENGTH_MAX or self._allowance.free_count <= 0:
             return None
         page = self.by_key[key] = Page(key)
         self._allowance.free_count -= 1
@@ -244,7 +244,7 @@ class Pages:
         return sorted(pages, key=lambda page: page.rank)
 
     def _open_single_view(self, key: bytes) -> _SingleView:
-        if len(key) > KEY_BYTES_MAX:
+        if len(key) > URL_LENGTH_MAX:
             return _SingleView()
         view = self._single_views.setdefault(key, _SingleView())
         if len(self._single_views) > UNLISTED_MAX:

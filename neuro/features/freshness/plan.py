@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.features.freshness.messages import Decision, Outcome
 from neuro.features.freshness.pages import INTERVAL_S_MAX, INTERVAL_S_MIN, UNLISTED_MAX, State
-from neuro.features.freshness.probes import MISSED_MAX, Probes
+from neuro.features.freshness.probes import MISSED_MAX, RECHECK_S, Probes
 from neuro.features.freshness.queue import OPTIONAL_RESERVE, RESERVES, Reason, Request
 from neuro.features.freshness.sweeps import GAP_S_MIN, LATE_S, UNCHANGED_MAX, Sweeps
 
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
 HINT_S: Final = 120.0
 """How long after a hint the pages that logged-in users open are checked."""
-RECHECK_S: Final = 10.0
-"""The least age of a copy that is checked because a visitor has got it."""
 WAITING_MAX: Final = 2
 """Visitors that may wait for outdated pages at once, each for at most `RECHECK_S`."""
 RETRY_S: Final = 1.0

@@ -10,7 +10,8 @@ from neuro.features.freshness.queue import HINT_RESERVE
 if TYPE_CHECKING:
     from neuro.features.freshness.budget import OriginBudget
 
-INTERVAL_S_MIN: Final = 10.0
+RECHECK_S: Final = 10.0
+"""The least time between two routine requests for one page, by probes or for its visitors."""
 INTERVAL_S_MAX: Final = 50.0
 """This leaves 10 s of the promised minute for the checks that follow a probe."""
 INCOME_SHARE: Final = 0.25
@@ -37,7 +38,7 @@ class Probes:
     def interval_s(self) -> float:
         """The time between regular probes."""
         affordable_s = self._cost_s / (INCOME_SHARE * self._budget.share)
-        return max(INTERVAL_S_MIN, min(INTERVAL_S_MAX, affordable_s), affordable_s / 2)
+        return max(RECHECK_S, min(INTERVAL_S_MAX, affordable_s), affordable_s / 2)
 
     @property
     def time_s_max(self) -> float:

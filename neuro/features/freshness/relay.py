@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgpack
 
+from neuro.edge.peers.messages import read_reply, read_request
 from neuro.engine.cache import Outcome as CacheOutcome
 from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
@@ -41,7 +42,6 @@ BATCH_S: Final = 0.25
 """The least time between two messages with events."""
 EVENTS_MAX: Final = 2_048
 """Events other than hints that may wait, and keys in one message."""
-MESSAGE_BYTES_MAX: Final = 16 << 20
 CALL_TIMEOUT_S: Final = scale_deadline(30.0)
 _EVENTS: Final[dict[str, type[Any]]] = {
     kind.__name__: kind for kind in (Hint, Opened, View, Fetched)
@@ -148,10 +148,7 @@ class Relay(Service):
                 response = await self._peers.request(node, "control", PATH, (), b"POST", body=body)
                 if response is None:
                     return None
-                reply = b""
-                with response:
-                    while len(reply) <= MESSAGE_BYTES_MAX and (chunk := await response.read()):
-                        reply += chunk
+                reply = await read_reply(response)
             return msgpack.unpackb(reply)
         except (UpstreamError, TimeoutError, ValueError):
             return None
@@ -159,14 +156,14 @@ class Relay(Service):
     # ------------------------------------------------------------- receiving
 
     async def _receive(self, exchange: ClientExchange) -> None:
-        body = bytearray()
-        async for chunk in exchange.read_body():
-            if len(body) <= MESSAGE_BYTES_MAX:
-                body += chunk
+        try:
+            message = msgpack.unpackb(await read_request(exchange))
+        except ValueError:
+            message = None
         # The headers go first, because a check can exceed the time limit for a peer's response.
         exchange.start(200, Headers(), length=None, outcome=CacheOutcome.BYPASS)
         try:
-            reply = await self._handle(msgpack.unpackb(body))
+            reply = await self._handle(message)
         except (KeyError, TypeError, ValueError):
             reply = None
         await exchange.write(msgpack.packb(reply))

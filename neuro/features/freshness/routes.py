@@ -13,6 +13,7 @@ from neuro.engine.cache.key import with_scheme
 from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.features.freshness.feature import PAGE_VIEWS_PATH, FreshnessFeature
+from neuro.features.freshness.pages import LISTED_MAX
 from neuro.features.freshness.sitemap import SitemapReader
 from neuro.features.freshness.status import (
     NodePageViews,
@@ -23,7 +24,6 @@ from neuro.features.freshness.status import (
 )
 from neuro.features.freshness.warming import Explainer, describe_pause, download_file, warm_url
 
-_WARM_PAGES_MAX: Final = 5_000
 _PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
 
 router = Router("warm_invalid")
@@ -76,11 +76,11 @@ async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[Site
     reader = SitemapReader(site, base, feature.parser, download)
     sitemap = await reader.read(is_complete=True, time_s_max=inf)
     # Both schemes may share a cache key.
-    pages = [with_scheme(key, query.scheme) for key in islice(sitemap.pages, _WARM_PAGES_MAX)]
+    pages = [with_scheme(key, query.scheme) for key in islice(sitemap.pages, LISTED_MAX)]
     distinct_urls = dict.fromkeys([base + b"/", *pages])
     detail = sitemap.detail
-    if len(sitemap.pages) > _WARM_PAGES_MAX:
-        detail += f" To warm more than {_WARM_PAGES_MAX:,}, use `neurocache ctl warm --sitemap`."
+    if len(sitemap.pages) > LISTED_MAX:
+        detail += f" To warm more than {LISTED_MAX:,}, use `neurocache ctl warm --sitemap`."
     elif not sitemap.pages:
         detail += " Without a sitemap, only the front page is warmed."
     return Json({"urls": [url.decode() for url in distinct_urls], "detail": detail})

@@ -5,8 +5,9 @@ from __future__ import annotations
 from itertools import islice
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from neuro.edge.parsing.sitemap_listing import SKIPPED_MAX
 from neuro.engine.cache.key import url_of
 from neuro.features.freshness.pages import State
 from neuro.features.freshness.plan import CHECKS
@@ -14,8 +15,6 @@ from neuro.features.freshness.plan import CHECKS
 if TYPE_CHECKING:
     from neuro.features.freshness.status import CheckState, SiteChecks, SkippedPage
     from neuro.features.freshness.watcher import SiteWatcher
-
-SKIPPED_MAX: Final = 20
 
 
 def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:

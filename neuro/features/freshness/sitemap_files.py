@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
 REDIRECTS_MAX: Final = 5
 """RFC 9309 section 2.3.1.2."""
-INLINE_HASH_BYTES_MAX: Final = 512 << 10
-"""Larger bodies are hashed in a thread. This size takes about 1 ms."""
 _US_PER_S: Final = 1_000_000
 _HEADERS: Final = Headers(
     ((b"User-Agent", OWN_AGENT), (b"Accept", b"*/*"), (b"Accept-Encoding", b"gzip"))
@@ -132,8 +130,6 @@ class FileLoader:
 
 async def compute_digest(body: bytes) -> bytes:
     """Hash a body without blocking the event loop."""
-    if len(body) <= INLINE_HASH_BYTES_MAX:
-        return hashlib.sha256(body).digest()
     return (await asyncio.to_thread(hashlib.sha256, body)).digest()
 
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated, Final, Literal, get_args
+from typing import Annotated, Literal, get_args
 
 from typing_extensions import TypedDict
 
 from neuro.telemetry.schemas.request_history import HistoryGap
+from neuro.telemetry.site_metrics import SITES_MAX
 from neuro.telemetry.stat_declarations import Counter, Gauge, Nested
-
-REPORTED_SITES_MAX: Final = 200
 
 CheckState = Literal["running", "paused", "out_of_budget", "cache_full"]
 SitemapState = Literal[
@@ -128,7 +127,7 @@ class NodePageViews(TypedDict):
 
     sites: Annotated[
         list[SitePageViews],
-        "Up to 200 sites, those with the most views first",
+        "Up to 100 sites, those with the most views first",
         Nested(SitePageViews, by="site", key="site"),
     ]
 
@@ -142,7 +141,7 @@ class PageViewReport(NodePageViews):
 class SitemapPages(TypedDict):
     """The pages to fetch for warming a whole site."""
 
-    urls: Annotated[list[str], "The front page, and up to 5,000 pages of the sitemap"]
+    urls: Annotated[list[str], "The front page, and up to 20,000 pages of the sitemap"]
     detail: Annotated[str, "The result of reading the sitemap"]
 
 
@@ -175,7 +174,7 @@ def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
 
 
 def sum_by_site(rows: Iterable[SitePageViews]) -> list[SitePageViews]:
-    """Add up the rows of each site, and return the `REPORTED_SITES_MAX` most viewed sites."""
+    """Add up the rows of each site, and return the `SITES_MAX` most viewed sites."""
     sites: dict[str, SitePageViews] = {}
     for row in rows:
         if (total := sites.get(row["site"])) is None:
@@ -189,4 +188,4 @@ def sum_by_site(rows: Iterable[SitePageViews]) -> list[SitePageViews]:
             total["outdated"] = round((total["outdated"] or 0) + row["outdated"], 2)
         if (checks := row["checks"]) is not None:
             total["checks"] = add_checks(total["checks"], checks) if total["checks"] else checks
-    return sorted(sites.values(), key=lambda row: -row["views"])[:REPORTED_SITES_MAX]
+    return sorted(sites.values(), key=lambda row: -row["views"])[:SITES_MAX]

@@ -23,7 +23,7 @@ from neuro.features.freshness.stored_copies import expire_copies, hash_tags
 from neuro.features.freshness.watcher import SiteWatcher, WatcherParts
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks, run_tasks
-from neuro.util.tasks import Changes, finish_in_thread, run_in_slices, wait_until
+from neuro.util.tasks import finish_in_thread, run_in_slices, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from neuro.features.freshness.page_comparer import PageComparer
     from neuro.features.freshness.sender import Sender
 
-ASSIGN_S: Final = 1.0
-"""The interval at which a node of a cluster looks for a change of its peers."""
 SAVE_S: Final = 300.0
 
 
@@ -90,7 +88,7 @@ class Watchers(Service):
         )
         self._nodes: dict[str, int | None] = {}  # The watcher of each site; None is this node.
         self._saved = load_sites(edge.data_dir) if edge.data_dir else {}
-        self._changes = Changes()
+        self._needs_assignment = asyncio.Event()
         self._tasks = BackgroundTasks()
         self._purged: list[Selector] = []
         self.request_count = 0
@@ -115,7 +113,7 @@ class Watchers(Service):
         titles = self._edge.sites.titles
         self._saved = {title: each for title, each in self._saved.items() if title in titles}
         self._nodes = {title: node for title, node in self._nodes.items() if title in self.sites}
-        self._changes.notify()
+        self._needs_assignment.set()
 
     def _index_sites(self, sites: Sequence[Site]) -> None:
         self.sites.clear()
@@ -140,21 +138,17 @@ class Watchers(Service):
         edge, peers = self._edge, self._edge.peers
         await edge.is_serving.wait()
         if peers is not None:
+            peers.route_listeners.append(self._needs_assignment.set)
             await wait_until(lambda: peers.is_alone() or peers.list_members(), WAIT_S)
         store = edge.store
         has_old_copies = (
             store.restore_status().is_scanning or store.slab.eviction()["object_count"] > 0
         )
-        assigned_for = None
         while True:
-            view = (self._changes.count, None if peers is None else peers.routes_version)
-            if view != assigned_for:
-                assigned_for = view
-                await run_in_slices(self._assign(may_have_lost_hints=has_old_copies))
-                has_old_copies = False
-            else:
-                is_alone = peers is None or not self.sites
-                await self._changes.sleep(SAVE_S if is_alone else ASSIGN_S)
+            self._needs_assignment.clear()
+            await run_in_slices(self._assign(may_have_lost_hints=has_old_copies))
+            has_old_copies = False
+            await self._needs_assignment.wait()
 
     def _assign(self, *, may_have_lost_hints: bool) -> Iterator[None]:
         yield from self._open_sites()

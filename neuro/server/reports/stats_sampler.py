@@ -43,8 +43,6 @@ TICK_S: Final = 1.0
 SAVE_INTERVAL_S: Final = 60
 """Time between saves of the rates, and so the most that a crash loses."""
 _MS_PER_S: Final = 1_000
-BLOCK_RECORDS_MAX: Final = 100
-"""Most access records sampled per block, which take about 1 ms."""
 NAMES_KEPT: Final = 200
 """Number of URLs, and of hosts, retained for a finished window."""
 URL_LENGTH_MAX: Final = 2_048
@@ -163,7 +161,7 @@ class TopTraffic:
         This is a filter callback of the access record feed, which queues the records that it
         returns. It always returns empty bytes, because nothing needs to be queued.
         """
-        sample = self.budget.sample(len(block) // _RECORD.size, BLOCK_RECORDS_MAX)
+        sample = self.budget.sample(len(block) // _RECORD.size)
         window = self._windows[-1]
         for index in sample:
             row = _RECORD.unpack_from(block, index * _RECORD.size)

@@ -12,7 +12,8 @@ from neuro.features.freshness import probes, sweeps
 from neuro.features.freshness.budget import SAVED_S
 from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Outcome, View
 from neuro.features.freshness.pages import LISTED_MAX, UNLISTED_MAX
-from neuro.features.freshness.plan import HINT_S, RECHECK_S, WAITING_MAX
+from neuro.features.freshness.plan import HINT_S, WAITING_MAX
+from neuro.features.freshness.probes import RECHECK_S
 from neuro.features.freshness.queue import HINT_RESERVE, Reason
 from tests.features.freshness.planned_site import BASE, FRONT, SHARE, START_S, TTL_S, PlannedSite
 

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
-from neuro.edge.browser_headers import BROWSER_HEADERS, HEADER_BYTES_MAX
+from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.edge.parsing.references import URL_LENGTH_MAX
+from neuro.edge.peers.messages import read_request
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache import EntryMalformed, EntryMeta, Outcome
 from neuro.engine.cache.key import KEY_BYTES_MAX, SITE_PREFIXES, primary_of, with_nonce
@@ -45,7 +46,6 @@ ITEMS_MAX: Final = 1_024
 """Items of each kind per tick and direction. Each takes about 20 us."""
 LEARNING_PEERS_MAX: Final = 4
 """Peers that learn from this node's requests, nearest first."""
-MESSAGE_BYTES_MAX: Final = 3 * ITEMS_MAX * (URL_LENGTH_MAX + HEADER_BYTES_MAX + 128)
 _COUNT_MAX: Final = 2**32 - 1
 
 
@@ -291,14 +291,10 @@ class OwnerRelay(Service):
             del self._sending[node]
 
     async def _receive(self, exchange: ClientExchange) -> None:
-        body = bytearray()
         try:
-            async for chunk in exchange.read_body():
-                body += chunk
-                if len(body) > MESSAGE_BYTES_MAX:
-                    raise ValueError(f"it is larger than {MESSAGE_BYTES_MAX} bytes")
+            body = await read_request(exchange)
             with self._cpu:
-                message = decode_message(bytes(body))
+                message = decode_message(body)
         except ValueError as error:
             text = f"invalid prefetch message: {error}\n".encode()
             exchange.send_bytes(400, Headers(), text, outcome=Outcome.ERROR)

@@ -84,8 +84,6 @@ BUDGET_REFILL_US: Final = 600_000_000
 PREFETCH_TTL_US: Final = 300_000_000
 """How long Chromium keeps a prefetched page."""
 HISTORY_MAX: Final = 64
-LINKING_PAGES_MAX: Final = 8
-"""A visitor's last pages, whose links may be named."""
 PREFETCHES_MAX: Final = 16
 """Prefetches that are remembered per address."""
 VISITOR_BYTES: Final = 4_096
@@ -608,9 +606,9 @@ class SpeculationRules(Service):
         return references
 
     def _find_other_links(self, view: _View) -> list[Links]:
-        """Return the current links of a visitor's earlier pages and of the home page."""
+        """Return the current links of the home page and the earlier pages that the model reads."""
         urls = self._predictor.navigation.urls
-        visited = [urls.find(key_hash) for key_hash in view.history[-LINKING_PAGES_MAX:-1]]
+        visited = [urls.find(key_hash) for key_hash in view.history[-native.HISTORY_MAX : -1]]
         keys = [page.key for page in visited if page is not None]
         keys.append(view.host + b"/")
         found = [self._get_links(self._cached.find(key, view.headers)) for key in keys]

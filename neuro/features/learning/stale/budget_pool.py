@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
+from neuro.edge.peers.messages import read_reply, read_request
 from neuro.engine.cache import Outcome
 from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
@@ -23,7 +24,7 @@ from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
+    from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 
     from neuro.edge.peers.service import PeerService
     from neuro.engine.client_exchange import ClientExchange
@@ -43,7 +44,6 @@ _CHANGED: Final = "\0"
 TRANSFER_WAIT_S: Final = 0.05
 """Time for which a client waits for tokens. Those of a far peer arrive for later clients."""
 RESPONSE_TIMEOUT_S: Final = scale_deadline(2.0)
-MESSAGE_BYTES_MAX: Final = 4 << 20
 
 
 def decode_balances(data: bytes) -> dict[str, Balance]:
@@ -172,18 +172,18 @@ class BudgetPool(Service):
                 )
                 if response is None:
                     return {}
-                with response:
-                    data = await _read_limited(response.read)
+                data = await read_reply(response)
             return decode_balances(data)
         except (UpstreamError, TimeoutError, ValueError):
             return {}
 
     async def _respond(self, exchange: ClientExchange) -> None:
-        body = b""
-        async for chunk in exchange.read_body():
-            body = (body + chunk)[:MESSAGE_BYTES_MAX]
+        try:
+            name = (await read_request(exchange)).decode()
+        except ValueError:
+            exchange.send_bytes(400, Headers(), b"", outcome=Outcome.ERROR)
+            return
         with self._cpu:
-            name = body.decode(errors="replace")
             if name == _CHANGED:
                 self._idle_rounds_left = 0
             if name in ("", _CHANGED):
@@ -193,14 +193,3 @@ class BudgetPool(Service):
             else:
                 balances = {}
             exchange.send_bytes(200, Headers(), msgpack.packb(balances), outcome=Outcome.BYPASS)
-
-
-async def _read_limited(read: Callable[[], Awaitable[bytes]]) -> bytes:
-    """Read a body until it ends or exceeds `MESSAGE_BYTES_MAX`."""
-    data = bytearray()
-    while len(data) <= MESSAGE_BYTES_MAX:
-        chunk = await read()
-        if not chunk:
-            break
-        data += chunk
-    return bytes(data)

@@ -58,8 +58,6 @@ if TYPE_CHECKING:
     from neuro.native import Object, Slab
     from neuro.util.clock import Clock
 
-SAMPLED_MAX: Final = 32
-"""Most access records sampled per block to attribute requests to sites."""
 SHOWN_MAX: Final = 20
 _SHORT_TTL_S: Final = 3
 """With a remaining lifetime up to this, the engine must report a revalidation at once."""
@@ -255,7 +253,7 @@ class StaleRegistry:
         """
         count = len(block) // RECORD_BYTES
         now_s = self.now_s
-        sample = self._work.sample(count, SAMPLED_MAX)
+        sample = self._work.sample(count)
         for index in sample:
             *_, handle, _, _, outcome, _, _ = RECORD.unpack_from(block, index * RECORD_BYTES)
             if not handle or outcome == Outcome.STALE:

@@ -38,7 +38,7 @@ def test_weighted_sample_estimates_the_total(clock: ManualClock) -> None:
     budget, random, total, estimate = WorkBudget("top_lists"), Random(0), 0, 0
     for _ in range(2_000):
         clock.advance_ms(100)
-        sample = budget.sample(count := random.randint(1, 2_000), 100)
+        sample = budget.sample(count := random.randint(1, 2_000))
         total, estimate = total + count, estimate + len(sample) * sample.step
     assert estimate == pytest.approx(total, rel=0.02)
     assert budget.event_count < total / 50
