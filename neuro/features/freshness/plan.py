@@ -185,6 +185,7 @@ class SitePlan:
                 self.pages.record_single_fetch(fetched.key)
             return False
         was_cached = page.state == State.CACHED
+        predates_change = bool(self.changes) and page.checked_s < self.changes[-1].updated_s
         # A sitemap can show an edit before the page does, and a deployment may remove it briefly.
         is_unchanged = page.is_outdated and fetched.outcome == Outcome.UNCHANGED
         is_gone = (page.is_outdated or was_cached) and fetched.outcome == Outcome.UNUSABLE
@@ -201,7 +202,8 @@ class SitePlan:
                 self._record_changed(page, fetched, now_s)
         self._record_state(page, fetched, started_s, now_s)
         if fetched.outcome == Outcome.CHANGED:
-            return page.is_stable or reason in (Reason.NAMED, Reason.OPENED)
+            # Several changes of the whole site in a row make every page seem unstable.
+            return page.is_stable or predates_change or reason in (Reason.NAMED, Reason.OPENED)
         # The owner had nothing to compare, or has nothing now, but other nodes may have a copy.
         may_differ = was_cached or reason in (Reason.NAMED, Reason.OPENED)
         lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE, Outcome.CACHE_FULL)

@@ -282,6 +282,15 @@ def test_pages_that_change_by_themselves_are_not_purged_on_other_nodes() -> None
     assert site.replaced == [site.keys[3]]
 
 
+def test_each_of_a_series_of_changes_of_every_page_is_purged_on_other_nodes() -> None:
+    site = PlannedSite(20).warm()
+    for _ in range(4):
+        site.replaced.clear()
+        site.edit(*site.keys)
+        site.run(2 * MINUTE_S)
+        assert set(site.replaced) == set(site.keys)
+
+
 def test_owner_without_a_copy_to_compare_purges_the_other_nodes(site: PlannedSite) -> None:
     del site.cache[site.keys[7]]
     site.hint()
