@@ -198,7 +198,9 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
             overrides_private = any("private" in str(rule.get("cache_control")) for rule in rules)
             return request.method == "HEAD" and overrides_private
         case ("request header", "cookie", str(direct), proxied):
-            is_cached = request.is_read and "detail=rule" not in _get_cache_status(exchange)
+            # The shield lacks the recipe's rules, and so may cache what the node bypasses.
+            hops = _get_cache_status(exchange).split(", ")
+            is_cached = request.is_read and any("detail=rule" not in hop for hop in hops)
             return is_cached and site.may_remove_cookies(direct, str(proxied or ""))
         case ("response header", "location", str(direct), str(proxied)):
             (path, wanted), (proxied_path, got) = split_target(direct), split_target(proxied)
