@@ -131,7 +131,7 @@ class Checker:
             return self._describe_failure(check, result, previous)
         if (copy := read_copy(self._slab, result.handle)) is None:
             return self._describe_unusable_copy(check, result, previous)
-        if previous is None and not check.only_if_missing:
+        if check.is_outdated or (previous is None and not check.only_if_missing):
             remove_other_variants(self._slab, result.handle)  # They cannot be compared.
         with contextlib.suppress(TimeoutError):
             return describe_fetch(copy, await asyncio.wait_for(comparison, WAIT_S), self._node)

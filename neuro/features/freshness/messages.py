@@ -84,6 +84,8 @@ class Check(NamedTuple):
     variant: bytes
     is_listed: bool
     only_if_missing: bool
+    is_outdated: bool = False
+    """Whether the page is known to have changed, if only in another variant."""
 
 
 class Exchange(NamedTuple):

@@ -62,7 +62,7 @@ class Page:
     """The earliest time of a check, if it has no copy or its last check has failed."""
     due_s: float = inf
     retry_delay_s: float = 0.0
-    """The delay after its last check, if that has failed."""
+    """The delay after its last check, if that has stored nothing."""
     changes_in_a_row: int = 0
     had_new_assets: bool = False
     has_varying_urls: bool | None = None
@@ -279,17 +279,27 @@ class Pages:
 
     # ------------------------------------------------------------ properties
 
+    @property
+    def front(self) -> Page | None:
+        """The front page, or the target of its redirect, unless it has no copy."""
+        page = self.by_key.get(self.follow_redirect(self.front_key))
+        return None if page is None or page.state == State.MISSING else page
+
+    def is_evidence(self, page: Page) -> bool:
+        """Whether a page's changes count. Without a sitemap, any URL without a query does."""
+        return self.is_listed(page.key) or (not self.entries and b"?" not in page.key)
+
     def choose_probed(self) -> Page | None:
-        """Return the front page, or else the most popular page that does not change by itself."""
-        front = self.by_key.get(self.follow_redirect(self.front_key))
-        if front is not None and front.is_stable and front.state != State.MISSING:
+        """Return the front page, or else the most popular page that can show a change."""
+        if (front := self.front) is not None and front.is_stable and not front.retry_delay_s:
             return front
-        stable = (
+        usable = (
             page
             for page in self.by_key.values()
-            if page.state == State.CACHED and page.is_stable and self.is_listed(page.key)
+            if not self._needs_copy(page) and page.is_stable and self.is_evidence(page)
         )
-        return min(stable, key=lambda page: page.rank, default=front)
+        fallback = self.by_key.get(self.follow_redirect(self.front_key))
+        return min(usable, key=lambda page: page.rank, default=fallback)
 
     def set_varying_urls(self, page: Page, *, has_varying_urls: bool | None) -> None:
         """Record whether a page has a URL that differs at each rendering, and so may expire."""

@@ -184,34 +184,41 @@ class SitePlan:
             if fetched.outcome != Outcome.FAILED:
                 self.pages.record_single_fetch(fetched.key)
             return False
+        for wait in [wait for wait in self._waiting if wait[1] == page.key]:
+            self._waiting.remove(wait)
         was_cached = page.state == State.CACHED
         if was_cached and reason is None and fetched.outcome == Outcome.STORED:
             return False  # A client has got another variant, which says nothing about this one.
-        predates_change = bool(self.changes) and page.checked_s < self.changes[-1].updated_s
-        # A sitemap can show an edit before the page does, and a deployment may remove it briefly.
-        is_unchanged = page.is_outdated and fetched.outcome == Outcome.UNCHANGED
-        is_gone = (page.is_outdated or was_cached) and fetched.outcome == Outcome.UNUSABLE
-        if is_gone or (is_unchanged and reason == Reason.NAMED):
-            self._late_checks.append((now_s + LATE_S, page.key))
         if fetched.previous_born_s:
             self._record_old_copy(started_s - (fetched.born_s - fetched.previous_born_s), now_s)
+        must_replace = self._must_replace(page, fetched, reason)
         match fetched.outcome:
             case Outcome.UNCHANGED:
                 self._record_unchanged(page)
+                if page.is_outdated and reason == Reason.NAMED:
+                    # A sitemap can show an edit before the page does.
+                    self._late_checks.append((now_s + LATE_S, page.key))
             case Outcome.CHANGED:
                 self._record_changed(page, fetched, now_s)
             case Outcome.UNUSABLE if was_cached or fetched.previous_born_s:
                 self._record_changed(page, fetched, now_s)
         self._record_state(page, fetched, started_s, now_s)
+        return must_replace
+
+    def _must_replace(self, page: Page, fetched: Fetched, reason: Reason | None) -> bool:
+        """Whether other nodes may have an outdated copy of a page that has just been fetched."""
+        if fetched.outcome in (Outcome.FAILED, Outcome.FOUND):
+            return False
+        if page.is_outdated and reason == Reason.NAMED:
+            return True  # Even an unchanged page may have changed in another variant.
         if fetched.outcome == Outcome.CHANGED:
             # Several changes of the whole site in a row make every page seem unstable.
-            return page.is_stable or predates_change or reason in (Reason.NAMED, Reason.OPENED)
-        # The owner had nothing to compare, or has nothing now, but other nodes may have a copy.
-        may_differ = was_cached or reason in (Reason.NAMED, Reason.OPENED)
-        if fetched.outcome == Outcome.CACHE_FULL:
-            return reason == Reason.NAMED
+            predates_change = bool(self.changes) and page.checked_s < self.changes[-1].updated_s
+            return page.is_stable or predates_change or reason in (Reason.OPENED, Reason.PROBE)
+        # The owner had nothing to compare, or has nothing now.
         lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE)
-        return reason is not None and lacks_copy and (may_differ or bool(fetched.previous_born_s))
+        was_cached = page.state == State.CACHED or bool(fetched.previous_born_s)
+        return reason is not None and lacks_copy and (was_cached or reason == Reason.OPENED)
 
     def _record_unchanged(self, page: Page) -> None:
         page.changes_in_a_row = 0
@@ -223,7 +230,7 @@ class SitePlan:
         page.had_new_assets = fetched.has_new_assets
         page.changes_in_a_row += 1
         self.sweeps.record_result(page, is_changed=True)
-        if not self.pages.is_listed(page.key):
+        if not self.pages.is_evidence(page):
             return
         if is_deployment and page.key == self.pages.follow_redirect(self.pages.front_key):
             self._record_evidence("assets", page.key, now_s, is_site_wide=True)
@@ -265,14 +272,20 @@ class SitePlan:
 
     def _record_state(self, page: Page, fetched: Fetched, started_s: float, now_s: float) -> None:
         page.problem = fetched.problem
-        previous_delay_s, page.retry_delay_s = page.retry_delay_s, 0.0
+        # Only a retry doubles the delay. The probe may request a missing front page more often.
+        next_delay_s = page.retry_delay_s * (2 if now_s >= page.retry_s else 1)
+        page.retry_delay_s = 0.0
         if fetched.outcome == Outcome.FAILED:
-            page.retry_delay_s = min(INTERVAL_S_MAX, max(RETRY_S, 2 * previous_delay_s))
+            page.retry_delay_s = min(INTERVAL_S_MAX, max(RETRY_S, next_delay_s))
             page.retry_s = now_s + page.retry_delay_s
         elif fetched.outcome == Outcome.CACHE_FULL:
             page.state = State.MISSING
             page.retry_s = self.full_until_s = now_s + INTERVAL_S_MIN
         elif fetched.outcome == Outcome.UNUSABLE:
+            # A page that was there a moment ago may be missing only during a deployment.
+            was_expected = page.state == State.CACHED or page.is_outdated
+            delay_s = next_delay_s or (LATE_S if was_expected else INTERVAL_S_MIN)
+            page.retry_delay_s = min(INTERVAL_S_MAX, delay_s)
             self._record_unusable(page, fetched, now_s)
         else:
             self._record_copy(page, fetched, started_s)
@@ -281,7 +294,7 @@ class SitePlan:
     def _record_unusable(self, page: Page, fetched: Fetched, now_s: float) -> None:
         page.state = State.MISSING
         page.checked_s = now_s
-        page.retry_s = now_s + INTERVAL_S_MAX
+        page.retry_s = now_s + page.retry_delay_s
         if not self.pages.is_listed(page.key):
             self.pages.remove(page)
             return
@@ -301,8 +314,6 @@ class SitePlan:
             self.pages.set_varying_urls(page, has_varying_urls=fetched.has_varying_urls)
         if fetched.needs_second_rendering:
             self._queue(page, Reason.PROBE, inf)
-        for wait in [wait for wait in self._waiting if wait[1] == page.key]:
-            self._waiting.remove(wait)
 
     def record_gone(self, key: bytes, now_s: float) -> None:
         """Record that a client's revalidation has found a page gone. A check must confirm that."""
@@ -396,6 +407,9 @@ class SitePlan:
         if self._probe_due_s <= now_s:
             self.probes.begin(now_s)
             self.queue.add(Request(Reason.PROBE, -inf, PROBE_KEY))
+            # The probe takes another page, but the front page's own edits must appear too.
+            if (front := self.pages.front) is not None and not front.is_stable:
+                self._queue(front, Reason.PROBE, now_s - LATE_S)
         if self._sweep_due_s <= now_s:
             self.sweeps.start(now_s)
         while self._late_checks and self._late_checks[0][0] <= now_s:

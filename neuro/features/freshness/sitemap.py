@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 __all__ = ["Download", "Sitemap", "SitemapReader", "State"]
 
 SEARCH_INTERVAL_S: Final = 600.0
-"""Time for which robots.txt, a redirect, a missing file and a lastmod in an index are trusted."""
+"""Time for which robots.txt, a redirect and a missing file are trusted."""
 COMPLETE_S_MAX: Final = 3.0
 """Origin time after which a complete read leaves the rest of the rotation to later reads."""
 READ_S_MAX: Final = 60.0
@@ -281,13 +281,12 @@ class SitemapReader:
                 break
 
     def _list_rotation(self, requested: set[_File]) -> list[_File]:
-        """Return the files that need polling and at most one other, the oldest request first."""
+        """Return the files that need polling and one other, the oldest request first."""
         files = [file for file in self._files.values() if file not in requested]
         files.sort(key=lambda file: file.requested_s)
         # A removal often does not advance the lastmod in an index.
-        if files and monotonic() >= files[0].requested_s + SEARCH_INTERVAL_S:
-            return [file for file in files if file.needs_polling or file is files[0]]
-        return [file for file in files if file.needs_polling]
+        other = next((each for each in files if not (each.needs_polling or each.is_absent)), None)
+        return [file for file in files if file.needs_polling or file is other]
 
     async def _read_file(self, file: _File) -> None:
         try:
@@ -307,7 +306,7 @@ class SitemapReader:
         content = await self._loader.download(file.location or file.url, file.etag)
         digest = file.digest if content is None else await compute_digest(content.body)
         if content is None or digest == file.digest:
-            file.modified_keys = {}
+            self._record_modified(file, [])
         else:
             task = "feed" if file.is_feed else "sitemap"
             rules = self._robots
@@ -343,8 +342,7 @@ class SitemapReader:
         new = await collect(block for block in entries.blocks if block not in same)
         changes = self._changes
         modified = [key for key, value in new.items() if old.get(key, value) != value]
-        file.modified_keys = {key: file.modified_keys.get(key, 0) + 1 for key in modified}
-        changes.modified += [key for key in modified if file.modified_keys[key] < UNSTABLE_CHANGES]
+        self._record_modified(file, modified)
         if old.keys() != new.keys():
             changes.needs_new_table = True
             changes.entered.update((key, new[key]) for key in new if key not in old)
@@ -352,6 +350,17 @@ class SitemapReader:
                 changes.left.update((key, old[key]) for key in old if key not in new)
         if file.digest and entries.feed_hash != file.entries.feed_hash:
             changes.has_feed_changed = True
+
+    def _record_modified(self, file: _File, keys: list[bytes]) -> None:
+        """Report new lastmods. One that changes at every read is reported when it stops."""
+        previous = file.modified_keys
+        file.modified_keys = counts = {key: previous.get(key, 0) + 1 for key in keys}
+        self._changes.modified += [key for key in keys if counts[key] < UNSTABLE_CHANGES]
+        self._changes.modified += [
+            key
+            for key, count in previous.items()
+            if count >= UNSTABLE_CHANGES and key not in counts
+        ]
 
     def _link_files(self) -> None:
         """Keep the files that the roots lead to, up to the limits, and add the new ones."""

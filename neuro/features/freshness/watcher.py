@@ -9,14 +9,17 @@ import asyncio
 import heapq
 from dataclasses import dataclass, field
 from functools import partial
+from http import HTTPStatus
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.features.freshness.audience import BaseUrl, Majority
 from neuro.features.freshness.messages import Check, Exchange, Fetched, Hint, Opened, Outcome, View
+from neuro.features.freshness.origin_load import BUSY_STATUSES
 from neuro.features.freshness.pages import (
     INTERVAL_S_MIN,
     UNLISTED_MAX,
@@ -146,9 +149,9 @@ class SiteWatcher:
             self._stop_plan()
             self._start_plan()
         elif view.variant:
-            previous = self._variant.value
+            previous = self._variant.value or BROWSER_HEADERS.to_bytes()
             self._variant.record(view.variant, view.client, now_s)
-            if self._variant.value != previous:
+            if self._variant.value not in (b"", previous):
                 for page in self.plan.pages.by_key.values():
                     self.plan.record_missing(page, now_s)
 
@@ -250,10 +253,14 @@ class SiteWatcher:
                 variant=self._variant.value,
                 is_listed=self.plan.pages.is_listed(page.key),
                 only_if_missing=reason == Reason.REQUIRED and page.lacks_known_copy,
+                is_outdated=page.is_outdated,
             )
             started_s = monotonic()
             owner = None if peers is None else peers.find_site_owner(page.key)
             fetched, exchange = await parts.relay.check(owner, check)
+            if exchange.status in BUSY_STATUSES and not check.is_listed:
+                # Clients have chosen this URL, so it must not pause the whole site by itself.
+                exchange = exchange._replace(status=HTTPStatus.BAD_GATEWAY, retry_after_s=0)
             if exchange.duration_s:
                 parts.sender.record_exchange(self.site, exchange, page.key)
         if fetched.outcome == Outcome.FOUND:

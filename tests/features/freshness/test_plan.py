@@ -55,7 +55,21 @@ def test_front_page_that_changes_by_itself_is_replaced_by_the_most_popular_page(
     site = PlannedSite(volatile={FRONT}).warm()
     site.view(site.keys[40])
     site.run(200)
-    assert {key for _, key, _ in site.checks} == {site.keys[40]}
+    keys = [key for _, key, _ in site.checks]
+    assert set(keys) == {FRONT, site.keys[40]}
+    assert keys.count(FRONT) >= 200 // MINUTE_S
+
+
+def test_site_without_a_sitemap_or_a_front_page_probes_a_popular_page() -> None:
+    site = PlannedSite(5)
+    site.lastmod.clear()
+    del site.versions[FRONT]
+    for client in (1, 2):
+        for key in site.keys[1:]:
+            site.view(key, client)
+    site.warm().edit(*site.keys[1:])
+    site.run(MINUTE_S)
+    assert not site.list_outdated()
 
 
 def test_redirect_of_a_listed_page_is_followed_and_probed() -> None:
@@ -225,13 +239,13 @@ def test_named_page_that_changes_late_is_checked_again(site: PlannedSite) -> Non
     assert not site.list_outdated()
 
 
-def test_page_that_a_deployment_removes_briefly_is_fetched_again(site: PlannedSite) -> None:
-    del site.versions[FRONT]
-    while FRONT in site.cache:
-        site.run(1)
-    site.edit(FRONT)
-    site.run(sweeps.LATE_S + 1)
-    assert FRONT in site.cache
+def test_pages_that_a_deployment_removes_for_a_while_are_fetched_again(site: PlannedSite) -> None:
+    site.versions.clear()
+    site.run(2 * MINUTE_S)
+    assert not site.cache
+    site.edit(*site.keys)
+    site.run(3 * MINUTE_S)
+    assert site.cache.keys() == set(site.keys)
 
 
 def test_change_of_every_page_without_a_hint_appears_within_a_minute() -> None:
@@ -277,10 +291,10 @@ def test_pages_that_change_by_themselves_are_not_purged_on_other_nodes() -> None
     site.warm().run(300, site.hint)
     site.replaced.clear()
     site.run(1_200, site.hint)
-    assert not site.replaced
+    assert set(site.replaced) == {FRONT}
     site.open(site.keys[3])
     site.run(2)
-    assert site.replaced == [site.keys[3]]
+    assert set(site.replaced) == {FRONT, site.keys[3]}
 
 
 def test_each_of_a_series_of_changes_of_every_page_is_purged_on_other_nodes() -> None:

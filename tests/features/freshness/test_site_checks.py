@@ -113,7 +113,7 @@ def save(node: ServedNode, host: str = "site.test") -> None:
 def wait_until_cached(node: ServedNode, count: int) -> None:
     def is_settled() -> bool:
         checks = read_checks(node)
-        return checks is not None and checks["cached"] == count and not checks["due"]
+        return bool(checks and checks["cached"] == count and not checks["due"])
 
     wait_until(is_settled, f"{count} pages are cached")
 

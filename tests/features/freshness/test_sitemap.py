@@ -165,7 +165,7 @@ async def test_lastmod_that_changes_at_every_read_is_not_a_modification(files: F
     for lastmod in (b"1", b"2", b"3", b"4", b"4", b"5"):
         files.give(b"/sitemap.xml", urlset(A, lastmod=lastmod))
         counts.append(len((await files.read()).modified))
-    assert counts == [0, 1, 1, 0, 0, 1]  # The second may be a correction of the first.
+    assert counts == [0, 1, 1, 0, 1, 1]  # The second and the last of a series may be edits.
 
 
 async def test_child_with_a_lastmod_is_requested_when_that_changes(files: Files) -> None:
