@@ -76,7 +76,7 @@ def test_unlikely_listed_pages_leave_the_budget_to_other_prefetches() -> None:
         site.admission.try_charge(KEY, 0.02)
         count += 1
     assert 0 < count < BURST / 10
-    assert site.admission.meets_price(KEY, 0.1, 0)
+    assert site.admission.meets_price(KEY, 0.2, 0)
 
 
 def test_savings_for_checks_do_not_pay_for_more_prefetches() -> None:
