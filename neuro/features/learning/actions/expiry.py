@@ -355,7 +355,7 @@ class ExpiryPolicy:
             would_expire_s = tracked.would_expire_s
         history = self._histories.get(hash(state.key)) or RequestHistory()
         activity = history.compute_activity(state)
-        is_popular = history.is_popular(hits, activity)
+        is_popular = history.is_popular(state, hits, activity)
         if hits:
             history.add_lifetime(state, hits, requested_s)
             self._histories[hash(state.key)] = history

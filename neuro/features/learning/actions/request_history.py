@@ -36,8 +36,9 @@ logs.
 HISTORY_LIFETIMES: Final = 16
 """Time constant of an object's *activity*: the decayed count of its lifetimes that had requests."""
 STEADY_ACTIVITY: Final = 3.0
-"""From this activity, an object may be refreshed after a lifetime without a request. The activity
-decays, which ends a long pause.
+IDLE_LIFETIMES_MAX: Final = 3
+"""From `STEADY_ACTIVITY`, an object may be refreshed after this many lifetimes without a request.
+The front page of a quiet site often has such a pause.
 """
 BUSY_HITS: Final = 16
 """Hits in a lifetime after which a pause is not chance, but the end of the demand."""
@@ -82,11 +83,12 @@ class RequestHistory:
         lifetimes = abs(state.expires_s - self.expired_s) / state.ttl_s
         return self.activity * exp(-lifetimes / HISTORY_LIFETIMES)
 
-    def is_popular(self, hits: int, activity: float) -> bool:
+    def is_popular(self, state: ObjectState, hits: int, activity: float) -> bool:
         """Whether a lifetime that ends with these hits calls for a decision."""
         if hits:
             return hits + round(activity) >= REQUESTS_MIN
-        return self.peak_hits < BUSY_HITS and activity >= STEADY_ACTIVITY
+        is_pause = abs(state.expires_s - self.expired_s) <= IDLE_LIFETIMES_MAX * state.ttl_s
+        return is_pause and self.peak_hits < BUSY_HITS and activity >= STEADY_ACTIVITY
 
     def add_lifetime(self, state: ObjectState, hits: int, requested_s: float) -> None:
         """Count a lifetime that had requests, of which the last was at `requested_s`."""

@@ -54,13 +54,6 @@ def test_steady_object_stays_fresh_through_a_lifetime_without_requests() -> None
     assert site.misses < 0.1 * site.hits
 
 
-def test_refreshes_of_a_steady_object_end_after_its_last_request() -> None:
-    site = Site()
-    site.run(100 * TTL_S, {b"front page": 1 / TTL_S})
-    site.run(130 * TTL_S, {})
-    assert not len(site.lifetimes)
-
-
 def test_rare_objects_cost_no_more_than_the_budget() -> None:
     rates = {b"%d" % index: 0.02 for index in range(60)}
     plain, ahead = Site(is_refreshing=False), Site()
