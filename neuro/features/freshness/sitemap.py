@@ -43,7 +43,6 @@ from neuro.features.freshness.sitemap_files import (
     FileUnusable,
     Problem,
     State,
-    compute_digest,
     describe_problem,
     format_url,
 )
@@ -103,7 +102,7 @@ class _File:
     location: Url | None = None
     """Its URL after redirects. Temporary ones count too, because WordPress uses one."""
     etag: bytes | None = None
-    digest: bytes = b""
+    digest: int | None = None
     problem: Problem | None = None
     entries: FileEntries = FileEntries()  # noqa: RUF009  (it is immutable)
     children: dict[Url, int] = field(default_factory=dict)
@@ -241,7 +240,7 @@ class SitemapReader:
             self._robots_entries = await self._loader.parse("robots", content, content.url.base)
             for file in self._list_files():  # The rules may allow other pages.
                 file.etag = None
-                file.digest = b""
+                file.digest = None
                 file.is_due = True
         self._robots = content
 
@@ -305,7 +304,7 @@ class SitemapReader:
 
     async def _update_file(self, file: _File) -> None:
         content = await self._loader.download(file.location or file.url, file.etag)
-        digest = file.digest if content is None else await compute_digest(content.body)
+        digest = file.digest if content is None else hash(content.body)
         if content is None or digest == file.digest:
             file.modified_keys = {}
         else:
@@ -350,7 +349,7 @@ class SitemapReader:
             changes.entered.update((key, new[key]) for key in new if key not in old)
             if not entries.is_truncated:
                 changes.left.update((key, old[key]) for key in old if key not in new)
-        if file.digest and entries.feed_hash != file.entries.feed_hash:
+        if file.digest is not None and entries.feed_hash != file.entries.feed_hash:
             changes.has_feed_changed = True
 
     def _link_files(self) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
@@ -126,11 +124,6 @@ class FileLoader:
             if b"<html" in body[:URL_LENGTH_MAX].lower():
                 raise FileUnusable("missing", url, "is an HTML page") from error
             raise FileUnusable("invalid", url, f"is invalid: {error}") from error
-
-
-async def compute_digest(body: bytes) -> bytes:
-    """Hash a body without blocking the event loop."""
-    return (await asyncio.to_thread(hashlib.sha256, body)).digest()
 
 
 def describe_problem(state: State, url: Url, reason: str) -> Problem:
