@@ -9,6 +9,7 @@ import pytest
 
 from tests.applications.harness import LONG_S, PASSWORD, Site, is_hit, read, stop
 from tests.applications.wordpress_site import install
+from tests.support.node_process import SLOW_POLL_S, wait_until
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 POST = "/hello-world/"
+CATEGORY = "/category/uncategorized/"
 SAVE = """async () => {
     wp.data.dispatch('core/editor').editPost({title: 'Second title'});
     await wp.data.dispatch('core/editor').savePost();
@@ -73,7 +75,13 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     await alice.evaluate(SAVE)
     assert all("Second title" in site.shared(path) for path in pages)
 
-    others = (*pages, "/category/uncategorized/", "/wp-json/")
+    # The plugin of this test does not purge the category, so a check must find its change.
+    wait_until(
+        lambda: all("Second title" in each.text for each in site.visit(CATEGORY)),
+        "the category is current",
+        poll_s=SLOW_POLL_S,
+    )
+    others = (*pages, CATEGORY, "/wp-json/")
     assert all("First name" in site.shared(path) for path in others)
     await alice.goto("/wp-admin/options-general.php")
     await alice.fill("#blogname", "Second name")
