@@ -9,13 +9,15 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.features.freshness.messages import Decision, Outcome
 from neuro.features.freshness.pages import INTERVAL_S_MAX, INTERVAL_S_MIN, UNLISTED_MAX, State
-from neuro.features.freshness.probes import MISSED_MAX, Probes
+from neuro.features.freshness.probes import MISSED_MAX, RECHECK_S, Probes
 from neuro.features.freshness.queue import OPTIONAL_RESERVE, RESERVES, Reason, Request
 from neuro.features.freshness.sweeps import GAP_S_MIN, LATE_S, UNCHANGED_MAX, Sweeps
 
@@ -28,8 +30,6 @@ if TYPE_CHECKING:
 
 HINT_S: Final = 120.0
 """How long after a hint the pages that logged-in users open are checked."""
-RECHECK_S: Final = 10.0
-"""The least age of a copy that is checked because a visitor has got it."""
 WAITING_MAX: Final = 2
 """Visitors that may wait for outdated pages at once, each for at most `RECHECK_S`."""
 RETRY_S: Final = 1.0
@@ -185,6 +185,8 @@ class SitePlan:
                 self.pages.record_single_fetch(fetched.key)
             return False
         was_cached = page.state == State.CACHED
+        if was_cached and reason is None and fetched.outcome == Outcome.STORED:
+            return False  # A client has got another variant, which says nothing about this one.
         predates_change = bool(self.changes) and page.checked_s < self.changes[-1].updated_s
         # A sitemap can show an edit before the page does, and a deployment may remove it briefly.
         is_unchanged = page.is_outdated and fetched.outcome == Outcome.UNCHANGED
@@ -206,7 +208,9 @@ class SitePlan:
             return page.is_stable or predates_change or reason in (Reason.NAMED, Reason.OPENED)
         # The owner had nothing to compare, or has nothing now, but other nodes may have a copy.
         may_differ = was_cached or reason in (Reason.NAMED, Reason.OPENED)
-        lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE, Outcome.CACHE_FULL)
+        if fetched.outcome == Outcome.CACHE_FULL:
+            return reason == Reason.NAMED
+        lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE)
         return reason is not None and lacks_copy and (may_differ or bool(fetched.previous_born_s))
 
     def _record_unchanged(self, page: Page) -> None:
@@ -248,6 +252,7 @@ class SitePlan:
         if not self.changes or now_s - self.changes[-1].updated_s > GAP_S_MIN:
             self.changes.append(Change(now_s, evidence, key))
             self.change_count += 1
+            self.expired_keys += self.pages.expire_single_views()
         self.changes[-1].updated_s = now_s
         return self.changes[-1]
 
@@ -385,16 +390,18 @@ class SitePlan:
         return inf if self.probes.is_first_running else self.sweeps.due_s
 
     def _queue_due(self, now_s: float) -> None:
+        if self.pages.has_removed_many:
+            self.pages.has_removed_many = False
+            self.queue.retain(CHECKS, lambda key: key == PROBE_KEY or key in self.pages.by_key)
         if self._probe_due_s <= now_s:
             self.probes.begin(now_s)
             self.queue.add(Request(Reason.PROBE, -inf, PROBE_KEY))
         if self._sweep_due_s <= now_s:
             self.sweeps.start(now_s)
-            self.expired_keys += self.pages.expire_single_views()
         while self._late_checks and self._late_checks[0][0] <= now_s:
             due_s, key = self._late_checks.popleft()
             self.queue.add(Request(Reason.NAMED, 0, key, due_s))
-        while (due := self.pages.pop_due(now_s)) is not None:
+        for due in islice(iter(partial(self.pages.pop_due, now_s), None), UNLISTED_MAX):
             self._queue(*due, now_s)
         # If the income cannot keep all pages cached, doing so must leave the hints' share.
         budget = self.queue.budget

@@ -1,7 +1,8 @@
 """Passes messages between the nodes of a region and the watcher of each site.
 
-Nothing touches consensus. A hint is repeated until it arrives. Other events may be lost, which only
-delays a check. If a call fails, the caller does the safe thing by itself.
+Nothing touches consensus. A hint and the report of a changed page are repeated until they arrive.
+Other events may be lost, which only delays a check. If a call fails, the caller does the safe thing
+by itself.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgpack
 
+from neuro.edge.peers.messages import read_reply, read_request
 from neuro.engine.cache import Outcome as CacheOutcome
 from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
@@ -23,6 +25,7 @@ from neuro.features.freshness.messages import (
     Fetched,
     Hint,
     Opened,
+    Outcome,
     View,
     decode,
 )
@@ -40,8 +43,7 @@ PATH: Final = b"/freshness"
 BATCH_S: Final = 0.25
 """The least time between two messages with events."""
 EVENTS_MAX: Final = 2_048
-"""Events other than hints that may wait, and keys in one message."""
-MESSAGE_BYTES_MAX: Final = 16 << 20
+"""Optional events that may wait, and keys in one message."""
 CALL_TIMEOUT_S: Final = scale_deadline(30.0)
 _EVENTS: Final[dict[str, type[Any]]] = {
     kind.__name__: kind for kind in (Hint, Opened, View, Fetched)
@@ -85,7 +87,7 @@ class Relay(Service):
             return
         if isinstance(event, Hint):
             self._hinted.add(title)
-        elif len(self._events) < EVENTS_MAX:
+        elif len(self._events) < (2 * EVENTS_MAX if _must_arrive(event) else EVENTS_MAX):
             self._events.append((title, event))
         self._has_pending.set()
 
@@ -136,7 +138,7 @@ class Relay(Service):
         rows = [(title, type(event).__name__, event) for title, event in events]
         if await self._call(node, "events", rows) is None:
             for title, event in events:
-                if isinstance(event, Hint):
+                if _must_arrive(event):
                     self.report(title, event)
 
     async def _call(self, node: int, *message: object) -> Any:
@@ -148,10 +150,7 @@ class Relay(Service):
                 response = await self._peers.request(node, "control", PATH, (), b"POST", body=body)
                 if response is None:
                     return None
-                reply = b""
-                with response:
-                    while len(reply) <= MESSAGE_BYTES_MAX and (chunk := await response.read()):
-                        reply += chunk
+                reply = await read_reply(response)
             return msgpack.unpackb(reply)
         except (UpstreamError, TimeoutError, ValueError):
             return None
@@ -159,14 +158,14 @@ class Relay(Service):
     # ------------------------------------------------------------- receiving
 
     async def _receive(self, exchange: ClientExchange) -> None:
-        body = bytearray()
-        async for chunk in exchange.read_body():
-            if len(body) <= MESSAGE_BYTES_MAX:
-                body += chunk
+        try:
+            message = msgpack.unpackb(await read_request(exchange))
+        except ValueError:
+            message = None
         # The headers go first, because a check can exceed the time limit for a peer's response.
         exchange.start(200, Headers(), length=None, outcome=CacheOutcome.BYPASS)
         try:
-            reply = await self._handle(msgpack.unpackb(body))
+            reply = await self._handle(message)
         except (KeyError, TypeError, ValueError):
             reply = None
         await exchange.write(msgpack.packb(reply))
@@ -187,3 +186,9 @@ class Relay(Service):
                 self._handler.expire(keys)
                 return True
         return None
+
+
+def _must_arrive(event: Event) -> bool:
+    """Whether other nodes could keep an old page if the watcher missed an event."""
+    is_changed = isinstance(event, Fetched) and event.outcome in (Outcome.CHANGED, Outcome.UNUSABLE)
+    return is_changed or isinstance(event, Hint)
