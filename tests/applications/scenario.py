@@ -94,6 +94,8 @@ class Scenario:
             f"{change.name}: {len(changed)} changed pages fetched after {last_s - saved_s:.1f} s, "
             f"all pages viewed after {viewed_s - saved_s:.1f} s"
         )
+        if self._pages[change.path].startswith("404"):
+            self._unlisted.add(change.path)
 
     def follow_page(self, change: Change) -> None:
         """Expect only that the page which a change names is current within its limit."""
