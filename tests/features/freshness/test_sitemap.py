@@ -168,17 +168,20 @@ async def test_lastmod_that_changes_at_every_read_is_not_a_modification(files: F
     assert counts == [0, 1, 1, 0, 1, 1]  # The second and the last of a series may be edits.
 
 
-async def test_child_with_a_lastmod_is_requested_when_that_changes(files: Files) -> None:
+async def test_children_with_a_lastmod_are_requested_when_it_changes_and_in_turn(
+    files: Files,
+) -> None:
+    paths = [b"/1", b"/2", b"/3"]
     for lastmod in (b"T10:00", b"T11:00", b"T12:00"):
-        files.give(b"/sitemap.xml", index(BASE + b"/1", lastmod=lastmod))
-        files.give(b"/1", urlset(A, lastmod=lastmod))
-        assert (await files.read()).modified == ([] if lastmod == b"T10:00" else [A])
-        await files.read()
+        files.give(b"/sitemap.xml", index(*(BASE + path for path in paths), lastmod=lastmod))
+        for path in paths:
+            files.give(path, urlset(A + path, lastmod=lastmod))
+        assert len((await files.read()).modified) == (0 if lastmod == b"T10:00" else len(paths))
         await files.read(is_complete=True)
-        assert files.requested == [b"/sitemap.xml"]
-    files.give(b"/1", urlset(B))
-    with patch.object(sitemap, "SEARCH_INTERVAL_S", 0):
-        assert await files.read_changes() == ([B], [A], [])
+        await files.read(is_complete=True)
+        assert len(files.requested) == 2
+    files.give(b"/2", urlset())  # The index does not show a removal.
+    assert [key for _ in paths for key in (await files.read()).removed] == [A + b"/2"]
 
 
 @pytest.mark.parametrize("lastmod", [b"", b"2026-01-01", b"T10:NOW"])
