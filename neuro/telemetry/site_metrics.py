@@ -76,7 +76,7 @@ class SiteStats(TypedDict):
 
 
 class PageViews(NamedTuple):
-    """The page views of one site, as zig/src/proxy/page_views.zig defines them."""
+    """The page views of one site, as zig/src/shared/page_views.zig defines them."""
 
     views: int
     without_wait: int

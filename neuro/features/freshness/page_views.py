@@ -1,6 +1,6 @@
 """Reports what visitors experience on each site: page views without a wait, and outdated ones.
 
-The engine counts the views and their waits exactly (zig/src/proxy/page_views.zig). The outdated
+The engine counts the views and their waits exactly (zig/src/shared/page_views.zig). The outdated
 views are estimated from a weighted sample of the access records, so that their cost does not grow
 with the traffic.
 

@@ -122,7 +122,7 @@ def wait_for_change(node: ServedNode, page_count: int) -> None:
     """Wait without viewing a page, because a view can cause its check."""
 
     def is_found() -> bool:
-        return sum(each["pages"] for each in read_checks(node)["changes"]) >= page_count
+        return bool(sum(each["pages"] for each in read_checks(node)["changes"]) >= page_count)
 
     wait_until(is_found, f"{page_count} changed pages are found")
 

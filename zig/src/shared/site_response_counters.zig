@@ -46,7 +46,7 @@ pub const Row = extern struct {
         abi_types.bump(&self.duration[@min((bits + 1) / 2, time_buckets - 1)], 1);
     }
 
-    /// Count a response that proxy/page_views.zig has marked, unless it is an error or a part.
+    /// Count a response that page_views.zig has marked, unless it is an error or a part.
     pub fn countPageView(self: *Row, access: *const abi_types.Access, is_peer_hit: bool) void {
         if (access.status != 200 and access.status != 304) return;
         const is_crawler = access.flags & abi_types.AccessFlag.bot != 0;

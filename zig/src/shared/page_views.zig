@@ -1,9 +1,9 @@
-//! Decides which responses are page views. shared/site_response_counters.zig counts them.
+//! Decides which responses are page views. site_response_counters.zig counts them.
 //!
 //! A page view is an anonymous GET for an HTML page, whether or not it is cacheable. A cookie that
 //! the site does not ignore counts as a session, even if every visitor gets it.
 
-const abi_types = @import("../shared/abi_types.zig");
+const abi_types = @import("abi_types.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 
 /// Mark the access record of a response with an HTML page, if it is a page view.
