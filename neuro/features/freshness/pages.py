@@ -14,6 +14,7 @@ from enum import Enum, auto
 from math import inf, sqrt
 from typing import TYPE_CHECKING, Final
 
+from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
 from neuro.features.freshness.queue import Reason
 
@@ -26,7 +27,6 @@ NODE_PAGES_MAX: Final = 100_000
 LISTED_MAX: Final = 20_000
 """If a sitemap is larger, only the pages that are viewed or named are kept."""
 UNLISTED_MAX: Final = 2_000
-KEY_BYTES_MAX: Final = 1_024
 INTERVAL_S_MIN: Final = 600.0
 INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
 CHECK_PRICE: Final = 0.005
@@ -62,7 +62,7 @@ class Page:
     """The earliest time of a check, if it has no copy or its last check has failed."""
     due_s: float = inf
     retry_delay_s: float = 0.0
-    """The delay after its last check, if that has failed."""
+    """The delay after its last check, if that has stored nothing."""
     changes_in_a_row: int = 0
     had_new_assets: bool = False
     has_varying_urls: bool | None = None
@@ -89,7 +89,7 @@ class Page:
     @property
     def rank(self) -> float:
         """Its order in the queue. Among pages without demand, short URLs such as `/` go first."""
-        return len(self.key) / KEY_BYTES_MAX * CRAWLER_DEMAND - self.demand
+        return len(self.key) / URL_LENGTH_MAX * CRAWLER_DEMAND - self.demand
 
 
 @dataclass(slots=True)
@@ -145,7 +145,7 @@ class Pages:
         is_crowded = self.is_partial and self._allowance.free_count <= 0
         if is_crowded or len(self.by_key) >= self._count_max:
             self._remove_least_demanded()
-        if len(key) > KEY_BYTES_MAX or self._allowance.free_count <= 0:
+        if len(key) > URL_LENGTH_MAX or self._allowance.free_count <= 0:
             return None
         page = self.by_key[key] = Page(key)
         self._allowance.free_count -= 1
@@ -256,7 +256,7 @@ class Pages:
         return sorted(pages, key=lambda page: page.rank)
 
     def _open_single_view(self, key: bytes) -> _SingleView:
-        if len(key) > KEY_BYTES_MAX:
+        if len(key) > URL_LENGTH_MAX:
             return _SingleView()
         if (view := self._single_views.get(key)) is None:
             view = self._single_views[key] = _SingleView()
@@ -279,17 +279,27 @@ class Pages:
 
     # ------------------------------------------------------------ properties
 
+    @property
+    def front(self) -> Page | None:
+        """The front page, or the target of its redirect, unless it has no copy."""
+        page = self.by_key.get(self.follow_redirect(self.front_key))
+        return None if page is None or page.state == State.MISSING else page
+
+    def is_evidence(self, page: Page) -> bool:
+        """Whether a page's changes count. Without a sitemap, any URL without a query does."""
+        return self.is_listed(page.key) or (not self.entries and b"?" not in page.key)
+
     def choose_probed(self) -> Page | None:
-        """Return the front page, or else the most popular page that does not change by itself."""
-        front = self.by_key.get(self.follow_redirect(self.front_key))
-        if front is not None and front.is_stable and front.state != State.MISSING:
+        """Return the front page, or else the most popular page that can show a change."""
+        if (front := self.front) is not None and front.is_stable and not front.retry_delay_s:
             return front
-        stable = (
+        usable = (
             page
             for page in self.by_key.values()
-            if page.state == State.CACHED and page.is_stable and self.is_listed(page.key)
+            if not self._needs_copy(page) and page.is_stable and self.is_evidence(page)
         )
-        return min(stable, key=lambda page: page.rank, default=front)
+        fallback = self.by_key.get(self.follow_redirect(self.front_key))
+        return min(usable, key=lambda page: page.rank, default=fallback)
 
     def set_varying_urls(self, page: Page, *, has_varying_urls: bool | None) -> None:
         """Record whether a page has a URL that differs at each rendering, and so may expire."""

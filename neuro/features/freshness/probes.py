@@ -11,7 +11,8 @@ if TYPE_CHECKING:
     from neuro.features.freshness.budget import OriginBudget
     from neuro.features.freshness.pages import Pages
 
-INTERVAL_S_MIN: Final = 10.0
+RECHECK_S: Final = 10.0
+"""The least time between two routine requests for one page, by probes or for its visitors."""
 INTERVAL_S_MAX: Final = 50.0
 """This leaves 10 s of the promised minute for the checks that follow a probe."""
 INCOME_SHARE: Final = 0.25
@@ -39,7 +40,7 @@ class Probes:
     def interval_s(self) -> float:
         """The time between regular probes."""
         affordable_s = self._cost_s / (INCOME_SHARE * self._budget.share)
-        return max(INTERVAL_S_MIN, min(self._useful_s, affordable_s), affordable_s / 2)
+        return max(RECHECK_S, min(self._useful_s, affordable_s), affordable_s / 2)
 
     @property
     def _useful_s(self) -> float:

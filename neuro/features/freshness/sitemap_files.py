@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
@@ -28,8 +26,6 @@ if TYPE_CHECKING:
 
 REDIRECTS_MAX: Final = 5
 """RFC 9309 section 2.3.1.2."""
-INLINE_HASH_BYTES_MAX: Final = 512 << 10
-"""Larger bodies are hashed in a thread. This size takes about 1 ms."""
 _US_PER_S: Final = 1_000_000
 _HEADERS: Final = Headers(
     ((b"User-Agent", OWN_AGENT), (b"Accept", b"*/*"), (b"Accept-Encoding", b"gzip"))
@@ -128,13 +124,6 @@ class FileLoader:
             if b"<html" in body[:URL_LENGTH_MAX].lower():
                 raise FileUnusable("missing", url, "is an HTML page") from error
             raise FileUnusable("invalid", url, f"is invalid: {error}") from error
-
-
-async def compute_digest(body: bytes) -> bytes:
-    """Hash a body without blocking the event loop."""
-    if len(body) <= INLINE_HASH_BYTES_MAX:
-        return hashlib.sha256(body).digest()
-    return (await asyncio.to_thread(hashlib.sha256, body)).digest()
 
 
 def describe_problem(state: State, url: Url, reason: str) -> Problem:
