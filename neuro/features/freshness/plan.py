@@ -18,8 +18,15 @@ from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.features.freshness.messages import Decision, Outcome
 from neuro.features.freshness.pages import INTERVAL_S_MAX, INTERVAL_S_MIN, UNLISTED_MAX, State
 from neuro.features.freshness.probes import MISSED_MAX, RECHECK_S, Probes
-from neuro.features.freshness.queue import OPTIONAL_RESERVE, RESERVES, Reason, Request
-from neuro.features.freshness.sweeps import GAP_S_MIN, LATE_S, UNCHANGED_MAX, Sweeps
+from neuro.features.freshness.queue import HINT_RESERVE, OPTIONAL_RESERVE, RESERVES, Reason, Request
+from neuro.features.freshness.sweeps import (
+    GAP_S_MAX,
+    GAP_S_MIN,
+    LATE_S,
+    SPENT_SHARE,
+    UNCHANGED_MAX,
+    Sweeps,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -42,6 +49,9 @@ _BY_URGENCY: Final = sorted(CHECKS)
 _FOR_CLIENTS: Final = (Reason.OPENED, Reason.VIEWED)
 _CLIENTS_LAST: Final = sorted(_BY_URGENCY, key=lambda reason: reason in _FOR_CLIENTS)
 _LARGE_SITE_RESERVES: Final = RESERVES | {Reason.REQUIRED: OPTIONAL_RESERVE}
+"""If the income cannot keep all pages cached, doing so must leave the hints' share."""
+_CONSTANT_HINT_RESERVES: Final = RESERVES | {Reason.ROUTINE: HINT_RESERVE * (1 - SPENT_SHARE)}
+"""Constant write traffic says little, so its sweeps must not displace the routine checks."""
 
 Evidence = Literal["page", "assets", "sitemap"]
 
@@ -91,6 +101,7 @@ class SitePlan:
         """Whether the next probe should read all files of the sitemap. The caller resets it."""
         self._unwatched_until_s = now_s
         self._hint_s = -inf
+        self._hints_since_s = -inf
         self._evidence_s = -inf
         self._opened_counts = Counter[int]()
         self._late_checks: deque[tuple[float, bytes]] = deque()
@@ -105,6 +116,7 @@ class SitePlan:
         follows_pause = now_s - self._hint_s > HINT_S
         if follows_pause:
             self._opened_counts.clear()
+            self._hints_since_s = now_s
         self._hint_s = now_s
         if follows_pause or self.sweeps.gap_s <= LATE_S:
             self.needs_complete_sitemap = True
@@ -417,10 +429,16 @@ class SitePlan:
             self.queue.add(Request(Reason.NAMED, 0, key, due_s))
         for due in islice(iter(partial(self.pages.pop_due, now_s), None), UNLISTED_MAX):
             self._queue(*due, now_s)
-        # If the income cannot keep all pages cached, doing so must leave the hints' share.
+        self.queue.reserves = self._choose_reserves(now_s)
+
+    def _choose_reserves(self, now_s: float) -> dict[Reason, float]:
         budget = self.queue.budget
-        is_large = len(self.pages.by_key) * budget.mean_s > budget.share * INTERVAL_S_MAX / 2
-        self.queue.reserves = _LARGE_SITE_RESERVES if is_large else RESERVES
+        if len(self.pages.by_key) * budget.mean_s > budget.share * INTERVAL_S_MAX / 2:
+            return _LARGE_SITE_RESERVES
+        is_hinted = now_s - self._hint_s <= HINT_S
+        if is_hinted and now_s - self._hints_since_s > GAP_S_MAX:
+            return _CONSTANT_HINT_RESERVES
+        return RESERVES
 
     def _queue(self, page: Page, reason: Reason, since_s: float) -> None:
         self.queue.add(Request(reason, page.rank, page.key, since_s))
