@@ -35,7 +35,9 @@ AREAS = {
     "neuro/edge/api": "server/admin",
     "neuro/edge/files": "edge/files",
     "neuro/edge/origins": "edge/origins",
-    "neuro/edge/parsing": "edge/parsing features/freshness features/learning/prefetch",
+    "neuro/edge/parsing": (
+        "edge/parsing features/advice features/freshness features/learning/prefetch"
+    ),
     "neuro/edge/peers": "edge/peers",
     "neuro/edge/sites": "edge/sites edge/access applications",
     "neuro/engine": _DATA_PLANE,

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 if TYPE_CHECKING:
     from neuro.cli.node_status import Status
-    from neuro.features.advice.status import AdviceList
+    from neuro.features.advice.status import AdviceList, SiteTest
     from neuro.features.explain.status import ExplainResponse
     from neuro.features.freshness.status import PageViewReport, WarmResult
     from neuro.features.learning.status.policy import Policy
@@ -62,6 +62,7 @@ DRAIN: Endpoint[Readiness] = Endpoint("/api/v1/drain")
 LOG: Endpoint[LogLine] = Endpoint("/api/v1/log")
 ANALYTICS: Endpoint[Analytics] = Endpoint("/api/v1/analytics")
 ADVICE: Endpoint[AdviceList] = Endpoint("/api/v1/advice")
+SITE_TEST: Endpoint[SiteTest] = Endpoint("/api/v1/advice/site-test")
 SITE: Endpoint[Site] = Endpoint("/api/v1/site")
 SITES: Endpoint[SiteList] = Endpoint("/api/v1/sites")
 OBJECTS: Endpoint[ObjectList] = Endpoint("/api/v1/objects")

@@ -100,6 +100,10 @@ class Feature(Service):
 
     # ------------------------------------------------------------- reports
 
+    async def extend_banner(self, config: Config) -> list[str]:
+        """Return text to print after the startup banner. It is called only on a terminal."""
+        return []
+
     def describe_status(self) -> Mapping[str, object]:
         """Return its fields of `/api/v1/status`. A section that exists already is extended."""
         return {}

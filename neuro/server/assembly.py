@@ -7,6 +7,7 @@ receives it as a small protocol. `features.find` makes such a dependency optiona
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.features.advice.feature import AdviceFeature
@@ -21,6 +22,7 @@ from neuro.features.purge.feature import PurgeFeature
 from neuro.features.rollout.feature import RolloutFeature
 from neuro.features.tls.acme_challenges import DnsChallenges
 from neuro.features.tls.feature import TlsFeature
+from neuro.server.edge_settings import make_edge_settings
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -86,7 +88,12 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
         node.preloaded[TlsFeature],
         dns=node.features.find(DnsChallenges),
     ),
-    AdviceFeature: lambda node: AdviceFeature(node.edge, node.members),
+    AdviceFeature: lambda node: AdviceFeature(
+        node.edge,
+        node.members,
+        node.features[FreshnessFeature].parser,
+        partial(make_edge_settings, name="site-test"),
+    ),
     # This must stay last, because its start may apply a revision to all other features.
     RolloutFeature: lambda node: RolloutFeature(
         node.edge,

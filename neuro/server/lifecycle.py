@@ -30,12 +30,12 @@ from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
 from neuro.util.linux_process import trim_heap
-from neuro.util.service import run_tasks
+from neuro.util.service import cancel_tasks, run_tasks
 from neuro.util.tasks import sleep_until_tick
 from neuro.util.units import format_duration_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from neuro.config import Config, LoadedConfig
     from neuro.server.node import AdminPort
@@ -167,7 +167,8 @@ async def _serve(
         async with stack, run_tasks(partial(_send_heartbeats, node.services, link.channel)):
             signals.install(node.services)
             _report_ready(node.services, link)
-            is_complete = await _run_until_drained(node, loaded.config, link, signals)
+            async with _printing_banner(node.services, link):
+                is_complete = await _run_until_drained(node, loaded.config, link, signals)
     except NeuroCacheError:
         _log.exception("shutdown failed")
         return 1
@@ -201,8 +202,6 @@ def _report_ready(services: NodeServices, link: WorkerLink) -> None:
             "worker_pid": os.getpid(),
         },
     )
-    if link.cause == Cause.FIRST:
-        _print_banner(make_banner(config, services))
 
 
 async def _run_until_drained(
@@ -238,14 +237,31 @@ def _name_sites(config: Config) -> list[str]:
     return [*(site.title for site in listed), *([f"{len(others)} more"] if others else [])]
 
 
-def _print_banner(text: str) -> None:
+@contextlib.asynccontextmanager
+async def _printing_banner(services: NodeServices, link: WorkerLink) -> AsyncIterator[None]:
     """Print the banner if stdout or stderr is a terminal. Otherwise the log is enough."""
-    for stream in (sys.stdout, sys.stderr):
-        if stream.isatty():
-            # Use one write, so that log output on the same terminal starts on its own line.
-            stream.write(text + "\n")
-            stream.flush()
-            return
+    terminal = next((each for each in (sys.stdout, sys.stderr) if each.isatty()), None)
+    if terminal is None or link.cause != Cause.FIRST:
+        yield
+        return
+    config = services.reloader.loaded.config
+
+    def write(text: str) -> None:
+        # Use one write, so that log output on the same terminal starts on its own line.
+        terminal.write(text + "\n")
+        terminal.flush()
+
+    async def extend() -> None:
+        for feature in services.features:
+            for text in await feature.extend_banner(config):
+                write(text)
+
+    write(make_banner(config, services))
+    task = asyncio.create_task(extend())
+    try:
+        yield
+    finally:
+        await cancel_tasks(task)
 
 
 def make_banner(config: Config, services: NodeServices) -> str:

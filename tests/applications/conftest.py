@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 collect_ignore = [
     f"test_{name}.py"
     for name in (
+        "added_sites",
         "caching_advice",
         "freshness",
         "mediawiki",

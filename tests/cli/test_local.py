@@ -25,6 +25,7 @@ from neuro.config.sites.recipes import RECIPES
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import served
 from tests.support.ports import reserve_port
+from tests.support.recording_origin import RecordingOrigin
 from tests.support.repository import ROOT
 
 
@@ -56,9 +57,8 @@ def test_doctor_reports_problems_and_fixes(
     assert code == exit_codes.FAILED
     assert found["origin"]["level"] == "fail"
     assert closed in found["origin"]["fix"]
-    with socket.create_server(("127.0.0.1", 0)) as origin:
-        url = f"http://127.0.0.1:{origin.getsockname()[1]}"
-        code, text = run(capsys, *args, "--origin", url)
+    with RecordingOrigin() as origin:
+        code, text = run(capsys, *args, "--origin", origin.url)
     assert code == exit_codes.OK, text
     assert re.search(r"^ok +origin +", text, re.MULTILINE)
 
@@ -266,7 +266,9 @@ def test_config_init_keeps_the_sites_of_the_running_node(
     with served(tmp_path, "--site", "a.test,b.test=http://127.0.0.1:9") as node:
         assert run(capsys, "config", "init", "mine.toml", "--admin", str(node.admin))[0] == 0
     sites = tomllib.loads(Path("mine.toml").read_text())["site"]
-    assert sites == [{"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"]}]
+    assert sites == [
+        {"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"], "recipe": "website"}
+    ]
 
 
 def test_config_init_does_not_warn_about_the_saved_revision(
@@ -279,7 +281,7 @@ def test_config_init_does_not_warn_about_the_saved_revision(
     main(["config", "show", *args])
     assert "saved revision" in capsys.readouterr().err
     assert main(["config", "init", "-", "--for", "ghost", *args]) == exit_codes.OK
-    assert not capsys.readouterr().err
+    assert "saved revision" not in capsys.readouterr().err
 
 
 def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:
@@ -291,6 +293,7 @@ def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) ->
         "edge": {"threads": 2},
         "origin": {"url": "http://127.0.0.1:9"},
         "admin": {"bind": admin},
+        "site": [{"name": "default", "recipe": "website"}],
     }
     assert run(capsys, "config", "init", "--nonsense")[0] == exit_codes.USAGE
 
@@ -318,7 +321,7 @@ def test_a_recipe_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> No
         "--admin",
         admin,
         "--origin",
-        "https://10.0.0.5",
+        "https://127.0.0.1:9",
         "--set",
         "origin.host=example.org",
         "--set",
@@ -327,7 +330,7 @@ def test_a_recipe_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> No
     assert run(capsys, "config", "init", "--for", "wordpress", *args)[0] == exit_codes.OK
     tables = tomllib.loads(Path("neurocache.toml").read_text())
     (site,) = tables.pop("site")
-    assert (site["origins"], site["origin_host"]) == (["https://10.0.0.5"], "example.org")
+    assert (site["origins"], site["origin_host"]) == (["https://127.0.0.1:9"], "example.org")
     assert tables == {"admin": {"bind": admin, "purge_from": "10.0.0.5/32"}}
     assert run(capsys, "config", "validate")[0] == exit_codes.OK
     assert run(capsys, "config", "init", "-", "--for", "drupal")[0] == exit_codes.USAGE

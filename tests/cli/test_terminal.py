@@ -65,9 +65,10 @@ def test_startup_prints_next_steps(tmp_path: Path) -> None:
     args = ["serve", "--memory=16M", f"--data={tmp_path}/data", "--no-cluster", *ports]
     screen = Screen(*args, "--origin=127.0.0.1:9", cwd=tmp_path)
     try:
-        text = screen.read_until("stop with Ctrl-C")
+        text = screen.read_until("connection refused")
     finally:
         screen.close()
+    assert "stop with Ctrl-C\ntest of http://127.0.0.1:9: No page could be tested" in text
     assert "in front of http://127.0.0.1:9\n" in text
     assert "  curl -i http://127.0.0.1:" in text
 

@@ -98,9 +98,9 @@ async def add_site(page: Page, cluster: Cluster) -> None:
     await page.get_by_role("link", name="Add a site").click()
     await page.get_by_label("Hosts").fill(HOST)
     for origin, result in (
-        ("/etc", "test failed.*node.directories"),
-        (f"http://127.0.0.1:{reserve_port()}", "test failed.*refused"),
-        (cluster.origin.url, "responded with 200.*max-age=3600"),
+        ("/etc", "No page could be tested.*node.directories"),
+        (f"http://127.0.0.1:{reserve_port()}", "No page could be tested.*refused"),
+        (cluster.origin.url, "The front page is not HTML"),
     ):
         await page.get_by_label("Origin", exact=True).fill(origin)
         await press(page, "Test origin")
@@ -124,7 +124,7 @@ async def use_suggested_recipe(page: Page) -> None:
         wiki.default = lambda sent: sent.respond(generator, b"Content-Type: text/html")
         await page.get_by_label("Origin", exact=True).fill(wiki.url)
         await press(page, "Test origin")
-        await press(page, "Use this recipe")
+        await page.get_by_label("Site test").wait_for()
     await expect(page.get_by_role("radio", name=re.compile("^mediawiki"))).to_be_checked()
 
 

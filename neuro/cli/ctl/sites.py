@@ -1,8 +1,10 @@
 """`neurocache ctl site list`, `add` and `remove`, which use the endpoints of the Sites page."""
 
+import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
@@ -13,10 +15,15 @@ from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_warnings
 from neuro.cli.output_formats import print_rows
 from neuro.cli.typer_extensions import App
+from neuro.features.advice.site_test_output import choose_recipe, format_site_test
 
 if TYPE_CHECKING:
+    from neuro.features.advice.status import SiteTest
     from neuro.telemetry.schemas.stats import Site
 
+_NO_RECIPE: Final = "none"
+_SITE_TEST_MS: Final = 25_000
+"""The longest site test, which is added to `--timeout`."""
 _Yes = Annotated[bool, typer.Option("--yes", help="Do not prompt for confirmation.")]
 
 app = App()
@@ -73,8 +80,16 @@ def add(
     ],
     recipe: Annotated[
         str,
-        typer.Option("--recipe", metavar="NAME", help="Recipe, such as `website` or `wordpress`."),
+        typer.Option(
+            "--recipe",
+            metavar="NAME",
+            help="Recipe, such as `website` or `wordpress`, or `none`. Default: the one that the "
+            "test recommends.",
+        ),
     ] = "",
+    accepts_rules: Annotated[
+        bool, typer.Option("--accept-rules", help="Also add the rules that the test offers.")
+    ] = False,
     dry_run: DryRun = False,
     canary_ms: Canary = None,
     yes: _Yes = False,
@@ -83,17 +98,38 @@ def add(
 ) -> None:
     """Add a site on all nodes, as a new revision of the configuration.
 
-    If the node has a warning about the site, the command requires confirmation or `--yes`.
+    The node first tests which pages can be cached. An origin that is down does not prevent the
+    revision. If the node has a warning about the site, the command requires confirmation or
+    `--yes`.
     """
-    site = {
+    site: dict[str, Any] = {
         "hosts": hosts.replace(",", " ").split(),
         "origins": [Path(each).as_uri() if each.startswith("/") else each for each in origins],
-        **({"recipe": recipe} if recipe else {}),
     }
+    test = _run_site_test(node, site, "" if recipe == _NO_RECIPE else recipe)
+    stream = sys.stderr if output in ("json", "jsonl") else sys.stdout
+    print(*format_site_test(site["hosts"][0], test), sep="\n", file=stream)
+    recipe = recipe or choose_recipe(test)
+    offered = [finding["settings"] for finding in test["findings"] if finding["fix"]]
+    if recipe and recipe != _NO_RECIPE:
+        site["recipe"] = recipe
+        if accepts_rules:
+            for settings in offered:
+                site |= settings
+        elif offered:
+            print("To add the offered rules, use `--accept-rules`.", file=stream)
     request: dict[str, Any] = {"site": site, "note": f"Add {hosts:.150}", "dry_run": dry_run}
     if canary_ms is not None:
         request["canary_s"] = to_seconds(canary_ms)
+    elif test["is_unreachable"]:
+        request["canary_s"] = 0  # This also skips the rollout's check of the origin.
     _edit(node, output, request, is_confirmed=yes)
+
+
+def _run_site_test(node: AdminClient, site: dict[str, Any], recipe: str) -> "SiteTest":
+    patient = replace(node, timeout_ms=node.timeout_ms + _SITE_TEST_MS)
+    request = {"hosts": site["hosts"], "origin": site["origins"][0], "recipe": recipe}
+    return patient.post(admin_endpoints.SITE_TEST, request)
 
 
 @app.command("remove", examples=["ctl site remove example.org --yes"])

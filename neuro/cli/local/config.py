@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import sys
 import textwrap
+from dataclasses import replace
+from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
@@ -21,10 +23,13 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.option_declaration import COMMON_PATHS
-from neuro.config.overrides import render_sites
+from neuro.config.overrides import SITE_FLAG, render_sites
+from neuro.config.sites.recipe_merge import expand_site
 from neuro.config.sites.recipes import RECIPES, render_recipe_use
+from neuro.config.sites.site_loader import DEFAULT_TITLE, join_sites
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
+from neuro.features.advice.site_test_output import choose_recipe, format_site_test
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -35,6 +40,7 @@ _HEADER: Final = """\
 # Check this file with `neurocache config validate`, and list the effective settings with
 # `neurocache config show --effective`. All options: docs/reference/configuration.md
 """
+_DEFAULT_SITE: Final = f'\n# The site of `origin.url`.\n[[site]]\nname = "{DEFAULT_TITLE}"\n'
 _WIDTH: Final = 98
 
 app = App()
@@ -73,6 +79,8 @@ def init(
 
     Accepts every option of `neurocache serve` and writes it to the file, together with the flags of
     a node that is running on this host. An existing file is never overwritten.
+
+    Each origin is tested, and its site gets the recommended recipe unless `--for` names one.
     """
     if recipe is not None and recipe not in RECIPES:
         fail(f"unknown recipe `{recipe}`", f"`--for` with one of {', '.join(RECIPES)}")
@@ -95,11 +103,11 @@ def init(
         print("warning: the file omits settings or sites of the running node", file=sys.stderr)
     values = running.loaded.values
     chosen = {item.option.path: item.value for item in values if item.source.startswith("--")}
-    text = (
-        render_recipe(recipe, chosen)
-        if recipe
-        else render_file(chosen, wants_all=wants_all) + sites
-    )
+    recipes = _test_sites(running.loaded, chosen, recipe)
+    if recipe:
+        text = render_recipe(recipe, chosen)
+    else:
+        text = render_file(chosen, wants_all=wants_all) + _render_sites(running.flags, recipes)
     if str(file) == "-":
         sys.stdout.write(text)
         return
@@ -109,6 +117,38 @@ def init(
     except OSError as error:
         fail(f"cannot write `{file}`: {error.strerror}", code=exit_codes.FAILED)
     print(f"wrote {file}\nnext: neurocache serve --config {file}")
+
+
+def _test_sites(
+    loaded: LoadedConfig, chosen: Mapping[str, object], recipe: str | None
+) -> list[str]:
+    """Print the site test of each `--site` and then of `--origin`, and return their recipes."""
+    origin = {path: chosen.get(path) for path in _SITE_KEYS}
+    sites = join_sites(origin, () if recipe else loaded.local.argument_sites)
+    if recipe:
+        sites = tuple(expand_site(replace(site, recipe=recipe), {}) for site in sites)
+        sites = tuple(site for site in sites if site.has_checks)
+    if not sites:
+        return []
+    from neuro.cli.local.local_site_test import run_site_tests  # noqa: PLC0415  (slow import)
+
+    tests = run_site_tests(loaded.config, sites)
+    for site, test in zip(sites, tests, strict=False):
+        print(*format_site_test(site.title, test), sep="\n", file=sys.stderr)
+    return [choose_recipe(test) for test in tests]
+
+
+def _render_sites(flags: Mapping[str, str], recipes: Sequence[str]) -> str:
+    """Render the sites of `--site` and `--origin`, each with its recipe if it has one."""
+    values = flags[SITE_FLAG].split("\n") if SITE_FLAG in flags else []
+    tables = []
+    for value, recipe in zip_longest(values, recipes):
+        rules = render_recipe_use(recipe) if recipe else ""
+        if value is not None:
+            tables.append(render_sites({SITE_FLAG: value}, rules))
+        elif recipe:
+            tables.append(_DEFAULT_SITE + rules)
+    return "".join(tables)
 
 
 def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:

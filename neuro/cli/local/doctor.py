@@ -93,9 +93,9 @@ def doctor(
     """Check this host and its node for problems, and suggest fixes.
 
     Lists the paths and addresses that the node uses. Then checks the configuration, ports, disk,
-    memory, open file limit, origins, certificates, cluster members and DNS delegation, and prints
-    the caching advice. Exits with 1 if a check fails. Accepts every option of `neurocache serve`,
-    such as `--config FILE` or `--id N`.
+    memory, open file limit, origins, certificates, cluster members and DNS delegation. Tests which
+    pages of each site can be cached, and prints the caching advice. Exits with 1 if a check fails.
+    Accepts every option of `neurocache serve`, such as `--config FILE` or `--id N`.
     """
     results, loaded = _load_and_check(ctx.args)
     if as_json:

@@ -6,18 +6,15 @@ region and the time responds with `NoSuchKey`.
 
 from __future__ import annotations
 
-import contextlib
-import http.client
-import os
+import asyncio
 import re
-import socket
-import ssl
 import time
 from email.utils import mktime_tz, parsedate_tz
 from typing import TYPE_CHECKING, Final
 
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.edge.origins.bucket import encode_bucket
+from neuro.edge.origins.direct_request import send_directly
 from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
@@ -50,50 +47,20 @@ def diagnose(origin: OriginSettings, credentials: Credentials) -> tuple[str, str
     bucket = encode_bucket(origin, credentials)
     request = call_caching_rule("sign_s3_request", bucket, b"GET", key, b"", now_s)
     try:
-        status, date, body = send_request(origin, request)
-    except (OSError, http.client.HTTPException) as error:
-        return f"request failed: {error}", "check `origins` and the TLS settings"
+        sending = send_directly(origin, request, _BODY_BYTES_MAX)
+        received = asyncio.run(asyncio.wait_for(sending, TIMEOUT_MS / 1_000))
+    except OSError as error:
+        reason = str(error) or "timed out"
+        return f"request failed: {reason}", "check `origins` and the TLS settings"
+    body = bytes(received.body)
+    date = (received.headers.get(b"date") or b"").decode("latin-1")
     if (parsed := parsedate_tz(date)) and (skew_s := abs(mktime_tz(parsed) - now_s)) > SKEW_S_MAX:
         return f"the clock differs from the bucket's by {skew_s} s", "synchronize it with NTP"
     code = call_caching_rule("find_s3_error_code", body).decode()
     if code == "NoSuchKey":
         return None
-    response = f"{status} {code}".strip()
+    response = f"{received.status} {code}".strip()
     for pattern, problem, fix in _CAUSES:
         if re.search(pattern, body):
             return f"{problem} ({response})", fix
     return f"unexpected response ({response})", "check that `origins` is an S3 API endpoint"
-
-
-def send_request(origin: OriginSettings, request: bytes) -> tuple[int, str, bytes]:
-    """Send a request, and return the status, the `Date` header and the start of the body."""
-    timeout_s = TIMEOUT_MS / 1_000
-    with contextlib.ExitStack() as stack:
-        if origin.socket is None:
-            address = (origin.host, origin.port)
-            stream = stack.enter_context(socket.create_connection(address, timeout_s))
-        else:
-            stream = stack.enter_context(socket.socket(socket.AF_UNIX))
-            stream.settimeout(timeout_s)
-            stream.connect(origin.socket.path)
-        if origin.is_tls:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-            context.set_ciphers("DEFAULT:@SECLEVEL=1")  # The engine judges the keys' strength.
-            stream = context.wrap_socket(stream, server_hostname=origin.server_name)
-            _verify_like_the_engine(stack.enter_context(stream), origin)
-        stream.sendall(request)
-        response = stack.enter_context(http.client.HTTPResponse(stream))
-        response.begin()
-        return response.status, response.getheader("Date", ""), response.read(_BODY_BYTES_MAX)
-
-
-def _verify_like_the_engine(stream: ssl.SSLSocket, origin: OriginSettings) -> None:
-    """Raise `ssl.SSLError` unless the engine would trust the origin's certificate."""
-    # `SSLSocket` has a public method for this only from Python 3.13.
-    received = stream._sslobj.get_unverified_chain()  # type: ignore[attr-defined]
-    chain = [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in received or ()]
-    name = origin.server_name.encode("idna")
-    file = os.fsencode(origin.tls_ca_file) if origin.tls_ca_file else None
-    if (reason := call_caching_rule("find_origin_distrust", chain, name, file)) is not None:
-        raise ssl.SSLError(ssl.SSL_ERROR_SSL, f"certificate verify failed: {reason.decode()}")

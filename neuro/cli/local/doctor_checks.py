@@ -28,6 +28,7 @@ from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.sites.bucket import read_credentials
 from neuro.config.value_types import directory_of
 from neuro.errors import AdminError, AdminTimeout, AdminUnreachable, ConfigError, StartError
+from neuro.features.advice.site_test_output import describe_finding, describe_result
 from neuro.server.reports.alerts import check_supervisor, describe_member
 from neuro.util.fd_limits import count_wanted_fds
 from neuro.util.listener import is_local_address
@@ -38,7 +39,8 @@ if TYPE_CHECKING:
 
     from neuro.cli.node_status import Status
     from neuro.config import Config
-    from neuro.features.advice.status import SiteAdvice
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.features.advice.status import SiteAdvice, SiteTest
 
 Level = Literal["info", "ok", "warn", "fail"]
 
@@ -114,7 +116,8 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
     yield node or CheckResult("ok", "node", f"not running at {config.admin.bind}")
     checks: list[Callable[[Config], Iterator[CheckResult]]] = [
         *(check_data, check_cache, check_files, check_disk, check_origins, check_buckets),
-        *(check_worker, check_certificates, check_https, check_members, check_zone, check_caching),
+        *(check_worker, check_certificates, check_https, check_members, check_zone),
+        *(check_pages, check_caching),
     ]
     if node is None:
         checks.insert(0, check_ports)
@@ -137,6 +140,37 @@ def check_worker(config: Config) -> Iterator[CheckResult]:
     with contextlib.suppress(AdminError, ValueError, KeyError, TypeError):
         for _, text, command in check_supervisor(_fetch_status(config)):
             yield CheckResult("warn", "worker", text, f"see the node's log, then run `{command}`")
+
+
+def check_pages(config: Config) -> Iterator[CheckResult]:
+    """Run the site test for the sites that serve pages, or have no recipe."""
+    sites = [site for site in config.sites if site.origins and (site.has_checks or not site.recipe)]
+    if not sites:
+        return
+    from neuro.cli.local.local_site_test import run_site_tests  # noqa: PLC0415  (slow import)
+
+    tests = run_site_tests(config, sites)
+    for site, test in zip(sites, tests, strict=False):
+        yield from _describe_site_test(site, test)
+    if len(tests) < len(sites):
+        yield CheckResult("info", CACHING, f"only {len(tests)} of {len(sites)} sites were tested")
+
+
+def _describe_site_test(site: SiteConfig, test: SiteTest) -> Iterator[CheckResult]:
+    text = f"site `{site.title}`: {describe_result(test)}"
+    cached = [page for page in test["pages"] if page["is_cached"]]
+    is_mostly_cached = 2 * len(cached) > len(test["pages"])
+    if not test["pages"]:
+        yield CheckResult("info", CACHING, text)
+    elif cached and test["recipe"] and not site.recipe:
+        yield CheckResult("warn", CACHING, text, f'add `recipe = "{test["recipe"]}"` to the site')
+    else:
+        yield CheckResult("ok" if is_mostly_cached else "warn", CACHING, text)
+    for finding in test["findings"]:
+        is_expected = is_mostly_cached and finding["cause"] != "personal" and not finding["fix"]
+        fix = [finding["action"], *(finding["fix"]["lines"] if finding["fix"] else ())]
+        text = f"site `{site.title}`: {describe_finding(finding)}"
+        yield CheckResult("info" if is_expected else "warn", CACHING, text, "\n".join(fix))
 
 
 def check_caching(config: Config) -> Iterator[CheckResult]:

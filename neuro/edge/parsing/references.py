@@ -20,6 +20,8 @@ TASK_CPU_S_MAX: Final = {
     "sitemap": 10.0,
     "feed-links": 2.0,
     "feed": 3.0,
+    "links": 2.0,
+    "tokens": 2.0,
     "compare": 3.0,
 }
 """The same limit for the worker's other tasks. A sitemap with 50,000 URLs takes about 1.5 s."""

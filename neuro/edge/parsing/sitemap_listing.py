@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.edge.parsing import robots
 from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.feeds import find_feed_urls, parse_feed
+from neuro.edge.parsing.html_references import find_references, parse_markup
 from neuro.edge.parsing.references import DOCUMENT_BYTES_MAX, URL_LENGTH_MAX
 from neuro.edge.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, Entry, parse_sitemap
 from neuro.util.url_encoding import HTTP_URL, encode_url
@@ -93,6 +94,21 @@ def list_feed_links(
     urls = find_feed_urls(url.decode(), decode_start(data, coding, DOCUMENT_BYTES_MAX))
     entries = [Entry(each, is_sitemap=True) for each in urls]
     return _Selection(hosts, robots.Robots(b"")).select(entries)
+
+
+def list_links(
+    data: bytes,
+    coding: bytes | None,
+    hosts: Iterable[bytes],
+    url: bytes,
+    robots_data: bytes,
+    robots_coding: bytes | None,
+) -> FileEntries:
+    """Return the links of the page at `url`, except those with a query, which may be actions."""
+    markup = parse_markup(decode_start(data, coding, DOCUMENT_BYTES_MAX))
+    links = find_references(url.decode(), [], markup).links
+    selection = _Selection(hosts, _read_robots(robots_data, robots_coding), allows_query=False)
+    return selection.select(map(Entry, links))
 
 
 def list_sitemap(

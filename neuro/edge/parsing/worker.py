@@ -27,8 +27,15 @@ from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.html_references import Markup, find_references, parse_markup
 from neuro.edge.parsing.manifests import read_manifest
 from neuro.edge.parsing.page_regions import compare_pages
+from neuro.edge.parsing.page_tokens import find_tokens
 from neuro.edge.parsing.references import CPU_S_MAX, DOCUMENT_BYTES_MAX, TASK_CPU_S_MAX, References
-from neuro.edge.parsing.sitemap_listing import list_feed, list_feed_links, list_robots, list_sitemap
+from neuro.edge.parsing.sitemap_listing import (
+    list_feed,
+    list_feed_links,
+    list_links,
+    list_robots,
+    list_sitemap,
+)
 from neuro.util.worker_jobs import serve_jobs
 
 if TYPE_CHECKING:
@@ -42,6 +49,8 @@ _TASKS: Final[dict[str, Callable[..., object]]] = {
     "sitemap": list_sitemap,
     "feed-links": list_feed_links,
     "feed": list_feed,
+    "links": list_links,
+    "tokens": find_tokens,
     "compare": compare_pages,
 }
 

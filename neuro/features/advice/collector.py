@@ -19,7 +19,7 @@ from neuro.engine.cache.key import primary_of
 from neuro.engine.http.headers import Headers
 from neuro.features.advice.evidence import KINDS, Evidence
 from neuro.features.advice.findings import describe_removed_cookie, is_mostly_uncached
-from neuro.features.advice.fixes import find_configured_cookies
+from neuro.features.advice.fixes import find_configured_cookies, find_site_veto
 from neuro.features.advice.recipe_trial import try_recipes
 from neuro.features.advice.samples import Sample, classify_type, compare_samples, decode_sample
 from neuro.native import call_caching_rule
@@ -143,8 +143,7 @@ class AdviceCollector:
         evidence.period_s = self._now_s() - window.entries[0].time_s if samples else 0
         evidence.configured_cookies = find_configured_cookies(site.rules, sent)
         evidence.removed_cookies = sorted(window.removed_cookies)
-        if site.rules.config.forward_auth or site.policy.stores_set_cookie:
-            evidence.veto = "the site has forward authentication or stores `Set-Cookie`"
+        evidence.veto = find_site_veto(site.rules.config, site.policy)
         return evidence, samples
 
     def _now_s(self) -> int:

@@ -2,28 +2,49 @@
 
 from __future__ import annotations
 
+import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.edge.feature import Feature
 from neuro.features.advice.collector import AdviceCollector
+from neuro.features.advice.site_test import run_site_test
+from neuro.features.advice.site_test_output import format_site_test
 from neuro.telemetry.alerts import make_alerts
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.config import Config
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.edge.parsing.parser import Parser
     from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
+    from neuro.engine.settings import EdgeSettings
+    from neuro.features.advice.status import SiteTest
     from neuro.telemetry.schemas.status import Alert
 
 
 ADVICE_PATH: Final = b"/advice"
 """Where a member offers its evidence to the others."""
+_CONCURRENT_TESTS_MAX: Final = 4
 
 
 class AdviceFeature(Feature):
-    """The caching advice of a node."""
+    """The caching advice and the site test of a node."""
 
     routes = ("neuro.features.advice.routes",)
 
-    def __init__(self, edge: EdgeService, members: MemberQueries) -> None:
+    def __init__(
+        self,
+        edge: EdgeService,
+        members: MemberQueries,
+        parser: Parser,
+        make_settings: Callable[[Config], EdgeSettings],
+    ) -> None:
+        self._parser = parser
+        self._make_settings = make_settings
+        self._test_slots = asyncio.Semaphore(_CONCURRENT_TESTS_MAX)
         self._collector = AdviceCollector(
             edge.queries,
             edge.get_sites,
@@ -33,6 +54,22 @@ class AdviceFeature(Feature):
             excluded_urls=edge.settings.excluded_urls,
         )
         members.offer(ADVICE_PATH, self._collector.query)
+
+    async def check_site(self, config: Config, site: SiteConfig) -> SiteTest:
+        """Run the site test for a site as it would be served on a node with `config`."""
+        async with self._test_slots:
+            settings = await asyncio.to_thread(self._make_settings, replace(config, sites=(site,)))
+            return await run_site_test(settings.sites[0], self._parser)
+
+    async def extend_banner(self, config: Config) -> list[str]:
+        site = next((each for each in config.sites if each.is_default), None)
+        if site is None or config.origin.url is None:
+            return []
+        test = await self.check_site(config, site)
+        lines = format_site_test(config.origin.url, test)
+        if test["pages"] and test["recipe"] and not site.recipe:
+            lines.append("This node has no recipe. `neurocache config init` writes a file with it.")
+        return ["\n".join(lines)]
 
     def list_alerts(self, _status: object) -> list[Alert]:
         found = self._collector.list_alerts()

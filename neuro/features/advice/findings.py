@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.features.advice import fixes
+from neuro.features.advice import fixes, wording
 from neuro.features.advice.evidence import (
     EQUAL,
     KINDS,
@@ -28,44 +28,10 @@ SHARE_MIN: Final = 0.05
 """A cause that affects a smaller share of the pages or assets is not worth a rule."""
 _FINDINGS_MAX: Final = 4
 """Per site and kind. Clients can invent any number of cookies."""
-_NAMES_SHOWN: Final = 5
 
-_CAUSES: Final = {
-    "private": "the origin marks them `private` or `no-store`",
-    "unstable": "their content changes with every request, as with a CSRF token or a timestamp",
-    "set-cookie": "the origin sets a cookie on them: {names}",
-    "cookie": "their requests have cookies that count as a login: {names}",
-    "no-ttl": "the origin gives them no TTL, or a TTL of 0",
-    "vary": "the origin's `Vary` header keeps clients from sharing them: {names}",
-    "other": "of these reasons: {names}",
-}
-_SET_TTL: Final = (
-    "Set the site's `recipe` to that of your application or to `website`, or make the origin "
-    "send `Cache-Control: max-age` with responses that are the same for all clients."
-)
-_ACTIONS: Final = {
-    "private": "They cannot be shared. Only the application can change that, for anonymous users.",
-    "unstable": "They cannot be shared, unless the application loads the changing part separately.",
-    "set-cookie": (
-        "Make the application set cookies only when needed. If that is impossible, "
-        "docs/guides/caching/cookies.md explains when it is safe to strip them."
-    ),
-    "vary": "Make the origin list fewer headers, or use the application's recipe.",
-    "other": "`neurocache ctl explain URL` has the details.",
-}
-"""Actions for the causes that never get a rule."""
-_UNSTABLE_WITH_COOKIE: Final = (
-    f"They cannot be shared while the origin also sets a cookie on them. {_ACTIONS['set-cookie']}"
-)
 _USE_RECIPE: Final = (
     "Use the recipe `{name}`. In a dry run, it cached all {count} of these sampled responses. "
-    "Requests with a session cookie bypass the cache. Confirm only if anonymous visitors get the "
-    "same pages, whatever their address."
-)
-_OVERRIDE_TTL: Final = (
-    "If they are the same for all anonymous clients, make the origin send a positive "
-    '`Cache-Control: max-age`, or add a TTL rule with `mode = "override"` before any others. '
-    "Unlike the default mode, it also replaces `max-age=0` and `no-cache`."
+    f"{wording.TTL_RISK}"
 )
 _REMOVE_COOKIES: Final = (
     "Remove {names} from GET requests to the origin. Scripts in the browser are not affected. Any "
@@ -73,8 +39,8 @@ _REMOVE_COOKIES: Final = (
     "not read them: a login or a preference that does would stop working."
 )
 _KEEP_COOKIES: Final = (
-    "No rule is offered, because {veto}. Pages for a session cannot be shared. If a cookie only "
-    "holds a preference, add it to `key.cookies` to cache one copy per value."
+    "Pages for a session cannot be shared. If a cookie only holds a preference, add it to "
+    "`key.cookies` to cache one copy per value."
 )
 _MIXED_COOKIES: Final = (
     "No set of cookies is common enough for a rule. List those that the application does not read "
@@ -124,7 +90,7 @@ def advise(site: str, evidence: Evidence) -> Iterator[SiteAdvice]:
             if share < SHARE_MIN or not (fix or is_mostly_uncached(uncached, hits)):
                 continue
             names = (seen.cookies if cause == "cookie" else seen.details for seen in group)
-            reason = _CAUSES[cause].format(names=_format_names(chain.from_iterable(names)))
+            reason = wording.describe_cause(cause, chain.from_iterable(names))
             advice: SiteAdvice = {
                 "site": site,
                 "kind": kind,
@@ -157,9 +123,9 @@ def _find_causes(kind: str, evidence: Evidence) -> Iterator[_Finding]:
         if cause == "no-ttl":
             yield from _advise_on_ttl(group, evidence)
         elif cause == "unstable" and any(seen.cause == "set-cookie" for seen in group):
-            yield _Finding(cause, group, _UNSTABLE_WITH_COOKIE)
+            yield _Finding(cause, group, wording.UNSTABLE_WITH_COOKIE)
         elif cause != "cookie":
-            yield _Finding(cause, group, _ACTIONS[cause])
+            yield _Finding(cause, group, wording.ACTIONS[cause])
         elif kind == "pages":
             yield from _advise_on_pages(group, evidence)
         else:
@@ -171,20 +137,16 @@ def _advise_on_ttl(group: Sequence[Observation], evidence: Evidence) -> Iterator
     by_recipe = defaultdict[str, list["Observation"]](list)
     for seen in group:
         by_recipe["" if evidence.veto else seen.recipe].append(seen)
-    yield _Finding("no-ttl", by_recipe.pop("", []), _OVERRIDE_TTL)
+    yield _Finding("no-ttl", by_recipe.pop("", []), wording.ACTIONS["no-ttl"])
     unstable = [seen for seen in select_compared(evidence.observations, "unstable") if seen.recipe]
     for name, cached in by_recipe.items():
         action = _USE_RECIPE.format(name=name, count=len(cached))
         if unstable:
             action += (
                 f" It would also cache {_format_paths(unstable)}, whose content differed between "
-                "requests. If that content is personal, add a bypass rule first."
+                f"requests. {wording.BYPASS_IF_PERSONAL}"
             )
-        yield _Finding("no-ttl", cached, action, _make_fix("recipe", [name]))
-
-
-def _make_fix(rule: AdviceRule, values: list[str]) -> AdviceFix:
-    return {"rule": rule, "values": values, "lines": fixes.format_rule(rule, values)}
+        yield _Finding("no-ttl", cached, action, fixes.make_fix("recipe", [name]))
 
 
 def _advise_on_pages(pages: Sequence[Observation], evidence: Evidence) -> Iterator[_Finding]:
@@ -198,7 +160,7 @@ def _advise_on_pages(pages: Sequence[Observation], evidence: Evidence) -> Iterat
         if not names or count_requests(group) < requests_min:
             rare += group
         elif veto := fixes.find_cookie_veto(names, evidence):
-            yield _Finding("cookie", group, _KEEP_COOKIES.format(veto=veto))
+            yield _Finding("cookie", group, f"{wording.describe_veto(veto)} {_KEEP_COOKIES}")
         elif fixes.has_many_mismatches(group):
             mismatches = select_compared(group, "inconclusive")
             action = f"Purge {_format_paths(mismatches)}. {_describe_missing_step(mismatches)}"
@@ -210,7 +172,7 @@ def _advise_on_pages(pages: Sequence[Observation], evidence: Evidence) -> Iterat
             )
             yield _Finding("cookie", group, f"{needed} {_describe_missing_step(group)}")
         else:
-            action = _REMOVE_COOKIES.format(names=_format_names(names))
+            action = _REMOVE_COOKIES.format(names=wording.format_names(names))
             yield _offer("remove_cookies", list(names), group, action, evidence)
     yield _Finding("cookie", rare, _MIXED_COOKIES)
 
@@ -239,10 +201,12 @@ def _offer(
     evidence: Evidence,
 ) -> _Finding:
     if evidence.veto:
-        return _Finding("cookie", group, f"No rule is offered, because {evidence.veto}.")
+        return _Finding("cookie", group, wording.describe_veto(evidence.veto))
     if sum(seen.has_ttl for seen in group) < len(group) / 2:
-        action += f" This rule alone may save nothing, because a TTL is also needed. {_SET_TTL}"
-    return _Finding("cookie", group, action, _make_fix(rule, values))
+        action += (
+            f" This rule alone may save nothing, because a TTL is also needed. {wording.SET_TTL}"
+        )
+    return _Finding("cookie", group, action, fixes.make_fix(rule, values))
 
 
 def _describe_missing_step(group: Sequence[Observation]) -> str:
@@ -274,7 +238,7 @@ def _describe_evidence(cause: str, group: Sequence[Observation]) -> str:
 def _describe_cookie_effect(compared: Sequence[Observation]) -> str:
     names = [name for seen in compared for name in seen.cookies]
     noun = "cookies" if len(set(names)) > 1 else "cookie"
-    cookies = f"{noun} {_format_names(names)}"
+    cookies = f"{noun} {wording.format_names(names)}"
     # A repeated request says nothing about the effect of its cookies.
     total = len(compared) - len(select_compared(compared, "repeated"))
     if changed := select_compared(compared, "differs"):
@@ -290,9 +254,5 @@ def _describe_equal(compared: Sequence[Observation]) -> str:
     return f"{len(equal)} of {len(compared)} responses were the same as for another request"
 
 
-def _format_names(names: Iterable[str]) -> str:
-    return ", ".join(f"`{name}`" for name, _ in Counter(names).most_common(_NAMES_SHOWN))
-
-
 def _format_paths(group: Iterable[Observation]) -> str:
-    return _format_names(seen.path for seen in group if seen.path) or "some pages"
+    return wording.format_names(seen.path for seen in group if seen.path) or "some pages"

@@ -1,8 +1,10 @@
 """The rules that the advice can offer, and the evidence that each of them needs.
 
-Two rules remove cookies from the origin request, and a recipe lets sessions bypass the cache. Never
-add one that ignores a sampled cookie, strips `Set-Cookie` or gives sessions a TTL: forged or
-incomplete evidence would then share a user's page.
+Two rules remove cookies from the origin request, and a recipe lets sessions bypass the cache. The
+other two need the site test, whose evidence no client can forge: one puts a cookie in the cache
+key, and one gives anonymous requests a TTL. Never add a rule that ignores a cookie, strips
+`Set-Cookie`, overrides `private` or gives sessions a TTL: incomplete evidence would then share a
+user's page.
 """
 
 from __future__ import annotations
@@ -17,14 +19,18 @@ from neuro.config.option_declaration import subtables_of
 from neuro.edge.sites.condition_encoding import ANY_PATH
 from neuro.engine.http.proxying import NamePatterns
 from neuro.features.advice.evidence import EQUAL, UNEQUAL, select_compared, sum_origin_s
+from neuro.features.advice.samples import VALUE_BYTES_MAX
 from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from neuro.config.sites.schema import SiteConfig
     from neuro.edge.sites.site_rules import SiteRules
+    from neuro.engine.cache import SharedCachePolicy
+    from neuro.engine.http.headers import Headers
     from neuro.features.advice.evidence import Evidence, Observation
-    from neuro.features.advice.status import AdviceRule
+    from neuro.features.advice.status import AdviceFix, AdviceRule
 
     AssetsByPath = dict[str, list[Observation]]
 
@@ -36,6 +42,12 @@ COOKIES_MAX: Final = 5
 PATHS_MAX: Final = 40
 INCONCLUSIVE_SHARE_MAX: Final = 0.1
 """Edits explain a few mismatches with cached pages. More suggest an effect of the cookie."""
+_TOO_MANY_COOKIES: Final = "there are too many cookies to rule out a session"
+_REVALIDATION_DIRECTIVES: Final = frozenset(
+    b"max-age=0 must-revalidate no-cache no-transform proxy-revalidate public s-maxage=0".split()
+)
+_OVERRIDE_RULE: Final = {"mode": "override", "ttl": "5m", "stale_if_error": "1d"}
+"""The values of the content recipes."""
 _HASHED_NAME: Final = re.compile(r"[0-9a-f]{16}", re.IGNORECASE)
 _STATIC_FILE: Final = re.compile(
     r".+\.(?P<extension>css|m?js|wasm|woff2?|[ot]tf|eot|avif|gif|ico|jpe?g|png|svg|webp)"
@@ -61,20 +73,57 @@ def _list_cookie_patterns(table: object) -> Iterator[str]:
             yield from _list_cookie_patterns(subtable)
 
 
+def find_site_veto(config: SiteConfig, policy: SharedCachePolicy) -> str:
+    """Return why a site gets no rule at all, or an empty string."""
+    if config.forward_auth or policy.stores_set_cookie:
+        return "the site has forward authentication or stores `Set-Cookie`"
+    return ""
+
+
+def _find_session_sign(name: str, *, has_long_value: bool) -> str:
+    if call_caching_rule("may_be_credential", name.encode()) or _HASHED_NAME.search(name):
+        return f"the name `{name}` may be that of a session"
+    if has_long_value:
+        return f"`{name}` has values that are long enough for a session ID"
+    return ""
+
+
+def find_key_cookie_veto(names: Sequence[str], set_cookies: Iterable[bytes]) -> str:
+    """Return why one of the cookies in these `Set-Cookie` values may identify a visitor."""
+    values = defaultdict[bytes, set[bytes]](set)
+    for line in set_cookies:
+        cookie, _, value = line.partition(b";")[0].partition(b"=")
+        values[cookie.strip()].add(value.strip())
+    for name in names:
+        found = values[name.encode()]
+        has_long_value = any(len(value) > VALUE_BYTES_MAX for value in found)
+        if sign := _find_session_sign(name, has_long_value=has_long_value):
+            return sign
+        if len(found) != 1:
+            return f"the value of `{name}` differs between responses"
+    return _TOO_MANY_COOKIES if len(names) > COOKIES_MAX else ""
+
+
+def find_revalidation_directives(lines: Headers) -> str:
+    """Return a `Cache-Control` that only requires revalidation, or else an empty string."""
+    directives = dict.fromkeys(each.lower() for each in lines.list_members(b"cache-control"))
+    if not directives.keys() <= _REVALIDATION_DIRECTIVES:
+        return ""
+    return b", ".join(directives).decode()
+
+
 def find_cookie_veto(names: Sequence[str], evidence: Evidence) -> str:
     """Return why the origin may need one of these cookies, or an empty string."""
     long_cookies = {name for seen in evidence.observations for name in seen.long_cookies}
     for name in names:
-        if call_caching_rule("may_be_credential", name.encode()) or _HASHED_NAME.search(name):
-            return f"the name `{name}` may be that of a session"
-        if name in long_cookies:
-            return f"`{name}` has values that are long enough for a session ID"
+        if sign := _find_session_sign(name, has_long_value=name in long_cookies):
+            return sign
         if name in evidence.configured_cookies:
             return f"a rule of the site tests or ignores `{name}`"
         if name in evidence.origin_cookies:
             return f"the origin sets `{name}`"
     if len(names) > COOKIES_MAX or evidence.has_more_cookies:
-        return "there are too many cookies to rule out a session"
+        return _TOO_MANY_COOKIES
     for seen in select_compared(evidence.observations, "differs"):
         if set(seen.cookies).issubset(names):
             page = f"`{seen.path}`" if seen.path else "a page"
@@ -179,8 +228,21 @@ def _keep_costliest(groups: AssetsByPath) -> AssetsByPath:
     return {path: groups[path] for path in sorted(paths)}
 
 
-def format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
-    """Return a rule as lines of TOML."""
+def make_fix(rule: AdviceRule, values: list[str]) -> AdviceFix:
+    """Return a rule together with its lines of TOML."""
+    return {"rule": rule, "values": values, "lines": _format_rule(rule, values)}
+
+
+def _make_ttl_rule(cache_controls: Sequence[str]) -> dict[str, object]:
+    return {"content_types": ["text/html"], "cache_control": list(cache_controls), **_OVERRIDE_RULE}
+
+
+def _format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
+    if rule == "key_cookies":
+        return ["[site.key]", f"cookies = {json.dumps(values)}"]
+    if rule == "override_ttl":
+        settings = _make_ttl_rule(values).items()
+        return ["[[site.ttl]]", *(f"{key} = {json.dumps(value)}" for key, value in settings)]
     setting = f"{rule} = {json.dumps(values[0] if rule == 'recipe' else values)}"
     if rule == "remove_cookies":
         return ["[[site.request_headers]]", 'methods = ["GET"]', setting]
@@ -188,10 +250,15 @@ def format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
 
 
 def add_rule(site: dict[str, Any], rule: AdviceRule, values: Sequence[str]) -> dict[str, Any]:
-    """Return a copy of a `[[site]]` table with a rule for these cookies, paths or recipe."""
+    """Return a copy of a `[[site]]` table with a rule for these values."""
     site = copy.deepcopy(site)
     if rule == "recipe":
         return site | {"recipe": values[0]}
+    if rule == "key_cookies":
+        _extend(site.setdefault("key", {}), "cookies", values)
+        return site
+    if rule == "override_ttl":
+        return site | {"ttl": [_make_ttl_rule(values), *_as_list(site.get("ttl", []))]}
     if rule == "remove_cookies":
         _extend(site, "request_headers", [{"methods": ["GET"], "remove_cookies": list(values)}])
         return site

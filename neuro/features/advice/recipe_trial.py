@@ -1,4 +1,4 @@
-"""A dry run of a recipe: whether the engine's rules would then cache the sampled responses."""
+"""A dry run of a site's rules: whether the engine would cache a response, also with a recipe."""
 
 from __future__ import annotations
 
@@ -16,10 +16,67 @@ from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
+    from neuro.config.sites.schema import SiteConfig
     from neuro.edge.sites.site import Site
+    from neuro.engine.cache import SharedCachePolicy
     from neuro.features.advice.samples import Sample
+
+
+class Trial:
+    """A site's compiled rules, for anonymous requests at one point in time.
+
+    Raises:
+        ConfigError, OSError: A file that the rules refer to is gone.
+    """
+
+    def __init__(self, config: SiteConfig, policy: SharedCachePolicy, now_s: int) -> None:
+        self.config = config
+        self._now_s = now_s
+        self._rules = rules = SiteRules(config)
+        self.policy = replace(
+            policy, selecting_names=rules.selecting_names, handled_vary=rules.handled_vary
+        )
+
+    def with_recipe(self, recipe: str) -> Trial:
+        """Return a trial of the same site with a recipe, which the site must not have yet."""
+        written = list_non_default_settings(self.config)
+        config = expand_site(replace(self.config, recipe=recipe), written)
+        return Trial(config, self.policy, self._now_s)
+
+    def with_rules(self, added: SiteConfig) -> Trial:
+        """Return a trial of the same site with the keyed cookies and the TTL rules of `added`."""
+        key = replace(self.config.key, cookies=self.config.key.cookies + added.key.cookies)
+        config = replace(self.config, key=key, ttl=added.ttl + self.config.ttl)
+        return Trial(config, self.policy, self._now_s)
+
+    def bypasses(self, url: bytes) -> bool:
+        """Whether a rule keeps a request from the cache."""
+        decision = self._rules.table.evaluate(make_anonymous_request(url), ())
+        return decision.response is not None or decision.bypasses_cache
+
+    def would_cache(self, url: bytes, headers: Headers) -> bool:
+        """Whether a response with status 200 and these headers would be stored, and be fresh."""
+        if self.bypasses(url):
+            return False
+        info = make_anonymous_request(url)
+        decision = self._rules.table.evaluate(info, ())
+        request = CacheRequest(b"GET", info.key, Headers()).native
+        response = (200, headers, None, self._now_s, self._now_s)
+        path = info.target.partition(b"?")[0]
+        return bool(decision.call("would_cache", request, path, response, self.policy.native))
+
+
+def may_add_recipe(config: SiteConfig) -> bool:
+    """Whether a site gets a recipe offered. With `strip`, its TTL would share session pages."""
+    return not config.recipe and config.cache.set_cookie != "strip"
+
+
+def list_candidates(suggested: Iterable[str]) -> list[str]:
+    """Return the recipes to try in order: those of the applications, and then the general one."""
+    own = sorted(name for name in set(suggested) - {"", GENERAL_RECIPE} if RECIPES[name].purges)
+    return [*own, GENERAL_RECIPE]
 
 
 def try_recipes(site: Site, samples: Sequence[Sample], now_s: int) -> Sequence[Sample]:
@@ -27,48 +84,27 @@ def try_recipes(site: Site, samples: Sequence[Sample], now_s: int) -> Sequence[S
 
     The application's own recipe is preferred, unless it would cache none of the pages.
     """
-    config = site.rules.config
-    suggested = sorted({each.suggested_recipe for each in samples} - {""})
-    # With `strip`, a TTL would also share the pages that start a session.
-    if config.recipe or config.cache.set_cookie == "strip" or not suggested:
+    suggested = [each.suggested_recipe for each in samples]
+    if not may_add_recipe(site.rules.config) or not any(suggested):
         return samples
-    own = [name for name in suggested if name != GENERAL_RECIPE and RECIPES[name].purges]
-    for name in (*own, GENERAL_RECIPE):
+    tried = samples
+    for name in list_candidates(suggested):
         try:
-            trial = _Trial(site, name, now_s)
-        except (ConfigError, OSError):  # A file that the site's rules refer to is gone.
+            trial = Trial(site.rules.config, site.policy, now_s).with_recipe(name)
+        except (ConfigError, OSError):
+            return samples
+        tried = [_try_sample(trial, name, sample) for sample in samples]
+        if any(each.observation.recipe for each in tried if each.observation.kind == "pages"):
             break
-        tried = [trial.run(sample) for sample in samples]
-        if name == GENERAL_RECIPE or any(
-            each.observation.recipe for each in tried if each.observation.kind == "pages"
-        ):
-            return tried
-    return samples
+    return tried
 
 
-class _Trial:
-    """A site's rules together with those of a recipe."""
-
-    def __init__(self, site: Site, recipe: str, now_s: int) -> None:
-        config, self._recipe, self._now_s = site.rules.config, recipe, now_s
-        written = list_non_default_settings(config)
-        self._rules = rules = SiteRules(expand_site(replace(config, recipe=recipe), written))
-        self._policy = replace(
-            site.policy, selecting_names=rules.selecting_names, handled_vary=rules.handled_vary
-        )
-
-    def run(self, sample: Sample) -> Sample:
-        seen = sample.observation
-        if not sample.suggested_recipe:
-            return sample
-        host = self._rules.hosts[0].replace("*", "www")
-        info = make_anonymous_request(f"https://{host}{seen.path or seen.directory}".encode())
-        decision = self._rules.table.evaluate(info, ())
-        if decision.response is not None or decision.bypasses_cache:
-            return sample
-        request = CacheRequest(b"GET", info.key, Headers()).native
-        headers = Headers.from_bytes(sample.caching_headers)
-        response = (200, headers, None, self._now_s, self._now_s)
-        if not decision.call("would_cache", request, info.target, response, self._policy.native):
-            return sample
-        return sample._replace(observation=replace(seen, recipe=self._recipe))
+def _try_sample(trial: Trial, recipe: str, sample: Sample) -> Sample:
+    seen = sample.observation
+    if not sample.suggested_recipe:
+        return sample
+    host = trial.config.hosts[0].replace("*", "www")
+    url = f"https://{host}{seen.path or seen.directory}".encode()
+    if not trial.would_cache(url, Headers.from_bytes(sample.caching_headers)):
+        return sample
+    return sample._replace(observation=replace(seen, recipe=recipe))

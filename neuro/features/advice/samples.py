@@ -82,6 +82,12 @@ def classify_type(response: Headers) -> Kind:
     return "assets" if call_caching_rule("is_static_type", media_type) else ""
 
 
+def is_private(response: Headers) -> bool:
+    """Whether the origin forbids sharing a response."""
+    directives = response_directives(response)
+    return b"private" in directives or b"no-store" in directives
+
+
 def decode_sample(
     event: RequestEvent, payload: bytes, site: SiteConfig, excluded_urls: tuple[str, ...]
 ) -> Sample:
@@ -181,8 +187,7 @@ def _classify_request(request: Headers) -> Kind:
 def _find_cause(
     reason: str, lines: bytes, response: Headers, *, has_cookies: bool
 ) -> tuple[Cause, tuple[str, ...]]:
-    directives = response_directives(response)
-    if b"private" in directives or b"no-store" in directives:
+    if is_private(response):
         return "private", ()
     cause = _CAUSES.get(reason, "other")
     if b"set-cookie" in response:

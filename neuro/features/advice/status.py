@@ -1,21 +1,23 @@
-"""Schemas for the caching advice."""
+"""Schemas for the caching advice and the site test."""
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from typing_extensions import TypedDict
 
 from neuro.telemetry.schemas.request_history import HistoryGap
 
-AdviceRule = Literal["remove_cookies", "public_paths", "recipe"]
+AdviceRule = Literal["remove_cookies", "public_paths", "recipe", "key_cookies", "override_ttl"]
 
 
 class AdviceFix(TypedDict):
     """A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table."""
 
     rule: Annotated[AdviceRule, "The setting to add"]
-    values: Annotated[list[str], "Cookie names, path patterns or one recipe"]
+    values: Annotated[
+        list[str], "Cookie names, path patterns, `Cache-Control` values or one recipe"
+    ]
     lines: Annotated[list[str], "The rule as TOML"]
 
 
@@ -44,3 +46,36 @@ class AdviceList(TypedDict):
     gaps: Annotated[
         list[HistoryGap], "Members whose samples are missing, which withholds all rules"
     ]
+
+
+class SiteTestPage(TypedDict):
+    """An HTML page that two anonymous visitors have requested."""
+
+    path: str
+    is_cached: Annotated[bool, "Whether the site's rules and `recipe` would cache it"]
+
+
+class SiteTestFinding(TypedDict):
+    """Why some of the tested pages will not be cached, or should not be."""
+
+    cause: Annotated[
+        str,
+        "`private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. "
+        "`personal`, `changing` and `no-sitemap` concern pages that would be cached",
+    ]
+    text: str
+    paths: list[str]
+    action: Annotated[str, "What to do and its risk, or why the pages cannot be shared"]
+    fix: Annotated[AdviceFix | None, "The offered rule, if any"]
+    settings: Annotated[dict[str, Any], "That rule as keys for the table of a new site"]
+
+
+class SiteTest(TypedDict):
+    """The result of testing a site against its origin."""
+
+    error: Annotated[str, "Why no page could be tested; otherwise empty"]
+    is_unreachable: Annotated[bool, "Whether the origin gave no response for the front page"]
+    recipe: Annotated[str, "The site's own recipe, or else the recommended one; may be empty"]
+    summary: Annotated[str, "How many of the pages will be cached; empty after an error"]
+    pages: list[SiteTestPage]
+    findings: list[SiteTestFinding]

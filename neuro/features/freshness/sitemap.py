@@ -27,16 +27,7 @@ from neuro.edge.parsing.sitemap_listing import (
     Url,
     split_url,
 )
-from neuro.features.freshness.listed_pages import (
-    KEY_BYTES_MAX,
-    URLS_MAX,
-    EntryChanges,
-    ListedPages,
-    PageDecoder,
-    adopt_base,
-)
-from neuro.features.freshness.pages import UNSTABLE_CHANGES
-from neuro.features.freshness.sitemap_files import (
+from neuro.edge.sitemap_files import (
     Content,
     Download,
     FileLoader,
@@ -46,6 +37,15 @@ from neuro.features.freshness.sitemap_files import (
     describe_problem,
     format_url,
 )
+from neuro.features.freshness.listed_pages import (
+    KEY_BYTES_MAX,
+    URLS_MAX,
+    EntryChanges,
+    ListedPages,
+    PageDecoder,
+    adopt_base,
+)
+from neuro.features.freshness.pages import UNSTABLE_CHANGES
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -4,8 +4,7 @@ Every node validates a new revision, one canary node runs it, and then all nodes
 is aborted.
 
 1. A revision comes from the admin API (`routes` and `revision_admin_commands`), or from a node's
-   own file (`file_importer`). `site_form_routes` and `site_edit_warnings` support the dashboard's
-   site forms.
+   own file (`file_importer`). `site_edit_warnings` supports the dashboard's site forms.
 2. `revision_store` replicates it, with the state of the pure `state_machine`.
 3. `reconciler` drives each node through `node_interfaces`. `dry_run` and
    `origin_connectivity_check` validate the revision.

@@ -39,7 +39,7 @@ class RolloutFeature(Feature):
     The active revision is applied on entry, provided that the cluster responds in time.
     """
 
-    routes = ("neuro.features.rollout.routes", "neuro.features.rollout.site_form_routes")
+    routes = ("neuro.features.rollout.routes",)
     schema_fields = {"Status": RolloutFields}
 
     def __init__(

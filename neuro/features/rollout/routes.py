@@ -15,7 +15,9 @@ from fastapi import Query, Request
 from pydantic import Field, field_validator
 
 from neuro.config import LoadedConfig, site_edits
+from neuro.config.sites.json_schema import describe_table
 from neuro.config.sites.recipes import RECIPES
+from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import DEFAULT_TITLE
 from neuro.edge.api.routing import (
     NUMBER_MAX,
@@ -38,6 +40,7 @@ from neuro.features.rollout.status import (
     Recipes,
     Revisions,
     RevisionText,
+    SiteSchema,
     SiteTable,
 )
 
@@ -191,6 +194,19 @@ async def list_recipes() -> Json[Recipes]:
         for name, recipe in RECIPES.items()
     ]
     return Json({"recipes": rows})
+
+
+@router.route("GET", "/api/v1/config/schema", Access.READ)
+async def get_site_schema(services: Services) -> Json[SiteSchema]:
+    """Get the JSON Schema of a site, and the directories that it may serve."""
+    config = services.reloader.loaded.config
+    return Json(
+        {
+            "site": describe_table(SiteConfig),
+            "directories": [*map(str, config.node.directories)],
+            "has_prediction": config.prediction.enabled,
+        }
+    )
 
 
 @router.route("GET", "/api/v1/config/site", Access.OPERATE, errors=_NOT_FOUND)

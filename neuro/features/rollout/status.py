@@ -106,24 +106,6 @@ class SiteSchema(TypedDict):
     has_prediction: Annotated[bool, "The value of `prediction.enabled`"]
 
 
-class OriginTestResponse(TypedDict):
-    """An origin's response to `GET /`. A header that it lacks is an empty string."""
-
-    status: int
-    first_byte_s: float
-    cache_control: str
-    location: str
-    sets_cookie: bool
-    recipe: Annotated[str, "The recipe that suits the response, or empty"]
-
-
-class OriginTest(TypedDict):
-    """The result of testing an origin."""
-
-    error: Annotated[str, "Why there is no response; otherwise empty"]
-    response: OriginTestResponse | None
-
-
 class RevisionStatus(TypedDict):
     """The revision of the cluster configuration that this node runs."""
 

@@ -66,17 +66,17 @@ def test_socket_on_the_command_line_permits_only_itself(tmp_path: Path) -> None:
 def test_revision_uses_a_socket_only_while_the_node_permits_it(tmp_path: Path, url: str) -> None:
     def post(path: str, **body: object) -> str:
         data, headers = json.dumps(body).encode(), node.read_operator_headers()
-        return request(node.admin, "POST", f"/api/v1/config/{path}", data, headers)[2].decode()
+        return request(node.admin, "POST", f"/api/v1/{path}", data, headers)[2].decode()
 
     (file := tmp_path / "node.toml").touch()
     with served(tmp_path, "--config", str(file)) as node:
-        assert "is not permitted" in post("origin-test", origin=url)
-        assert "is not permitted" in post("push", text=SITE % url, canary_s=0)
+        assert "is not permitted" in post("advice/site-test", origin=url)
+        assert "is not permitted" in post("config/push", text=SITE % url, canary_s=0)
         file.write_text(f'node.directories = ["{url.removeprefix("unix:")}"]')
-        post("reload")
-        assert '"status":204' in post("origin-test", origin=url)
-        pushed = post("push", text=SITE % url, canary_s=0)
+        post("config/reload")
+        assert "with status 204" in post("advice/site-test", origin=url)
+        pushed = post("config/push", text=SITE % url, canary_s=0)
         wait_until(lambda: node.get("/")[0] == 204, pushed)
         file.write_text("")
-        post("reload")
+        post("config/reload")
         assert node.get("/")[0] == 503

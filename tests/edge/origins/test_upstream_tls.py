@@ -21,8 +21,8 @@ import requests
 from cryptography.hazmat.primitives.asymmetric import rsa
 from OpenSSL import SSL
 
-from neuro.cli.local.doctor_bucket import send_request
 from neuro.cli.main import main
+from neuro.edge.origins.direct_request import send_directly
 from neuro.edge.origins.pool import OriginPool
 from neuro.edge.peers.connections import PeerCertificates, PeerPool
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
@@ -91,9 +91,9 @@ async def run_origin(context: ssl.SSLContext) -> AsyncIterator[str]:
 
 async def check_clients(settings: OriginSettings, error: str | None) -> None:
     """Assert that the engine and `doctor` both get the response, or both fail with `error`."""
-    doctor = partial(asyncio.to_thread, send_request, settings, b"GET / HTTP/1.0\r\n\r\n")
+    doctor = partial(send_directly, settings, b"GET / HTTP/1.0\r\n\r\n", 1_024)
     if error is None:
-        assert await fetch(open_pool(settings)) == (await doctor())[2] == b"secret"
+        assert await fetch(open_pool(settings)) == (await doctor()).body == b"secret"
         return
     with pytest.raises(UpstreamConnectError, match=error):
         await fetch(open_pool(settings))

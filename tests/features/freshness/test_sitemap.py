@@ -18,12 +18,12 @@ from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.parsing import worker
 from neuro.edge.parsing.robots import Robots
 from neuro.edge.parsing.sitemap_listing import Url, list_feed, list_robots, list_sitemap
+from neuro.edge.sitemap_files import decode_listing
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.headers import Headers
 from neuro.features.freshness import listed_pages, sitemap
 from neuro.features.freshness.listed_pages import ListedPages, PageDecoder
 from neuro.features.freshness.sitemap import Sitemap, SitemapReader
-from neuro.features.freshness.sitemap_files import decode_listing
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ CHECKS: Final = [
 ]
 EXAMPLES: Final = 5
 """Number of valid requests per operation. As many invalid requests are sent too."""
-EXCLUDED: Final = ("/api/v1/restart", "/api/v1/config/origin-test")
+EXCLUDED: Final = ("/api/v1/restart", "/api/v1/advice/site-test")
 """These would start a process that outlives the test, and connect to random hosts."""
 MODES: Final = (schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE)
 

@@ -1,9 +1,15 @@
 // The progress of a configuration rollout.
 
 import type { Revisions } from "../logic/api_types.ts";
+import { useLive } from "../logic/node_state_stream.ts";
 import { Command } from "./cli_command.tsx";
 import { Prose } from "./prose.tsx";
 import { State } from "./tiles.tsx";
+
+/** Whether this node has no other members, so that a rollout has no canary phase. */
+export function useIsSingleNode(): boolean {
+  return (useLive().event?.status.members.length ?? 0) <= 1;
+}
 
 export function RolloutStatus({ revisions }: { revisions: Revisions }) {
   const { stable, next, canary_node, canary_elapsed_s, nodes, unmanaged_nodes, down_nodes, replay } = revisions;
@@ -34,7 +40,7 @@ export function NoRevisions() {
     <p className="notice">
       This node has no revisions. To change it, edit the file and run <Command text="neurocache ctl config reload" />
       <span className="muted block">
-        The editor, canary rollouts and rollback are not available with <code>--no-cluster</code> or on a read-only disk.
+        The editor and rollback are not available with <code>--no-cluster</code> or on a read-only disk.
       </span>
     </p>
   );

@@ -49,8 +49,8 @@ export interface Advice {
 /** A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table. */
 export interface AdviceFix {
   /** The setting to add */
-  rule: "remove_cookies" | "public_paths" | "recipe";
-  /** Cookie names, path patterns or one recipe */
+  rule: "remove_cookies" | "public_paths" | "recipe" | "key_cookies" | "override_ttl";
+  /** Cookie names, path patterns, `Cache-Control` values or one recipe */
   values: string[];
   /** The rule as TOML */
   lines: string[];
@@ -71,8 +71,8 @@ export interface AdviceRequest {
   /** Name of the site */
   site: string;
   /** The setting to add */
-  rule: "remove_cookies" | "public_paths" | "recipe";
-  /** Cookie names, path patterns or one recipe */
+  rule: "remove_cookies" | "public_paths" | "recipe" | "key_cookies" | "override_ttl";
+  /** The `values` of the offered rule */
   values: string[];
 }
 
@@ -1015,31 +1015,6 @@ export interface Origin {
   queued_requests: number;
 }
 
-/** The result of testing an origin. */
-export interface OriginTest {
-  /** Why there is no response; otherwise empty */
-  error: string;
-  response: OriginTestResponse | null;
-}
-
-/** The origin and the host name of a site that is about to be added. */
-export interface OriginTestRequest {
-  origin: string;
-  /** Sent as `Host` if the site would forward it */
-  host?: string;
-}
-
-/** An origin's response to `GET /`. A header that it lacks is an empty string. */
-export interface OriginTestResponse {
-  status: number;
-  first_byte_s: number;
-  cache_control: string;
-  location: string;
-  sets_cookie: boolean;
-  /** The recipe that suits the response, or empty */
-  recipe: string;
-}
-
 /** Results of one kind of prefetch since the node started. */
 export interface Outcomes {
   fetched: number;
@@ -1067,7 +1042,7 @@ export interface PageClass {
 
 /** The page views of the members that respond. */
 export interface PageViewReport {
-  /** Up to 200 sites, those with the most views first */
+  /** Up to 100 sites, those with the most views first */
   sites: SitePageViews[];
   gaps: HistoryGap[];
 }
@@ -1745,9 +1720,53 @@ export interface SiteTable {
   site: Record<string, unknown>;
 }
 
+/** The result of testing a site against its origin. */
+export interface SiteTest {
+  /** Why no page could be tested; otherwise empty */
+  error: string;
+  /** Whether the origin gave no response for the front page */
+  is_unreachable: boolean;
+  /** The site's own recipe, or else the recommended one; may be empty */
+  recipe: string;
+  /** How many of the pages will be cached; empty after an error */
+  summary: string;
+  pages: SiteTestPage[];
+  findings: SiteTestFinding[];
+}
+
+/** Why some of the tested pages will not be cached, or should not be. */
+export interface SiteTestFinding {
+  /** `private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. `personal` and `changing` warn about pages that would be cached */
+  cause: string;
+  text: string;
+  paths: string[];
+  /** What to do and its risk, or why the pages cannot be shared */
+  action: string;
+  /** The offered rule, if any */
+  fix: AdviceFix | null;
+  /** That rule as keys for the table of a new site */
+  settings: Record<string, unknown>;
+}
+
+/** An HTML page that two anonymous visitors have requested. */
+export interface SiteTestPage {
+  path: string;
+  /** Whether the site's rules and `recipe` would cache it */
+  is_cached: boolean;
+}
+
+/** A site that is about to be added. */
+export interface SiteTestRequest {
+  /** Pages are requested for the first one */
+  hosts?: string[];
+  origin: string;
+  /** If empty, the test recommends one */
+  recipe?: string;
+}
+
 /** The pages to fetch for warming a whole site. */
 export interface SitemapPages {
-  /** The front page, and up to 5,000 pages of the sitemap */
+  /** The front page, and up to 20,000 pages of the sitemap */
   urls: string[];
   /** The result of reading the sitemap */
   detail: string;

@@ -83,7 +83,7 @@ function ClusterConfiguration({ now }: { now: number }) {
 function makeRollback(stable: number, number: number): Action {
   return {
     title: `Roll back to revision ${number}`,
-    text: "All nodes validate the revision and apply it without a canary phase. Sites whose caching rules change are purged.",
+    text: "The revision is validated and applied at once. Sites whose caching rules change are purged.",
     details: <RevisionDiff from={stable} to={number} />,
     command: `neurocache ctl config rollback ${number}`,
     button: "Roll back now", path: "config/rollback", body: { to: number },

@@ -7,6 +7,7 @@ import type { Pushed, Revisions, RevisionText } from "../../logic/api_types.ts";
 import { type ConfigError, parseErrors } from "../../logic/config_errors.ts";
 import { Diff } from "../config_diff.tsx";
 import { ErrorNotice, Prose } from "../prose.tsx";
+import { useIsSingleNode } from "../rollout_status.tsx";
 
 const TomlEditor = lazy(() => import("./toml_editor.tsx"));
 const FILE_NAME = "editor";
@@ -62,7 +63,7 @@ export function ConfigEditor({ revisions: { stable, next } }: { revisions: Revis
   if (draft === null) return <ErrorNotice text={errorText} />;
   const current = isEdited && next === 0 && check?.text === text ? check : null;
   const setText = (changed: string) => setDraft((old) => old && { ...old, text: changed });
-  const submit = (form: FormData) => push({ note: form.get("note"), canary_s: Number(form.get("canary")) }).then(
+  const submit = (form: FormData) => push({ note: form.get("note"), canary_s: form.has("canary") ? Number(form.get("canary")) : undefined }).then(
     (found) => setCheck(found.preview ? null : { ...found, preview: current?.preview ?? null }),
   );
   return (
@@ -92,17 +93,20 @@ export function ConfigEditor({ revisions: { stable, next } }: { revisions: Revis
 }
 
 function PushForm({ preview, onSubmit }: { preview: Pushed; onSubmit: (form: FormData) => Promise<void> }) {
+  const isSingle = useIsSingleNode();
   return (
     <>
       <Diff lines={preview.lines} />
       {preview.replay.map((line) => <p key={line}>On this node, {line}</p>)}
       <form className="filters" onSubmit={(event) => { event.preventDefault(); void onSubmit(new FormData(event.currentTarget)); }}>
         <label className="long">Note for the history<input name="note" maxLength={200} /></label>
-        <label>
-          Canary phase
-          <select name="canary">{CANARY_CHOICES.map(([seconds, label]) => <option key={seconds} value={seconds}>{label}</option>)}</select>
-        </label>
-        <button type="submit" className="main">Push to all nodes</button>
+        {isSingle ? <label className="check"><input type="checkbox" name="canary" value={0} />Skip the origin check</label> : (
+          <label>
+            Canary phase
+            <select name="canary">{CANARY_CHOICES.map(([seconds, label]) => <option key={seconds} value={seconds}>{label}</option>)}</select>
+          </label>
+        )}
+        <button type="submit" className="main">{isSingle ? "Push" : "Push to all nodes"}</button>
       </form>
     </>
   );

@@ -1,21 +1,33 @@
 // The form for a new site: its hosts, its origin with a test, and a recipe.
 
-import { lazy, Suspense, useState } from "react";
+import { lazy, Suspense, useEffect, useState } from "react";
 import { callApi } from "../../logic/admin_api_client.ts";
-import type { OriginTest, OriginTestResponse, RecipeRow, Revisions } from "../../logic/api_types.ts";
+import type { RecipeRow, Revisions, SiteTest } from "../../logic/api_types.ts";
 import { parseFieldErrors } from "../../logic/config_errors.ts";
-import { latency } from "../../logic/format.ts";
 import { makeHref, setQuery } from "../../logic/hash_router.ts";
 import { fromForm, getSiteName, type Schema, type Table } from "../../logic/site_table.ts";
-import { ErrorNotice, Prose } from "../prose.tsx";
+import { ErrorNotice } from "../prose.tsx";
 import { Field, FormContext } from "./field.tsx";
 import { RecipeChoice, RecipeRules } from "./recipes.tsx";
+import { SiteTestResult, useSiteTests } from "./site_test.tsx";
 import { ErrorSummary, isConflict, useSubmission } from "./submission.tsx";
 import { useDraft } from "./use_draft.ts";
 
 const SchemaForm = lazy(() => import("./schema_form.tsx"));
-const EMPTY = { hosts: "", origin: "", recipe: "", hasFallback: false, starter: {} as Table, files: {} as Record<string, string> };
+const GENERAL_RECIPE = "website";
+const TYPING_PAUSE_MS = 800;
+/** An origin that is tested without leaving its field. A half-typed name could be a stranger's. */
+const COMPLETE_ORIGIN = /^https?:\/\/[^/]+:\d{4,5}\/?$/;
+/** `recipe` and `starter` are null until the operator changes them. */
+const EMPTY = { hosts: "", origin: "", recipe: null as string | null, hasFallback: false, starter: null as Table | null, files: {} as Record<string, string> };
+const NO_RECIPE_NOTE = "Without a recipe, only responses that the origin marks as cacheable are cached, and changes are not detected.";
 const CONFLICT = "Another revision was pushed first. Your input is kept: review the site again when that revision is active.";
+
+/** The causes whose rules the operator has accepted. They apply only to the test that offered them. */
+interface Accepted {
+  test: SiteTest | null | undefined;
+  causes: string[];
+}
 
 export function AddSite({ schema, recipes, directories }: { schema: Schema; recipes: RecipeRow[]; directories: string[] }) {
   const [draft, setDraft, forget] = useDraft("new", EMPTY, ({ hosts, origin }) => Boolean(hosts || origin));
@@ -25,15 +37,43 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
   const hosts = draft.hosts.split(/[\s,]+/).filter(Boolean);
   const url = draft.origin.trim().replace(/^\//, "file:///");
   const isDirectory = url.startsWith("file:");
-  const test = useOriginTest(url, hosts[0] ?? "*");
   const findRecipe = (name: string) => recipes.find((each) => each.name === name);
-  const chooseRecipe = (recipe: string) => change({ recipe, starter: findRecipe(recipe)?.starter ?? {} });
-  const starterKeys = Object.keys(findRecipe(draft.recipe)?.starter ?? {});
+
+  // The first test recommends a recipe. If the operator selects another one, a second test judges it.
+  const tests = useSiteTests();
+  const firstRequest = { hosts: hosts.length ? hosts : ["*"], origin: url };
+  const first = tests.find(firstRequest);
+  const recommended = first ? first.recipe : GENERAL_RECIPE;
+  const recipe = draft.recipe ?? recommended;
+  const makeRequest = (name: string, result: SiteTest) => (name && name !== result.recipe ? { ...firstRequest, recipe: name } : firstRequest);
+  const test = first && tests.find(makeRequest(recipe, first));
+  const runTests = async (selected = draft.recipe) => {
+    const result = await tests.run(firstRequest);
+    const name = selected ?? result.recipe;
+    return { name, result: await tests.run(makeRequest(name, result)) };
+  };
+  const startTests = () => void (url && hosts.length > 0 && runTests());
+  useEffect(() => {
+    const timer = setTimeout(() => COMPLETE_ORIGIN.test(url) && startTests(), TYPING_PAUSE_MS);
+    return () => clearTimeout(timer);
+  }, [draft.hosts, url]);
+  const chooseRecipe = (name: string) => {
+    change({ recipe: name, starter: null });
+    if (url) void runTests(name);
+  };
+  const [accepted, setAccepted] = useState<Accepted>({ test: null, causes: [] });
+  const listAccepted = (result: Accepted["test"]) => (accepted.test === result ? accepted.causes : []);
+
+  const getStarter = (name: string) => draft.starter ?? findRecipe(name)?.starter ?? {};
+  const starterKeys = Object.keys(findRecipe(recipe)?.starter ?? {});
   const origins = [isDirectory && draft.hasFallback ? { url, fallback: "/index.html" } : url];
-  const site = fromForm(schema, { hosts, origins, recipe: draft.recipe || undefined, ...draft.starter }, {});
-  const submit = () => review(`Add ${getSiteName(site)}`, async () => {
-    await test.run();
-    return { base: (await callApi<Revisions>("config/history")).stable, site, files: draft.files };
+  const submit = () => review(`Add ${getSiteName({ hosts })}`, async () => {
+    const { name, result } = await runTests();
+    const rules = name ? result.findings.filter(({ cause }) => listAccepted(result).includes(cause)) : [];
+    const site = Object.assign(fromForm(schema, { hosts, origins, recipe: name || undefined, ...getStarter(name) }, {}), ...rules.map(({ settings }) => settings));
+    const { stable } = await callApi<Revisions>("config/history");
+    const request = { base: stable, site, files: draft.files, ...(result.is_unreachable && { canary_s: 0 }) };
+    return { request, cacheNote: describeOutcome(result, name, rules.length) };
   });
   const permitted = directories.length ? `or a directory in \`${directories.join("`, `")}\`` : "or a directory once `node.directories` in the node's file permits it";
   return (
@@ -41,13 +81,13 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
       <form id="new-site" className="columns editing" onSubmit={(event) => { event.preventDefault(); void submit(); }}>
         <fieldset className="card form site-form" disabled={isBusy}>
           <Field path="hosts" label="Hosts" help="The names that visitors use, separated by commas. To try it on this computer, use `localhost`.">
-            {(attributes) => <input {...attributes} required placeholder="example.org, www.example.org" value={draft.hosts} onChange={(event) => change({ hosts: event.target.value })} />}
+            {(attributes) => <input {...attributes} required placeholder="example.org, www.example.org" value={draft.hosts} onBlur={startTests} onChange={(event) => change({ hosts: event.target.value })} />}
           </Field>
           <Field path="origins" label="Origin" help={`Your application's URL as the nodes reach it, ${permitted}.`}>
             {(attributes) => (
               <span className="buttons">
-                <input {...attributes} required placeholder="http://127.0.0.1:8000" value={draft.origin} onChange={(event) => change({ origin: event.target.value })} />
-                <button type="button" disabled={!url} onClick={test.run}>Test origin</button>
+                <input {...attributes} required placeholder="http://127.0.0.1:8000" value={draft.origin} onBlur={startTests} onChange={(event) => change({ origin: event.target.value })} />
+                <button type="button" disabled={!url} onClick={() => { if (test) tests.clear(); void runTests(); }}>Test origin</button>
               </span>
             )}
           </Field>
@@ -57,23 +97,18 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
               Single-page application: serve /index.html for missing pages
             </label>
           )}
-          {test.view}
+          <SiteTestResult test={test} accepted={listAccepted(test)} onAccept={recipe ? (causes) => setAccepted({ test, causes }) : undefined} />
           <h3>Recipe</h3>
-          {test.recipe && test.recipe !== draft.recipe && (
-            <p className="notice">
-              The origin's response suggests the recipe <b>{test.recipe}</b>.{" "}
-              <button type="button" onClick={() => chooseRecipe(test.recipe)}>Use this recipe</button>
-            </p>
-          )}
-          <RecipeChoice recipes={recipes} value={draft.recipe} onChange={chooseRecipe} />
+          {!recipe && <p className="notice warning">{NO_RECIPE_NOTE}</p>}
+          <RecipeChoice recipes={recipes} value={recipe} first={recommended} isRecommended={Boolean(first && !first.error)} onChange={chooseRecipe} />
           {starterKeys.length > 0 && (
             <Suspense>
               <p>This recipe needs the following settings. Replace the sample values with yours.</p>
-              <SchemaForm key={draft.recipe} schema={schema} keys={starterKeys} value={draft.starter} onChange={(starter) => change({ starter })} />
+              <SchemaForm key={recipe} schema={schema} keys={starterKeys} value={getStarter(recipe)} onChange={(starter) => change({ starter })} />
             </Suspense>
           )}
         </fieldset>
-        <RecipeRules recipe={findRecipe(draft.recipe)} />
+        <RecipeRules recipe={findRecipe(recipe)} />
       </form>
       <div className="action-bar pinned">
         <ErrorSummary errors={errors} />
@@ -88,33 +123,11 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
   );
 }
 
-/** A result is shown only while the inputs are those that were tested. */
-function useOriginTest(origin: string, host: string) {
-  const [last, setLast] = useState<{ origin: string; host: string; result?: OriginTest } | null>(null);
-  const run = async () => {
-    const request = { origin, host };
-    setLast(request);
-    const result = await callApi<OriginTest>("config/origin-test", request).catch((error: Error) => ({ error: error.message, response: null }));
-    setLast((old) => (old === request ? { ...request, result } : old));
-  };
-  const current = last?.origin === origin && last.host === host ? last : null;
-  return { run, recipe: current?.result?.response?.recipe ?? "", view: current && <TestResult result={current.result} /> };
-}
-
-function TestResult({ result }: { result: OriginTest | undefined }) {
-  if (!result) return <p className="notice" role="status">Testing the origin…</p>;
-  if (!result.response) return <p className="notice error" role="status"><b>The test failed:</b> <Prose text={result.error} /></p>;
-  const { status, first_byte_s } = result.response;
-  return (
-    <p className={`notice ${status < 400 ? "good" : "warning"}`} role="status">
-      <b>The origin responded with {status}</b> to <code>GET /</code> in {latency(first_byte_s)}. <Prose text={describeResponse(result.response)} />
-    </p>
-  );
-}
-
-function describeResponse({ status, location, cache_control, sets_cookie }: OriginTestResponse): string {
-  if (status >= 400) return "If that is unexpected, check that it accepts this host name and has a front page.";
-  if (location) return `It redirects to \`${location}\`.`;
-  const caching = cache_control ? `It sends \`Cache-Control: ${cache_control}\`.` : "It does not send `Cache-Control`, so caching may need a recipe or a TTL rule.";
-  return sets_cookie ? `${caching} It also sets a cookie, which prevents caching of this page by default.` : caching;
+/** Repeat the test's result for the review, whose dialog covers the form. */
+function describeOutcome({ error, summary, findings }: SiteTest, recipe: string, acceptedCount: number): string {
+  if (error) return `No page could be tested: ${error}.`;
+  if (!recipe) return NO_RECIPE_NOTE;
+  if (acceptedCount > 0) return `${summary} The added rule caches more of them.`;
+  if (findings.some(({ fix }) => fix)) return `${summary} The form offers a rule that caches more of them.`;
+  return [summary, ...findings.map(({ paths, text }) => (paths.length ? `\`${paths[0]}\`: ${text}` : text))].join(" ");
 }

@@ -4,13 +4,25 @@ import type { RecipeRow } from "../../logic/api_types.ts";
 
 const NO_RECIPE = { name: "", description: "Follow the origin's caching headers" };
 
-export function RecipeChoice({ recipes, value, onChange }: { recipes: RecipeRow[]; value: string; onChange: (name: string) => void }) {
+interface ChoiceProps {
+  recipes: RecipeRow[];
+  value: string;
+  /** The recipe that is listed first. */
+  first: string;
+  /** Whether a test has recommended `first`. */
+  isRecommended: boolean;
+  onChange: (name: string) => void;
+}
+
+export function RecipeChoice({ recipes, value, first, isRecommended, onChange }: ChoiceProps) {
+  const all = [...recipes, NO_RECIPE];
+  const ordered = [...all.filter(({ name }) => name === first), ...all.filter(({ name }) => name !== first)];
   return (
     <div className="recipes" role="radiogroup" aria-label="Recipe">
-      {[NO_RECIPE, ...recipes].map(({ name, description }) => (
+      {ordered.map(({ name, description }) => (
         <label key={name}>
           <input type="radio" name="recipe" checked={name === value} onChange={() => onChange(name)} />
-          <span><b>{name || "No recipe"}</b> <span className="muted block">{description}</span></span>
+          <span><b>{name || "No recipe"}</b>{isRecommended && name === first && " (recommended)"} <span className="muted block">{description}</span></span>
         </label>
       ))}
     </div>

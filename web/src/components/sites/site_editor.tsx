@@ -91,7 +91,7 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
     const isMoved = !isEqual(listOrigins(site), listOrigins(draft.base.site));
     setApplied(0);
     setChangesOrigin(isMoved);
-    void review(`Change ${name}`, async () => ({ ...target, site, files: draft.files }), isMoved ? `${ORIGIN_NOTE} afterward.` : TTL_NOTE);
+    void review(`Change ${name}`, async () => ({ request: { ...target, site, files: draft.files }, cacheNote: isMoved ? `${ORIGIN_NOTE} afterward.` : TTL_NOTE }));
   };
   const discard = () => { setDraft(start(active.revision > draft.base.revision ? active : draft.base)); setError(null); };
   return (
@@ -122,7 +122,7 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
           <span role="status" className="muted">{hasChanges ? "Unsaved changes" : applied > 0 && applied === target.base && <b className="good">Revision {applied} is active.</b>}</span>
           <a className="end" href={makeHref("configuration")}>TOML and rollback</a>
           {Boolean(draft.base.site.hosts) && (
-            <button type="button" className="danger" onClick={() => review(`Remove ${name}`, async () => ({ ...target, remove: true, canary_s: 0 }))}>Remove site</button>
+            <button type="button" className="danger" onClick={() => review(`Remove ${name}`, async () => ({ request: { ...target, remove: true, canary_s: 0 } }))}>Remove site</button>
           )}
         </fieldset>
       </div>

@@ -10,11 +10,10 @@ import { useLive } from "../../logic/node_state_stream.ts";
 import { Diff } from "../config_diff.tsx";
 import { Dialog } from "../confirm_action.tsx";
 import { ErrorNotice, Prose } from "../prose.tsx";
-import { RolloutStatus } from "../rollout_status.tsx";
+import { RolloutStatus, useIsSingleNode } from "../rollout_status.tsx";
 import { usePoll } from "../use_poll.ts";
 
 const NOTE_LENGTH_MAX = 200;
-const SKIP_LABEL = "Skip the origin check and the canary phase";
 
 interface Plan {
   title: string;
@@ -34,11 +33,11 @@ export function useSubmission(onActive: (request: SiteEditRequest, number: numbe
   const [error, setError] = useState<Error | null>(null);
   const end = (failure: Error | null) => { setPlan(null); setNumber(0); setError(failure); };
   const succeed = (active: number) => { end(null); onActive(plan!.request, active); };
-  const review = async (title: string, makeRequest: () => Promise<SiteEditRequest>, cacheNote = "") => {
+  const review = async (title: string, prepare: () => Promise<{ request: SiteEditRequest; cacheNote?: string }>) => {
     setChecking(true);
     setError(null);
     try {
-      const request = await makeRequest();
+      const { request, cacheNote = "" } = await prepare();
       setPlan({ title, request, cacheNote, preview: await callApi<Pushed>("config/site", { ...request, dry_run: true, canary_s: 0 }) });
     } catch (failure) {
       setError(failure as Error);
@@ -54,25 +53,27 @@ export function useSubmission(onActive: (request: SiteEditRequest, number: numbe
 function Review({ plan: { title, request, preview, cacheNote }, onPushed, onEnd }: { plan: Plan; onPushed: (number: number) => void; onEnd: (error: Error | null) => void }) {
   const [errorText, setErrorText] = useState("");
   const [isRunning, setRunning] = useState(false);
+  const isSingle = useIsSingleNode();
+  const skipLabel = isSingle ? "Skip the origin check" : "Skip the origin check and the canary phase";
   const apply = (form: FormData) => {
     setRunning(true);
     const options = { note: form.get("note"), canary_s: form.has("skip") ? 0 : undefined };
     callApi<Pushed>("config/site", { ...request, ...options }).then(({ number }) => onPushed(number), (error: Error) => {
       setRunning(false);
       if (isConflict(error)) onEnd(error);
-      else setErrorText(error.message.replace("add `--canary 0s`", `select “${SKIP_LABEL}”`));
+      else setErrorText(error.message.replace("add `--canary 0s`", `select “${skipLabel}”`));
     });
   };
   return (
     <Dialog title={title} onClose={() => isRunning || onEnd(null)}>
       <form className="fields" onSubmit={(event) => { event.preventDefault(); apply(new FormData(event.currentTarget)); }}>
-        <p>This creates a revision for all nodes. You can roll it back on the Configuration page.</p>
+        <p>This creates a revision{!isSingle && " for all nodes"}. You can roll it back on the Configuration page.</p>
         {preview.warnings?.map((text) => <p key={text} className="notice warning"><Prose text={`${capitalize(text)}.`} /></p>)}
         <Diff lines={preview.lines} />
         {preview.replay.map((line) => <p key={line}>On this node, <Prose text={line} /></p>)}
-        {cacheNote && <p className="notice">{cacheNote}</p>}
+        {cacheNote && <p className="notice"><Prose text={cacheNote} /></p>}
         <label className="block">Note for the history<input name="note" maxLength={NOTE_LENGTH_MAX} defaultValue={title.slice(0, NOTE_LENGTH_MAX)} /></label>
-        <label className="check"><input type="checkbox" name="skip" defaultChecked={request.canary_s === 0} />{SKIP_LABEL}</label>
+        <label className="check"><input type="checkbox" name="skip" defaultChecked={request.canary_s === 0} />{skipLabel}</label>
         <ErrorNotice text={errorText} />
         <button type="submit" className={request.remove ? "danger" : "main"} disabled={isRunning}>{isRunning ? "Applying…" : request.remove ? "Remove now" : "Apply"}</button>
       </form>

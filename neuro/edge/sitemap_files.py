@@ -30,7 +30,7 @@ _US_PER_S: Final = 1_000_000
 _HEADERS: Final = Headers(
     ((b"User-Agent", OWN_AGENT), (b"Accept", b"*/*"), (b"Accept-Encoding", b"gzip"))
 )
-_REDIRECTS: Final = (301, 302, 303, 307, 308)
+REDIRECTS: Final = (301, 302, 303, 307, 308)
 _OVERLOADS: Final = (0, 408, 429, 502, 503, 504)
 
 State = Literal["found", "missing", "truncated", "invalid", "foreign", "unavailable"]
@@ -89,7 +89,7 @@ class FileLoader:
             if result.status == HTTPStatus.NOT_MODIFIED and headers is not _HEADERS:
                 return None
             response = Headers.from_bytes(result.header_lines)
-            if result.status not in _REDIRECTS:
+            if result.status not in REDIRECTS:
                 _require_body(url, result)
                 coding = response.get(b"content-encoding")
                 return Content(url, result.body, coding, response.get(b"etag"))

@@ -1,0 +1,326 @@
+"""The site test: which recipe suits a site, which of its pages will be cached, and why not others.
+
+It needs no node. The dashboard, `ctl site add`, `config init`, `serve --origin` and `doctor` all
+call `run_site_test`.
+
+The test sees only a few pages, so an offer must also be safe for all others. A token of a session
+comes with a session cookie, and no offer lets a response with such a cookie be stored. A token
+without a cookie shows only in the content. If a tested page has one, no offer may cache that page.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from http import HTTPStatus
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.config.sites.recipe_detection import GENERAL_RECIPE
+from neuro.config.sites.recipe_merge import PLACEHOLDER_KEYS
+from neuro.config.sites.recipes import RECIPES
+from neuro.config.sites.site_loader import read_sites
+from neuro.edge.parsing.sitemap_listing import SHOWN_LENGTH_MAX
+from neuro.edge.sites.site_policy_builder import make_policy, make_rules
+from neuro.engine.http.headers import Headers
+from neuro.errors import ConfigError
+from neuro.features.advice import fixes, wording
+from neuro.features.advice.page_fetcher import (
+    ComparedPage,
+    Difference,
+    FetchFailed,
+    Listing,
+    NoResponse,
+    PageFetcher,
+)
+from neuro.features.advice.recipe_trial import Trial, list_candidates, may_add_recipe
+from neuro.features.advice.samples import is_private
+from neuro.telemetry.miss_causes import list_causes
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from neuro.edge.parsing.parser import Parser
+    from neuro.edge.sites.site_rules import SiteRules
+    from neuro.engine.settings import SiteSettings
+    from neuro.features.advice.status import AdviceRule, SiteTest, SiteTestFinding
+
+_CACHEABLE: Final = Headers([(b"Content-Type", b"text/html"), (b"Cache-Control", b"max-age=60")])
+_KEY_COOKIES: Final = (
+    "Add {names} to the cache key: both visitors got the same value. Cached pages then no longer "
+    "set it, so a script or a form that needs it may fail. Confirm only if it holds a preference, "
+    "such as a language, and never a login."
+)
+_OVERRIDE_TTL: Final = (
+    "Cache pages with `Cache-Control: {value}` for 5 minutes, although the origin asks for "
+    f"revalidation. A change can take that long to appear. {wording.TTL_RISK}"
+)
+_NO_SITEMAP: Final = (
+    "No sitemap lists pages of this host, so most are cached only at their first view."
+)
+_ADD_SITEMAP: Final = (
+    "To cache them earlier, enable the application's sitemap, or name it with `checks.sitemap`."
+)
+_PERSONAL: Final = "have a CSRF token or depend on the visitor's address"
+
+
+class _Obstacle(NamedTuple):
+    """Why a page is not cached, with the header lines that are the cause."""
+
+    cause: str
+    lines: Headers = Headers()
+
+
+async def run_site_test(settings: SiteSettings, parser: Parser) -> SiteTest:
+    """Test a site against its origin. A site without a recipe is judged with the recommended one.
+
+    This ends within the timeouts of `page_fetcher`, and reports a failure in its result.
+    """
+    try:
+        rules = await asyncio.to_thread(make_rules, settings)
+    except (ConfigError, OSError) as error:
+        return _report_untested(error=f"the site's rules cannot be used: {error}")
+    origins = settings.list_origins()
+    if not origins or origins[0].bucket.is_enabled:
+        return _report_untested(summary="The site has no application to test.")
+    if (directory := origins[0].directory) is not None:
+        reason = await asyncio.to_thread(directory.find_error)
+        summary = "All visitors get the same files from a directory, so its pages will be cached."
+        return _report_untested(GENERAL_RECIPE, "" if reason else summary, error=reason or "")
+    report = await _test_application(settings, rules, parser)
+    report["recipe"] = rules.config.recipe or report["recipe"]
+    return report
+
+
+async def _test_application(settings: SiteSettings, rules: SiteRules, parser: Parser) -> SiteTest:
+    fetcher = PageFetcher(settings, rules, parser)
+    try:
+        front_page = await fetcher.fetch_front_page()
+    except FetchFailed as error:
+        report = _report_untested(GENERAL_RECIPE, error=str(error))
+        report["is_unreachable"] = isinstance(error, NoResponse)
+        return report
+    suggested = front_page.suggest_recipe()
+    if (status := front_page.response.status) != HTTPStatus.OK:
+        reason = f"the origin responded to the front page with status {status}"
+        return _report_untested(suggested or GENERAL_RECIPE, error=reason)
+    if not front_page.is_html:
+        return _report_untested(suggested, "The front page is not HTML, so no page was tested.")
+    listing = await fetcher.list_pages(front_page)
+    try:
+        pages = await fetcher.compare_pages(front_page, listing.urls)
+    except FetchFailed as error:
+        return _report_untested(suggested, error=str(error))
+    own = await asyncio.to_thread(
+        Trial, rules.config, make_policy(settings, rules), int(time.time())
+    )
+    return await asyncio.to_thread(_judge, own, suggested, pages, listing)
+
+
+def _report_untested(recipe: str = "", summary: str = "", *, error: str = "") -> SiteTest:
+    return {
+        "error": error,
+        "is_unreachable": False,
+        "recipe": recipe,
+        "summary": summary,
+        "pages": [],
+        "findings": [],
+    }
+
+
+def _judge(own: Trial, suggested: str, pages: Sequence[ComparedPage], listing: Listing) -> SiteTest:
+    trial = _choose_recipe(own, suggested, pages) if may_add_recipe(own.config) else own
+    personal = [page for page in _list_gained(own, trial, pages) if page.is_personal]
+    findings = list(_explain_uncached(trial, pages, offers_rules=not personal))
+    if personal:
+        findings.insert(0, _withhold_recipe(trial, personal))
+        trial = own
+    cached = [page for page in pages if _is_cached(trial, page)]
+    findings += _warn_about_cached(cached)
+    if cached and listing.lacks_sitemap and trial.config.has_checks:
+        findings.append(_make_finding("no-sitemap", [], _NO_SITEMAP, _ADD_SITEMAP))
+    return {
+        "error": "",
+        "is_unreachable": False,
+        "recipe": trial.config.recipe or "",
+        "summary": _summarize(own, trial, pages),
+        "pages": [{"path": _show(page), "is_cached": _is_cached(trial, page)} for page in pages],
+        "findings": findings,
+    }
+
+
+def _choose_recipe(own: Trial, suggested: str, pages: Sequence[ComparedPage]) -> Trial:
+    """Prefer the application's recipe, unless only the general one would cache a page."""
+    names = list_candidates([suggested]) if RECIPES[suggested].purges else [suggested]
+    trials = [own.with_recipe(name) for name in names]
+    return next((each for each in trials if _count_cached(each, pages)), trials[0])
+
+
+def _is_cached(trial: Trial, page: ComparedPage) -> bool:
+    return any(trial.would_cache(_get_url(page), headers) for headers in page.responses)
+
+
+def _count_cached(trial: Trial, pages: Sequence[ComparedPage]) -> int:
+    return len([page for page in pages if _is_cached(trial, page)])
+
+
+def _list_gained(old: Trial, new: Trial, pages: Sequence[ComparedPage]) -> list[ComparedPage]:
+    return [page for page in pages if _is_cached(new, page) and not _is_cached(old, page)]
+
+
+def _get_url(page: ComparedPage) -> bytes:
+    return page.url.base + page.url.target
+
+
+def _show(page: ComparedPage) -> str:
+    return page.url.target[:SHOWN_LENGTH_MAX].decode().replace("`", "%60")
+
+
+def _summarize(own: Trial, trial: Trial, pages: Sequence[ComparedPage]) -> str:
+    recipe = trial.config.recipe
+    condition = f"With the recipe `{recipe}`" if recipe else "Without a recipe"
+    count, own_count = _count_cached(trial, pages), _count_cached(own, pages)
+    noun = "pages" if len(pages) > 1 else "page"
+    text = f"{condition}, {count} of {len(pages)} tested {noun} will be cached."
+    if own_count < count:
+        text += f" Without a recipe, {own_count or 'none'} will."
+    return text
+
+
+# ---------------------------------------------------------------- findings
+
+
+def _make_finding(
+    cause: str, pages: Sequence[ComparedPage], text: str, action: str
+) -> SiteTestFinding:
+    return {
+        "cause": cause,
+        "text": text,
+        "paths": [_show(page) for page in pages],
+        "action": action,
+        "fix": None,
+        "settings": {},
+    }
+
+
+def _withhold_recipe(trial: Trial, personal: Sequence[ComparedPage]) -> SiteTestFinding:
+    recipe = trial.config.recipe
+    text = f"No recipe is recommended, because `{recipe}` would share pages that {_PERSONAL}."
+    action = f"Add a bypass rule for all such pages, or mark them `private`. Then use `{recipe}`."
+    return _make_finding("personal", personal, text, action)
+
+
+def _warn_about_cached(cached: Sequence[ComparedPage]) -> Iterator[SiteTestFinding]:
+    if personal := [page for page in cached if page.is_personal]:
+        text = f"Such pages will be shared although they {_PERSONAL}."
+        action = "Add a bypass rule for all such pages, or mark them `private`."
+        yield _make_finding("personal", personal, text, action)
+    changing = [page for page in cached if page.difference is Difference.TIME]
+    if changing := [page for page in changing if not page.is_personal]:
+        text = "Such pages will be cached although their content differed between requests."
+        yield _make_finding("changing", changing, text, wording.BYPASS_IF_PERSONAL)
+
+
+def _explain_uncached(
+    trial: Trial, pages: Sequence[ComparedPage], *, offers_rules: bool
+) -> Iterator[SiteTestFinding]:
+    """Yield one finding for each cause, with a rule if a safe one removes it."""
+    groups = defaultdict[str, list[ComparedPage]](list)
+    lines = defaultdict[str, Headers](Headers)
+    for page in pages:
+        if not _is_cached(trial, page):
+            cause, found = _find_obstacle(trial, page)
+            groups[cause].append(page)
+            lines[cause] = lines[cause].extend(found)
+    for cause, group in groups.items():
+        reason = wording.describe_cause(cause, _list_names(cause, lines[cause]))
+        text = f"Such pages are not cached because {reason}."
+        finding = _make_finding(cause, group, text, wording.ACTIONS[cause])
+        if cause == "unstable" and lines[cause]:
+            finding["action"] = wording.UNSTABLE_WITH_COOKIE
+        elif cause == "no-ttl" and not trial.config.recipe:
+            finding["action"] = wording.SET_TTL
+        elif offers_rules and cause in ("set-cookie", "no-ttl"):
+            finding = _offer_rule(trial, pages, finding, lines[cause])
+        yield finding
+
+
+def _find_obstacle(trial: Trial, page: ComparedPage) -> _Obstacle:
+    """Find the cause with the engine's rules, by adding each header to a cacheable response."""
+    url = _get_url(page)
+    received = Headers(line for headers in page.responses for line in headers)
+
+    def select_blocking(name: bytes) -> Headers:
+        lines = received.only({name})
+        return Headers(
+            each for each in lines if not trial.would_cache(url, _CACHEABLE.extend([each]))
+        )
+
+    if trial.bypasses(url):
+        return _Obstacle("bypass")
+    if any(map(is_private, page.responses)):
+        return _Obstacle("private")
+    cookies = select_blocking(b"set-cookie")
+    if cookies and page.has_token and page.difference is not Difference.NONE:
+        return _Obstacle("unstable", cookies)
+    if cookies:
+        return _Obstacle("set-cookie", cookies)
+    if vary := select_blocking(b"vary"):
+        return _Obstacle("vary", vary)
+    if trial.would_cache(url, page.responses[0].without(b"content-security-policy")):
+        return _Obstacle("csp-nonce")
+    if page.difference is not Difference.NONE:
+        return _Obstacle("unstable")
+    return _Obstacle("no-ttl", received.only({b"cache-control"}))
+
+
+def _list_names(cause: str, lines: Headers) -> list[str]:
+    """Return what to name for these header lines, in a form that is safe to show."""
+    if cause == "vary":
+        return ["*"] if b"*" in lines.list_members(b"vary") else ["too many headers"]
+    causes = (list_causes("set-cookie", b"", Headers([line]).to_bytes()) for line in lines)
+    return [item.partition(":")[2] for items in causes for item in items]
+
+
+def _offer_rule(
+    trial: Trial, pages: Sequence[ComparedPage], finding: SiteTestFinding, lines: Headers
+) -> SiteTestFinding:
+    """Return the finding with the rule against `lines`, or with the reason why there is none."""
+    rule: AdviceRule
+    veto = fixes.find_site_veto(trial.config, trial.policy)
+    if finding["cause"] == "set-cookie":
+        rule = "key_cookies"
+        values = sorted(set(_list_names("set-cookie", lines)))
+        action = _KEY_COOKIES.format(names=wording.format_names(values))
+        veto = veto or fixes.find_key_cookie_veto(values, lines.get_all(b"set-cookie"))
+    else:
+        rule = "override_ttl"
+        values = [fixes.find_revalidation_directives(lines)]
+        action = _OVERRIDE_TTL.format(value=values[0])
+        if not values[0]:
+            return finding
+    settings = fixes.add_rule({}, rule, values)
+    if veto := veto or _find_rule_veto(trial, pages, settings):
+        return finding | {"action": f"{wording.describe_veto(veto)} {finding['action']}"}
+    return finding | {"action": action, "fix": fixes.make_fix(rule, values), "settings": settings}
+
+
+def _find_rule_veto(
+    trial: Trial, pages: Sequence[ComparedPage], settings: dict[str, object]
+) -> str:
+    """Return why a dry run speaks against a rule, or an empty string."""
+    if not any(rule.signed_in for rule in trial.config.bypass):
+        return "the site has no bypass rule for logged-in users"
+    if trial.config.cache.set_cookie == "strip":
+        return "the site strips `Set-Cookie`, so it would also share pages that start a session"
+    added, errors = read_sites([settings | PLACEHOLDER_KEYS], lambda *_: "", Path)
+    gained = [] if errors else _list_gained(trial, trial.with_rules(added[0]), pages)
+    if not gained:
+        return "one rule alone would not make them cacheable"
+    for page in gained:
+        if page.has_token:
+            return f"`{_show(page)}` has a CSRF token"
+        if page.difference is not Difference.NONE:
+            return f"`{_show(page)}` differed between two visitors"
+    return ""
