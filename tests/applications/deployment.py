@@ -125,6 +125,11 @@ class Deployment(Installation):
         if count > 1:
             self.cluster.wait_until_joined()
 
+    def start_empty_node(self) -> None:
+        """Start one node without a configuration."""
+        self.cluster = Cluster(self.folder.parent, count=1, memory="128MiB", program=PROGRAM)
+        self._stack.enter_context(self.cluster).start()
+
     def open_client(self) -> httpx.Client:
         """Return a client that keeps its cookies, and uses the nodes in turn."""
         return self._open_client(self._list_entries)

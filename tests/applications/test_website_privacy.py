@@ -1,4 +1,4 @@
-"""The `website` recipe shares no logged-in page, cart or CSRF token of real applications."""
+"""The `website` recipe and the site test's offers share no logged-in page, cart or CSRF token."""
 
 from __future__ import annotations
 
@@ -7,24 +7,34 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.applications.added_site import add_in_browser
 from tests.applications.deployment import Deployment, open_deployment, submit_form
 from tests.applications.harness import PASSWORD, is_hit
-from tests.applications.other_sites import start_django, start_dokuwiki, start_gitea
+from tests.applications.other_sites import start_django, start_dokuwiki, start_gitea, start_trac
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     import httpx
 
+    StartNode = Callable[[Deployment], object]
+
 pytestmark = pytest.mark.slow
 
-TOKEN = re.compile(r"""(?:name="(?:\w*csrf\w*|sectok)" value="|csrfToken: ')([^"']+)""")
+TOKEN = re.compile(
+    r"""(?:name="(?:\w*csrf\w*|sectok|__FORM_TOKEN)" value="|csrfToken: ')([^"']+)"""
+)
 
 
 @pytest.fixture
 def deployment() -> Iterator[Deployment]:
     with open_deployment() as opened:
         yield opened
+
+
+@pytest.fixture(params=["recipe", pytest.param("form", marks=pytest.mark.needs("chromium"))])
+def start_node(request: pytest.FixtureRequest) -> StartNode:
+    return add_in_browser if request.param == "form" else lambda site: site.start_nodes("website")
 
 
 def check_privacy(site: Deployment, owner: httpx.Client, paths: list[str], secret: str) -> None:
@@ -41,9 +51,9 @@ def check_privacy(site: Deployment, owner: httpx.Client, paths: list[str], secre
     assert recipients
 
 
-def test_oscar(deployment: Deployment) -> None:
+def test_oscar(deployment: Deployment, start_node: StartNode) -> None:
     start_django(deployment, "oscar")
-    deployment.start_nodes("website")
+    start_node(deployment)
     pages = ["/catalogue/", "/catalogue/book_1/", "/offers/", "/basket/"]
     guest, alice = deployment.open_client(), deployment.open_client()
     submit_form(guest, pages[1], {"quantity": "7"})
@@ -53,9 +63,9 @@ def test_oscar(deployment: Deployment) -> None:
     check_privacy(deployment, alice, [*pages, "/accounts/profile/"], "logout_link")
 
 
-def test_gitea(deployment: Deployment) -> None:
+def test_gitea(deployment: Deployment, start_node: StartNode) -> None:
     start_gitea(deployment)
-    deployment.start_nodes("website")
+    start_node(deployment)
     alice = deployment.open_client()
     submit_form(alice, "/user/login", {"user_name": "owner", "password": PASSWORD}, 303)
     pages = ["/", "/explore/repos", "/owner/open", "/owner/secret", "/user/settings"]
@@ -65,9 +75,9 @@ def test_gitea(deployment: Deployment) -> None:
     check_privacy(deployment, alice, pages, "/user/logout|<svg>alice")
 
 
-def test_dokuwiki(deployment: Deployment) -> None:
+def test_dokuwiki(deployment: Deployment, start_node: StartNode) -> None:
     start_dokuwiki(deployment)
-    deployment.start_nodes("website")
+    start_node(deployment)
     alice, start = deployment.open_client(), "/doku.php?id=start"
     submit_form(alice, f"{start}&do=login", {"u": "alice", "p": PASSWORD})
     pages = [start, f"{start}&do=profile", "/doku.php?id=secret:a", "/doku.php/x.css?id=start"]
@@ -77,3 +87,12 @@ def test_dokuwiki(deployment: Deployment) -> None:
     # DokuWiki starts a session on every page, so none is cached.
     page = deployment.view(start)
     assert "New words" in page.text and not is_hit(page)
+
+
+def test_trac(deployment: Deployment, start_node: StartNode) -> None:
+    start_trac(deployment)
+    start_node(deployment)
+    alice = deployment.open_client()
+    assert alice.get("/login", auth=("alice", PASSWORD)).is_redirect
+    pages = ["/", "/wiki/Story1", "/timeline", "/query", "/prefs"]
+    check_privacy(deployment, alice, pages, "logged in as")

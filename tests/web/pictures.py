@@ -66,7 +66,7 @@ async def take_pictures(demo: RunningDemo) -> None:
         await page.get_by_text("Add a site").click()
         await page.get_by_role("textbox").nth(0).fill("www.example.org")
         await page.get_by_role("textbox").nth(1).fill(status["origins"][0]["url"])
-        await page.get_by_role("radio", name="WordPress").check()
+        await page.get_by_label("Site test").wait_for()
         await save(page, "sites")
 
         await web.navigate(page, "Configuration")

@@ -9,7 +9,7 @@ import { fromForm, getSiteName, type Schema, type Table } from "../../logic/site
 import { ErrorNotice } from "../prose.tsx";
 import { Field, FormContext } from "./field.tsx";
 import { RecipeChoice, RecipeRules } from "./recipes.tsx";
-import { SiteTestResult, useSiteTests } from "./site_test.tsx";
+import { RULE_NOTE, SiteTestResult, useSiteTests } from "./site_test.tsx";
 import { ErrorSummary, isConflict, useSubmission } from "./submission.tsx";
 import { useDraft } from "./use_draft.ts";
 
@@ -127,7 +127,7 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
 function describeOutcome({ error, summary, findings }: SiteTest, recipe: string, acceptedCount: number): string {
   if (error) return `No page could be tested: ${error}.`;
   if (!recipe) return NO_RECIPE_NOTE;
-  if (acceptedCount > 0) return `${summary} The added rule caches more of them.`;
+  if (acceptedCount > 0) return `${summary} ${RULE_NOTE}`;
   if (findings.some(({ fix }) => fix)) return `${summary} The form offers a rule that caches more of them.`;
   return [summary, ...findings.map(({ paths, text }) => (paths.length ? `\`${paths[0]}\`: ${text}` : text))].join(" ");
 }

@@ -7,6 +7,7 @@ import { capitalize } from "../../logic/format.ts";
 import { Diff } from "../config_diff.tsx";
 import { Prose } from "../prose.tsx";
 
+export const RULE_NOTE = "The selected rule caches more of them.";
 const UNTESTED: SiteTest = { error: "", is_unreachable: false, recipe: "", summary: "", pages: [], findings: [] };
 
 /** Runs each distinct test once. `find` returns null while a test runs, and undefined before. */
@@ -51,7 +52,7 @@ export function SiteTestResult({ test, accepted, onAccept }: Props) {
     <section className={`notice site-test ${chooseTone(test)}`} role="status" aria-label="Site test">
       {test.error
         ? <p><b>No page could be tested.</b> <Prose text={`${capitalize(test.error)}.`} /> You can still add the site.</p>
-        : <p><b><Prose text={test.summary} /></b></p>}
+        : <p><b><Prose text={test.summary} />{onAccept && accepted.length > 0 && ` ${RULE_NOTE}`}</b></p>}
       {cached.length > 0 && <p className="muted">Cached: <Paths paths={cached} /></p>}
       {test.findings.map((finding) => (
         <div key={finding.cause} className="finding">
