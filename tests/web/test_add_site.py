@@ -48,4 +48,4 @@ async def test_a_site_is_cached_with_the_preselected_recipe_and_one_click(tmp_pa
             await expect(result).to_contain_text("connection refused")
             await add_site(page, "down.test")
             assert not errors
-        assert node.get_private_json("/api/v1/site?site=down.test")["recipe"] == "website"
+        assert node.get_private_json("/api/v1/site?name=down.test")["recipe"] == "website"

@@ -29,7 +29,7 @@ from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, Fe
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, make_anonymous_request
 from neuro.errors import UpstreamError
-from neuro.features.advice.samples import classify_type
+from neuro.features.advice.samples import classify_type, is_private
 from neuro.util.worker_process import WorkerUnavailable
 
 if TYPE_CHECKING:
@@ -73,8 +73,10 @@ class ComparedPage(NamedTuple):
 
     @property
     def is_personal(self) -> bool:
-        """Whether one visitor's copy may be wrong or secret for another."""
-        return self.has_token or self.difference is Difference.ADDRESS
+        """Whether one visitor's copy may be wrong or secret for another, if it is cached."""
+        # A rule that overrides `private` keeps the visitor's address from the origin.
+        depends_on_address = self.difference is Difference.ADDRESS
+        return self.has_token or (depends_on_address and not all(map(is_private, self.responses)))
 
 
 class FetchedPage(NamedTuple):

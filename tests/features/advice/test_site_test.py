@@ -173,6 +173,13 @@ async def test_a_form_with_its_own_cookie_leaves_the_other_pages_cached() -> Non
     assert (finding["cause"], finding["paths"], finding["fix"]) == ("unstable", ["/contact"], None)
 
 
+async def test_a_recipe_that_hides_the_address_may_cache_pages_that_show_it() -> None:
+    generator = '<meta name="generator" content="MediaWiki 1.39">'
+    line = "Cache-Control: private, must-revalidate, max-age=0"
+    test = await check(lambda sent: [generator + read_address(sent), line])
+    assert (test["recipe"], list_cached(test)) == ("mediawiki", list(PATHS))
+
+
 async def test_cached_pages_that_differ_get_a_warning() -> None:
     test = await check(lambda _: [f"<!-- {next(_serials)} -->"])
     assert (test["recipe"], test["findings"][0]["cause"]) == ("website", "changing")
