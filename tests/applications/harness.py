@@ -115,7 +115,7 @@ class Installation:
             with socket.socket() as probe:
                 return probe.connect_ex(("127.0.0.1", port or self.port)) == 0
 
-        wait_until(listens, f"{command[0]} listens")
+        wait_until(listens, f"{command[0]} listens", deadline_s=LONG_S)
         return process
 
     def start_nginx(self, server: str = "", port: int = 0) -> subprocess.Popen[bytes]:

@@ -38,6 +38,14 @@ rm -rf "$folder/python" "$folder/gitea"
 micromamba create --quiet --yes --no-deps --root-prefix "$folder/conda" --prefix "$folder/gitea" \
     --override-channels --channel conda-forge gitea=1.25.5
 
+echo "test-applications: fetching Plone, django CMS and Trac"
+# Each needs its own versions of some libraries.
+rm -rf "$folder"/{plone,djangocms,trac}
+pip=("${PYTHON:?}" -m pip install --quiet --no-compile --target)
+"${pip[@]}" "$folder/plone" Plone==6.2.2
+"${pip[@]}" "$folder/djangocms" django-cms==5.1.3 djangocms-text==1.0.2 djangocms-versioning==2.8.0
+"${pip[@]}" "$folder/trac" Trac==1.6 setuptools==80.9.0 # Trac imports pkg_resources.
+
 echo "test-applications: fetching Ghost"
 rm -rf "$folder/ghost"
 micromamba create --quiet --yes --root-prefix "$folder/conda" --prefix "$folder/ghost/node" \

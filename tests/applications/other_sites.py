@@ -1,4 +1,7 @@
-"""Installs DokuWiki, Wagtail, django-oscar and Gitea, each with private content for alice."""
+"""Installs DokuWiki, Wagtail, django-oscar, Gitea, Plone, django CMS and Trac.
+
+Each has the user alice, and most have private content for her.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,17 @@ import getpass
 import hashlib
 import shutil
 import sys
+from urllib.parse import urlsplit
 
 import httpx
 
 from tests.applications.harness import DEBIAN, FETCHED, HERE, PASSWORD, Installation
 from tests.support.node_process import DEADLINE_S
+
+PLONE_PAGES = ["/", "/news", "/events", "/stories", *(f"/stories/story-{n}" for n in range(30))]
+DJANGO_CMS_PAGES = ["/en/", *(f"/en/story-{n}/" for n in range(34))]
+TRAC_PAGES = ["/", "/timeline", "/roadmap", "/report", *(f"/wiki/Story{n}" for n in range(30))]
+"""The public pages of these applications."""
 
 WAGTAIL_MODELS = """
 from wagtail.models import Page
@@ -96,3 +105,30 @@ def start_gitea(site: Installation) -> None:
             file = {"content": base64.b64encode(f"<svg>{text}</svg>".encode()).decode()}
             for path in ("a.svg", "a.css"):
                 api.post(f"/repos/owner/{name}/contents/{path}", json=file).raise_for_status()
+
+
+def start_plone(site: Installation) -> None:
+    """Start Plone, which has no sitemap by default."""
+    command = (sys.executable, "-S", HERE / "plone_site.py", str(site.port), PASSWORD)
+    site.start(*command, PYTHONPATH=f"{FETCHED}/plone")
+
+
+def start_django_cms(site: Installation) -> None:
+    arguments = (urlsplit(site.url).netloc, str(site.port), PASSWORD)
+    command = (sys.executable, "-S", HERE / "django_cms_site.py", *arguments)
+    site.start(*command, PYTHONPATH=f"{FETCHED}/djangocms")
+
+
+def start_trac(site: Installation) -> None:
+    """Start Trac, which has no sitemap. `/login` takes Basic authentication."""
+    python, libraries = (sys.executable, "-S"), f"{FETCHED}/trac"
+    admin = (*python, FETCHED / "trac/bin/trac-admin", "project")
+    site.run(*admin, "initenv", "Project", "sqlite:db/trac.db", PYTHONPATH=libraries)
+    for number in range(30):
+        site.write(f"pages/Story{number}", f"= Story {number} =\nWords of story {number}.")
+    site.run(*admin, "wiki", "load", "pages", PYTHONPATH=libraries)
+    digest = base64.b64encode(hashlib.sha1(PASSWORD.encode()).digest()).decode()
+    users = site.write("htpasswd", f"alice:{{SHA}}{digest}\n")
+    options = ("--single-env", "--hostname=127.0.0.1", f"--port={site.port}")
+    server = (*python, FETCHED / "trac/bin/tracd", *options, f"--basic-auth=*,{users},Project")
+    site.start(*server, "project", PYTHONPATH=libraries)

@@ -42,11 +42,17 @@ _POPEN_PIPES = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwri
 _LAST_PATH = "/the-last-line-of-the-log"
 
 
-def wait_until(is_true: Callable[[], object], what: str, *, poll_s: float = _POLL_S) -> None:
+def wait_until(
+    is_true: Callable[[], object],
+    what: str,
+    *,
+    poll_s: float = _POLL_S,
+    deadline_s: float = DEADLINE_S,
+) -> None:
     """Wait until the condition holds, or fail the test with the message `what`."""
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + deadline_s
     while not is_true():
-        assert time.monotonic() < deadline, f"not within {DEADLINE_S:.0f} s: {what}"
+        assert time.monotonic() < deadline, f"not within {deadline_s:.0f} s: {what}"
         time.sleep(poll_s)
 
 
