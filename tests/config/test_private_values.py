@@ -130,6 +130,7 @@ def test_explain_shows_private_values_only_with_the_token(
             [
                 "ctl",
                 "explain",
+                "--verbose",
                 "http://site.test/routed/a",
                 "--admin",
                 str(node.admin),

@@ -22,21 +22,22 @@ if TYPE_CHECKING:
         ExplainedSite,
         ExplainResponse,
         Freshness,
+        StoredObject,
         StoredVariant,
     )
 
-_PLACEMENT: Final = "Put these lines before the site's other rules."
+_DECIDING_TABLES: Final = ("bypass", "forward_auth")
+_MORE: Final = (
+    "Pass --verbose for all matching rules, the cache key, the TTL calculation and events."
+)
 _EXISTING_KEY: Final = (
-    "If the site already has [site.key], put the setting in that table instead.",
-    "The list includes its current values.",
+    "If the site already has [site.key], put the setting there. It includes the current values."
 )
 _APPLY_LOCAL: Final = (
-    "Then run `neurocache ctl config reload`. `neurocache doctor` shows the configuration file;",
-    "if there is none, create it with `neurocache config init`.",
+    "Then run `neurocache ctl config reload`. `neurocache doctor` shows the configuration file."
 )
 _APPLY_CLUSTER: Final = (
-    "This node uses the cluster configuration: save it with `neurocache ctl config get > FILE`,",
-    "edit the file, then run `neurocache ctl config push FILE`.",
+    "Edit the output of `neurocache ctl config get`, then run `neurocache ctl config push FILE`."
 )
 _INDENT: Final = "  "
 _MS: Final = 1_000
@@ -79,6 +80,14 @@ def explain(
     client: Annotated[
         str | None, typer.Option(metavar="ADDRESS", help="Client IP address to assume.")
     ] = None,
+    is_verbose: Annotated[
+        bool,
+        typer.Option(
+            "--verbose",
+            "-v",
+            help="Also show all matching rules, the cache key, the TTL calculation and events.",
+        ),
+    ] = False,
     node: Node,
     output: Output,
 ) -> None:
@@ -95,7 +104,8 @@ def explain(
         print_json(output, response)
         return
     has_cluster_config = bool(response.get("advice")) and uses_cluster_config(node)
-    print("\n".join(describe(url, response, has_cluster_config=has_cluster_config)))
+    format_lines = describe if is_verbose else summarize
+    print("\n".join(format_lines(url, response, has_cluster_config=has_cluster_config)))
 
 
 def uses_cluster_config(node: AdminClient) -> bool:
@@ -103,18 +113,27 @@ def uses_cluster_config(node: AdminClient) -> bool:
     return node.get(admin_endpoints.STATUS).get("revision") is not None
 
 
+def summarize(
+    url: str, response: "ExplainResponse", *, has_cluster_config: bool = False
+) -> Iterator[str]:
+    """Format the decision, the rules that make it, the stored response and the advice."""
+    yield f"{_escape(url)} on node {response['node']}"
+    lines = _describe_decision(response)
+    if site := response.get("site"):
+        lines += [f"rule: {_describe_rule(rule)}" for rule in site["rules"] if _is_deciding(rule)]
+    yield from _section("decision", lines)
+    yield from _section("stored", _summarize_stored(response))
+    yield from _section("advice", _describe_advice(response, has_cluster_config=has_cluster_config))
+    yield _MORE
+
+
 def describe(
     url: str, response: "ExplainResponse", *, has_cluster_config: bool = False
 ) -> Iterator[str]:
-    """Format an explanation as lines of text. Values from clients and origins are escaped."""
+    """Format a complete explanation. Values from clients and origins are escaped."""
     yield f"{_escape(url)} on node {response['node']}"
     yield from _section("decision", _describe_decision(response))
-    if advice := response.get("advice"):
-        lines = [_INDENT + line for line in advice["lines"]] + [_PLACEMENT]
-        if "[site.key]" in advice["lines"]:
-            lines += _EXISTING_KEY
-        steps = _APPLY_CLUSTER if has_cluster_config else _APPLY_LOCAL
-        yield from _section("advice", [f"{advice['text']}, add:", *lines, *steps])
+    yield from _section("advice", _describe_advice(response, has_cluster_config=has_cluster_config))
     headers = [
         f"{_escape(name)}: {_escape(value)}" for name, value in response.get("request_headers", ())
     ]
@@ -171,6 +190,47 @@ def _describe_decision(response: "ExplainResponse") -> list[str]:
             f"command on node {owner}, which owns the key"
         )
     return lines
+
+
+def _describe_advice(response: "ExplainResponse", *, has_cluster_config: bool) -> list[str]:
+    advice = response.get("advice")
+    if not advice:
+        return []
+    lines = [f"{advice['text']}, add before the site's other rules:"]
+    lines += (_INDENT + line for line in advice["lines"])
+    if "[site.key]" in advice["lines"]:
+        lines.append(_EXISTING_KEY)
+    lines.append(_APPLY_CLUSTER if has_cluster_config else _APPLY_LOCAL)
+    return lines
+
+
+def _is_deciding(rule: "ExplainedRule") -> bool:
+    """Whether a rule responds, keeps the request from the cache, or has set the stored TTL."""
+    if rule["table"] == "ttl":
+        return (rule["note"] or "").startswith("applies")
+    return rule["responds"] or rule["table"] in _DECIDING_TABLES
+
+
+def _summarize_stored(response: "ExplainResponse") -> list[str]:
+    stored, freshness = response.get("stored"), response.get("freshness")
+    if stored is None:
+        has_variants = "key" in response and response["key"].get("variants_known")
+        return _describe_stored(response) if has_variants else []
+    state = "stale"
+    if freshness and freshness["is_fresh"]:
+        (ttl_s,) = (line["value_s"] for line in freshness["lines"] if line["name"] == "ttl")
+        state = f"fresh for {ttl_s} s"
+    headers = (f"{name}: {_escape(value)}" for name, value in stored["cache_control"].items())
+    return [f"{_describe_body(stored)}, {state}", *headers]
+
+
+def _describe_body(stored: "StoredObject") -> str:
+    size = "length not yet known" if stored["bytes"] is None else f"{stored['bytes']} bytes"
+    return (
+        f"status {stored['status']}, {size}, {stored['age_s']} s old"
+        + (f", in slices of {stored['slice_bytes']} bytes" if stored.get("slice_bytes") else "")
+        + (", fill in progress" if stored["is_filling"] else "")
+    )
 
 
 def _describe_variant(variant: "StoredVariant") -> str:
@@ -233,12 +293,9 @@ def _describe_stored(response: "ExplainResponse") -> list[str]:
         ]
     if stored is None:
         return ["nothing"] if "stored" in response else []
-    size = "length not yet known" if stored["bytes"] is None else f"{stored['bytes']} bytes"
     origin = response.get("filled_from")
     lines = [
-        f"status {stored['status']}, {size}, {stored['age_s']} s old"
-        + (f", in slices of {stored['slice_bytes']} bytes" if stored.get("slice_bytes") else "")
-        + (", fill in progress" if stored["is_filling"] else ""),
+        _describe_body(stored),
         f"filled {_format_time(stored['filled_at'])}" + (f" from {origin}" if origin else ""),
     ]
     texts = {**stored["validators"], **stored["cache_control"]}

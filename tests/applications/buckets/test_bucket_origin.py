@@ -135,7 +135,7 @@ def test_client_can_neither_open_the_breaker_nor_keep_it_closed(tmp_path: Path) 
 
 
 def test_explain_shows_the_object_key(site: BucketSite) -> None:
-    arguments = ("explain", "http://route.test/media/docs/", "--admin", str(site.node.admin))
+    arguments = ("explain", "-v", "http://route.test/media/docs/", "--admin", str(site.node.admin))
     output = subprocess.check_output([*SOURCES, "ctl", *arguments], cwd=site.directory, text=True)
     assert "bucket  signed request for the object www/docs/index.html in site" in output
 

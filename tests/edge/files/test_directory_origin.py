@@ -356,7 +356,7 @@ def test_explain_and_doctor_name_the_directory(
     node: ServedNode, home: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url = f"http://{node.edge}/page"
-    main(["ctl", "explain", url, "--admin", str(node.admin), "--timeout=60s"])
+    main(["ctl", "explain", url, "-v", "--admin", str(node.admin), "--timeout=60s"])
     assert f"file://{home}/current" in capsys.readouterr().out
     main(["doctor", "--data", str(home / "doctor"), "--origin", f"file://{home}/missing"])
     assert "No such file or directory" in capsys.readouterr().out

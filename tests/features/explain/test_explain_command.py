@@ -74,7 +74,7 @@ def test_the_life_of_a_url_is_reported(tmp_path: Path) -> None:
         told = explain(node, url)
         assert told["purge"]["is_soft_purged"]
         assert [purge["soft"] for purge in told["purge"]["recent"]] == [True]
-        text = run_ctl(node, "explain", url, "-H", "Accept: */*").stdout
+        text = run_ctl(node, "explain", url, "-H", "Accept: */*", "--verbose").stdout
         assert "soft-purged: stale until it is revalidated" in text
         assert "RFC 9111 section" in text
         found = run_ctl(node, "site", "objects", "/fre", "-o", "table")

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.cli.ctl.explain import describe
+from neuro.cli.ctl.explain import describe, summarize
 from neuro.config import load_config
 from tests.support.edge import poll_until, run_edge
 from tests.support.explain import explain
 from tests.support.peer_cluster import run_cluster
+from tests.support.site_toml import TEXT, read_site
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -24,6 +26,23 @@ FRESH = b"Cache-Control: max-age=600"
 
 def format_lines(document: Any) -> list[str]:
     return [line.strip() for line in describe("URL", document | {"node": "1"})]
+
+
+async def test_summary_has_the_answer_in_about_12_lines(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/", b"page", TEXT)
+    origin.gives(b"/form", b"page", TEXT, b"Set-Cookie: csrf=1")
+    origin.gives(b"/api", b"{}", b"Content-Type: application/json")
+    cases = {
+        (b"/",): r"HIT.*\[\[site.ttl\]\].*fresh for \d+ s",
+        (b"/", b"Cookie: session=1"): r"BYPASS.*\[\[site.bypass\]\]",
+        (b"/form",): "not cacheable.*set-cookie:csrf",
+        (b"/api",): "not cacheable.*override.*config reload",
+    }
+    async with run_edge(origin.url, rules=read_site('recipe = "website"')) as edge:
+        for request, pattern in cases.items():
+            await edge.get(*request)
+            lines = [*summarize("URL", explain(edge, *request) | {"node": "1"})]
+            assert len(lines) <= 13 and re.search(pattern, " ".join(lines)), lines
 
 
 async def test_first_line_says_why_the_response_was_not_stored(

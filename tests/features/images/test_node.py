@@ -228,7 +228,7 @@ def test_explain_shows_the_variant(site: ImageSite, capsys: pytest.CaptureFixtur
     wait_for_hit(site, "/uploads/explain.jpg?width=90")
     url, admin = f"http://{site.node.edge}/uploads/explain.jpg?width=90", str(site.node.admin)
     options = ["-H", f"Accept: {AVIF}", "--admin", admin, "--timeout=60s"]
-    assert main(["ctl", "explain", url, *options]) == 0
+    assert main(["ctl", "explain", url, "-v", *options]) == 0
     output = " ".join(capsys.readouterr().out.split())
     assert "[site.images]" in output
     assert "selects avif at a width of 100 pixels; stored result: converted" in output

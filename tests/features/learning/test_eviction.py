@@ -128,7 +128,7 @@ def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path
             return response.read()
 
     def explain(path: str) -> tuple[int, float]:
-        text, _ = start_ctl(node, "explain", f"http://{node.edge}{path}").communicate()
+        text, _ = start_ctl(node, "explain", "-v", f"http://{node.edge}{path}").communicate()
         found = re.search(r"access count: (\d+); fetch time: (\S+) ms\n *eviction policy: ", text)
         assert found, text
         return int(found[1]), float(found[2])
