@@ -131,7 +131,7 @@ class PageDecoder:
             text = zlib.decompressobj().decompress(block, BLOCK_BYTES_MAX)
         except zlib.error:
             return
-        make_prefix = cache(lambda base: self._make_key(base, b"/").removesuffix(b"/"))
+        make_prefix = cache(lambda base: self.make_key(base, b"/").removesuffix(b"/"))
         for line in text.split(b"\n", BLOCK_URLS - 1):
             match = _LINE.fullmatch(line)
             if match is None:
@@ -139,10 +139,10 @@ class PageDecoder:
             lastmod_hash, base, target = match.groups()
             if prefix := make_prefix(base):
                 # The site's rules change only queries, and evaluating them is slow.
-                key = self._make_key(base, target) if b"?" in target else prefix + target
+                key = self.make_key(base, target) if b"?" in target else prefix + target
                 yield ListedPage(key, int(lastmod_hash), base)
 
-    def _make_key(self, base: bytes, target: bytes) -> bytes:
+    def make_key(self, base: bytes, target: bytes) -> bytes:
         """Return a primary key, or b"" for another site's host."""
         url = split_url(base)
         if url is None or url.host not in self.hosts:

@@ -3,7 +3,7 @@
 Every probe is one read:
 
 1. Every `SEARCH_INTERVAL_S`, search for the sitemaps: `checks.sitemap`, those in robots.txt, or
-   /sitemap.xml.
+   sitemap.xml. That may be in the directory of the front page or of the visitors' pages.
 2. Request the first sitemap, and the files that are new or whose lastmod in an index has changed.
 3. Request other files in rotation, for as long as the caller allows.
 4. Without a sitemap, request the feed that the front page names instead.
@@ -61,6 +61,7 @@ COMPLETE_S_MAX: Final = 3.0
 """Origin time after which a complete read leaves the rest of the rotation to later reads."""
 READ_S_MAX: Final = 60.0
 """Elapsed time after which a read leaves new and changed files to the next one."""
+_USUAL_NAME: Final = b"sitemap.xml"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +75,8 @@ class Sitemap:
     """Primary cache keys in the sitemap's order. The same object while no key changes."""
     listed_base: bytes = b""
     """The scheme and authority of the first page as it is listed, or empty without pages."""
+    front_page: bytes = b""
+    """The key of the sitemap's directory, if that is a listed page and `/` is not."""
     added: list[bytes] = field(default_factory=list)
     """Like `removed` and `modified`, this refers to the previous read, and is empty at first."""
     removed: list[bytes] = field(default_factory=list)
@@ -157,6 +160,8 @@ class SitemapReader:
         self._next_search_s = 0.0
         self._robots = Content(front_page, b"", None, None)
         self._robots_entries = FileEntries()
+        self._usual_target = b"/" + _USUAL_NAME  # Used unless a sitemap is named.
+        self._visited_directory = b""
         self._roots: list[Url] = []
         self._files: dict[Url, _File] = {}  # The roots, and then the files that they name.
         self._first_omitted: Url | None = None
@@ -165,6 +170,12 @@ class SitemapReader:
         self._table_blocks: list[bytes] = []  # The source of `_pages`.
         self._changes = EntryChanges()
         self._is_first_read = True
+
+    def record_directory(self, path: bytes) -> None:
+        """Record the directory that most visitors use. Without a sitemap, it is searched next."""
+        if path != self._visited_directory and not self._list_roots():
+            self._next_search_s = 0.0
+        self._visited_directory = path
 
     async def read(self, *, is_complete: bool, time_s_max: float) -> Sitemap:
         """Request the files that may have changed, and return the pages.
@@ -195,10 +206,10 @@ class SitemapReader:
         if roots := self._list_roots():
             roots[0].is_due = True
             await self._read_sitemaps(origin_s_max)
+        if is_search and not (self._list_roots() or self._configured):
+            await self._search_further(origin_s_max)
         if self._list_roots() or self._configured:
             self._set_feed(None)
-        elif is_search:
-            self._set_feed(await self._search_feed())
         if is_search:
             self._next_search_s = monotonic() + SEARCH_INTERVAL_S
         if self._feed is not None and not self._feed.is_absent:
@@ -211,12 +222,15 @@ class SitemapReader:
 
     async def _search_sitemaps(self) -> None:
         await self._read_robots()
+        self._choose_roots()
+
+    def _choose_roots(self) -> None:
         location = self._robots.url
         if self._configured:
             self._roots = [self._loader.resolve(location, self._configured)]
         else:
             named = self._list_children(location, self._robots_entries)
-            self._roots = [*named] or [location._replace(target=b"/sitemap.xml")]
+            self._roots = [*named] or [location._replace(target=self._usual_target)]
         for file in list(self._files.values()):
             file.location = None
             if file.is_absent or (file.problem and file.problem.state != "unavailable"):
@@ -244,10 +258,42 @@ class SitemapReader:
                 file.is_due = True
         self._robots = content
 
-    async def _search_feed(self) -> Url | None:
+    async def _search_further(self, origin_s_max: float) -> None:
+        """Look for a sitemap in the other directories, and otherwise for the front page's feed."""
+        page = await self._download_optional(self._front_page)
+        directories = [b"/", self._visited_directory or b"/"]
+        if page is not None:
+            directories.append(_find_directory(page.url.target))
+        for target in dict.fromkeys(each + _USUAL_NAME for each in directories):
+            if target != self._usual_target and await self._is_sitemap(target):
+                self._usual_target = target
+                self._choose_roots()
+                await self._read_sitemaps(origin_s_max)
+                break
+        if not self._list_roots():
+            self._set_feed(None if page is None else await self._search_feed(page))
+
+    async def _download_optional(self, url: Url) -> Content | None:
         try:
-            page = await self._loader.download(self._front_page)
-            assert page is not None
+            return await self._loader.download(url)
+        except FileUnusable as error:
+            if error.ends_read:
+                raise
+            return None
+
+    async def _is_sitemap(self, target: bytes) -> bool:
+        try:
+            content = await self._loader.download(self._robots.url._replace(target=target))
+            assert content is not None
+            entries = await self._loader.parse("sitemap", content, b"", None)
+        except FileUnusable as error:
+            if error.ends_read:
+                raise
+            return False
+        return bool(entries.blocks or entries.sitemaps)
+
+    async def _search_feed(self, page: Content) -> Url | None:
+        try:
             links = await self._loader.parse("feed-links", page, page.url.base + page.url.target)
         except FileUnusable as error:
             if error.ends_read:
@@ -419,6 +465,7 @@ class SitemapReader:
             detail,
             pages,
             pages.listed_base,
+            self._find_front_page(),
             added,
             removed,
             modified,
@@ -426,6 +473,14 @@ class SitemapReader:
             skipped=list(islice(chain(*(each.skipped for each in listings)), SKIPPED_MAX)),
             skipped_count=sum(each.skipped_count for each in listings),
         )
+
+    def _find_front_page(self) -> bytes:
+        make_key = self._decoder.make_key
+        base = self._front_page.base
+        if not self._roots or make_key(base, b"/") in self._pages:
+            return b""
+        key = make_key(base, _find_directory(self._roots[0].target))
+        return key if key in self._pages else b""
 
     async def _rebuild_table(self, listings: list[FileEntries]) -> None:
         blocks = [block for each in listings for block in each.blocks]
@@ -469,3 +524,9 @@ class SitemapReader:
             reason = "was skipped: the sitemap is too large"
             problems.append(describe_problem("truncated", self._first_omitted, reason))
         return problems
+
+
+def _find_directory(target: bytes) -> bytes:
+    """Return a target's path up to its last slash."""
+    path, _, _ = target.partition(b"?")
+    return path[: path.rfind(b"/") + 1]

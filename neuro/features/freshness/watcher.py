@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import re
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
 ACTIVE_PROBES_PER_S: Final = 20
 IDLE_PROBES_PER_S: Final = 4
 """A node's limits for the sites with and without recent visitors."""
+_FIRST_DIRECTORY: Final = re.compile(rb"/[\w.-]+/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +86,7 @@ class SiteWatcher:
         self._parts = parts
         self._base = BaseUrl(self._find_configured_base(), saved.base, [parts.edge.port])
         self._variant = Majority(saved.variant)
+        self._directory = Majority()
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._active_s = -inf
@@ -145,6 +148,8 @@ class SiteWatcher:
         if view.is_crawler:
             return
         self._base.record_visit(split_key(view.key).base, view.client, now_s)
+        if match := _FIRST_DIRECTORY.match(split_key(view.key).target):
+            self._directory.record(match[0], view.client, now_s)
         if self._base.value != self._planned_base:
             self._stop_plan()
             self._start_plan()
@@ -275,12 +280,14 @@ class SiteWatcher:
         plan = self.plan
         is_complete, plan.needs_complete_sitemap = plan.needs_complete_sitemap, False
         self._download_s = 0.0
+        self._reader.record_directory(self._directory.value)
         sitemap = await self._reader.read(
             is_complete=is_complete, time_s_max=plan.probes.time_s_max
         )
         if self._follow_listed_base(sitemap):
             return
         self.sitemap = sitemap
+        plan.pages.front_key = sitemap.front_page or self._planned_base + b"/"
         await run_in_slices(plan.record_sitemap(sitemap, monotonic()))
         self.wake()
         has_succeeded, cost_s = sitemap.state != "unavailable", self._download_s

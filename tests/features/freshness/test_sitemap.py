@@ -56,7 +56,7 @@ class Files:
         self.task_count = 0
         self._responses: dict[bytes, FetchResult] = {}
         parser: Any = self
-        self._reader = SitemapReader(make_site(configured), BASE, parser, self._download)
+        self.reader = SitemapReader(make_site(configured), BASE, parser, self._download)
 
     def give(self, path: bytes, body: bytes, line: bytes = b"A: b", status: int = 200) -> None:
         self._responses[path] = FetchResult(
@@ -66,7 +66,7 @@ class Files:
     async def read(self, *, is_complete: bool = False, time_s_max: float = 0) -> Sitemap:
         self.requested.clear()
         self.task_count = 0
-        return await self._reader.read(is_complete=is_complete, time_s_max=time_s_max)
+        return await self.reader.read(is_complete=is_complete, time_s_max=time_s_max)
 
     async def read_changes(self) -> tuple[list[bytes], list[bytes], list[bytes]]:
         found = await self.read()
@@ -84,6 +84,26 @@ class Files:
 @pytest.fixture
 def files() -> Files:
     return Files()
+
+
+@pytest.mark.parametrize("is_redirected", [False, True])
+async def test_sitemap_and_front_page_are_found_in_a_subdirectory(
+    files: Files, *, is_redirected: bool
+) -> None:
+    pages = [BASE + b"/blog/", BASE + b"/blog/a"]
+    files.give(b"/blog/", b"<html>")
+    files.give(b"/blog/sitemap.xml", urlset(*pages))
+    if is_redirected:
+        files.give(b"/", b"", b"Location: /blog/", 302)
+    else:
+        files.reader.record_directory(b"/other/")
+        assert (await files.read()).detail.startswith("http://site.test/sitemap.xml ")
+        files.reader.record_directory(b"/blog/")
+    found = await files.read()
+    assert (found.state, [*found.pages], found.front_page) == ("found", pages, pages[0])
+    files.reader.record_directory(b"/other/")
+    assert (await files.read()).pages is found.pages
+    assert files.requested == [b"/blog/sitemap.xml"]
 
 
 async def test_only_allowed_pages_of_the_site_are_listed(origin: ScriptedOrigin) -> None:
