@@ -29,6 +29,7 @@ collect_ignore = [
         "oauth2_proxy",
         "parsers",
         "php",
+        "real_sites",
         "registry",
         "ssh",
         "video",

@@ -79,8 +79,10 @@ class Deployment(Installation):
     The nodes reach it through an nginx that only logs their requests.
     """
 
-    def __init__(self, stack: contextlib.ExitStack, host: str = HOST) -> None:
-        super().__init__(make_folder("site", stack), reserve_port(), f"http://{host}", stack)
+    def __init__(self, stack: contextlib.ExitStack, host: str = HOST, directory: str = "") -> None:
+        """Create an empty installation. Its clients put `directory` in front of each path."""
+        url = f"http://{host}{directory}"
+        super().__init__(make_folder("site", stack), reserve_port(), url, stack)
         self.host = host
         self.cluster = Cluster(self.folder.parent, count=0)
         self.cms: Deployment | None = None
@@ -195,9 +197,9 @@ def _list_address_args(host: str) -> list[str]:
 
 
 @contextlib.contextmanager
-def open_deployment() -> Iterator[Deployment]:
+def open_deployment(directory: str = "") -> Iterator[Deployment]:
     with contextlib.ExitStack() as stack:
-        yield (site := Deployment(stack))
+        yield (site := Deployment(stack, directory=directory))
         assert not [line for node in site.nodes for line in node.log() if line["level"] == "error"]
 
 

@@ -223,7 +223,7 @@ def install_ghost(site: Deployment) -> None:
 
 
 def log_in_to_ghost(client: httpx.Client) -> httpx.Client:
-    client.headers["origin"] = str(client.base_url)
+    client.headers["origin"] = f"http://{client.base_url.host}"
     fields = {"username": _GHOST_USER["email"], "password": LONG_PASSWORD}
     client.post(f"{_GHOST_API}/session/", json=fields).raise_for_status()
     return client

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 import httpx
 
@@ -61,14 +62,19 @@ def install(site: Site) -> subprocess.Popen[bytes]:
 def install_stock(site: Installation, pasted: str = "") -> subprocess.Popen[bytes]:
     """Install WordPress with more lines in its configuration, and return the database process."""
     port = reserve_port()
+    directory = urlsplit(site.url).path
     shutil.copytree(
         DEBIAN / "usr/share/wordpress",
-        site.www,
+        f"{site.www}{directory}",
         dirs_exist_ok=True,
         ignore=shutil.ignore_patterns(".htaccess"),
     )
-    site.write("www/wp-config.php", CONFIG.format(port=port, url=site.url, pasted=pasted))
-    site.start_apache("FallbackResource /index.php")
+    site.write(
+        f"www{directory}/wp-config.php", CONFIG.format(port=port, url=site.url, pasted=pasted)
+    )
+    site.start_apache(
+        f"<Location {directory}/>\nFallbackResource {directory}/index.php\n</Location>"
+    )
     database = site.start_mariadb("wordpress", port)
     assert call_script(site, "install.php", INSTALL) == "installed"
     return database
@@ -76,5 +82,6 @@ def install_stock(site: Installation, pasted: str = "") -> subprocess.Popen[byte
 
 def call_script(site: Installation, name: str, code: str) -> str:
     """Run PHP code in Apache, and return its output."""
-    site.write(f"www/{name}", code)
-    return httpx.post(f"http://127.0.0.1:{site.port}/{name}", timeout=LONG_S, trust_env=False).text
+    path = f"{urlsplit(site.url).path}/{name}"
+    site.write(f"www{path}", code)
+    return httpx.post(f"http://127.0.0.1:{site.port}{path}", timeout=LONG_S, trust_env=False).text

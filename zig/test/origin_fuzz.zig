@@ -313,7 +313,7 @@ const Miss = struct {
                 .stored = stored,
             },
         );
-        try checkTransformed(scratch, received, transformed);
+        try checkTransformed(scratch, head.status, received, transformed);
         const directives = try cache_control.ofResponse(
             scratch,
             received,
@@ -333,6 +333,7 @@ const Miss = struct {
 
     fn checkTransformed(
         scratch: *Scratch,
+        status: u16,
         received: http_headers.Headers,
         transformed: response_rules.Transformed,
     ) !void {
@@ -342,8 +343,9 @@ const Miss = struct {
             "surrogate-key",
             "surrogate-control",
         });
+        // A 404 loses its optional cookies.
         try check(
-            restored.headers.has("set-cookie") == received.has("set-cookie"),
+            restored.headers.has("set-cookie") == received.has("set-cookie") or status == 404,
             error.CookieIsLost,
         );
         try check(

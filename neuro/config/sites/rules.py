@@ -112,7 +112,8 @@ class TtlRule(ResponseRule):
     cache_control: tuple[str, ...] = option(
         array(HEADER_VALUE, plural="header values"),
         "If not empty, the rule applies only if the origin's `Cache-Control` has exactly the "
-        "directives of one of these values, such as `public, max-age=0`. With `override`, a "
+        "directives of one of these values, such as `public, max-age=0`. An `Expires` in the past "
+        "without `Cache-Control` and `Pragma: no-cache` counts as `max-age=0`. With `override`, a "
         "`private` or `must-revalidate` that is listed here is removed from anonymous responses. "
         "With `private`, the origin receives neither the client's address nor its other details",
         default=(),

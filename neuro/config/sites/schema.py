@@ -279,8 +279,9 @@ class SiteCacheConfig:
     )
     set_cookie: str | None = option(
         choice("no-store", "strip", "store"),
-        "Handling of responses with `Set-Cookie`. `no-store` does not cache them. `strip` removes "
-        "the header and caches the response; a response that is not shared keeps its cookie. "
+        "Handling of responses with `Set-Cookie`. `no-store` does not cache them, unless they set "
+        "only cookies that are in the key or ignored, which are then removed. `strip` removes any "
+        "cookie and caches the response; a response that is not shared keeps its cookie. "
         "`store` caches the header and sends it to every client",
         default_text="`no-store`, or `store` with the `permissive` profile",
         is_public=True,

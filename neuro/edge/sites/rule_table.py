@@ -49,6 +49,7 @@ class OriginSettings(NamedTuple):
     bucket_routes: Sequence[int] = []
     has_default_ttl: bool = False
     set_cookie: str = "no_store"
+    required_cookies: Sequence[str] = []
     owns_cors: bool = False
     added_vary: Sequence[str] = []
     compressed_types: Sequence[str] = []

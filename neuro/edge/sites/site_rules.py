@@ -111,8 +111,10 @@ class SiteRules:
         # A cookie in the key selects its own variant, so it does not make a request personal.
         names = [*config.key.cookies, *config.key.ignored_cookies]
         covering = (rule for rule in config.request_headers if rule.covers_cacheable_requests)
-        names += [name for rule in covering for name in rule.remove_cookies]
-        names = ["*"] if b"cookie" in removed else names
+        self._required_cookies = [name for rule in covering for name in rule.remove_cookies]
+        names += self._required_cookies
+        if b"cookie" in removed or "*" in names:
+            names = self._required_cookies = ["*"]
         self.ignored_cookies = IgnoredCookies(name.encode("ascii") for name in names)
 
     def _make_origin_settings(self, *, has_default_ttl: bool) -> OriginSettings:
@@ -129,6 +131,7 @@ class SiteRules:
             ],
             has_default_ttl=has_default_ttl,
             set_cookie=(config.cache.set_cookie or "no-store").replace("-", "_"),
+            required_cookies=self._required_cookies,
             owns_cors=self._owns_cors,
             added_vary=[
                 *key.headers,

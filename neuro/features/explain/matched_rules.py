@@ -163,7 +163,7 @@ def _describe_effect(
 
 def _describe_ttl_rule(decision: Decision, path: bytes, index: int, stored: StoredResponse) -> str:
     """Say whether the TTL rule at `index`, which matches the request, set the TTL of `stored`."""
-    position = decision.call("find_ttl_row", path, stored.status, stored.fields)
+    position = decision.call("find_ttl_row", path, stored.status, stored.fields, stored.born_s)
     applied = None if position is None else decision.table.rows[position]
     if applied is None or applied.index != index:
         if call_caching_rule("has_csp_nonce", stored.fields):

@@ -221,11 +221,12 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
         case ("status", _, 304, 200 | 206 | 416):
             is_image = "images" in site.names and ".png" in request.target
             return is_image and "text/html" in request.headers["accept"]
-        case ("response header", "set-cookie", _, None):
+        case ("response header", "set-cookie", str(direct), None):
             is_shared = re.search(
                 "hit|stored|collapsed|peer|fwd=stale", _get_cache_status(exchange)
             )
-            return "strip_cookies" in site.names and bool(is_shared)
+            is_stripped = "strip_cookies" in site.names or direct.startswith("_fbp=")
+            return is_stripped and bool(is_shared)
         case ("response header", "speculation-rules", None, _) if (
             "predictive_delivery" in site.table
         ):

@@ -56,6 +56,7 @@ POLICIES = {
     "private": Policy(f"private, {_FRESH}", variant="session"),
     "personal": Policy(_FRESH, [("Vary", "Cookie")], variant="session"),
     "translated": Policy(_FRESH, [("Vary", "Accept-Language")], variant="accept-language"),
+    "analytics": Policy(_FRESH, [("Set-Cookie", "_fbp=1; Path=/")]),
     "cookies": Policy(_FRESH, [("Set-Cookie", "a=1; Path=/"), ("Set-Cookie", "b=2; HttpOnly")]),
     "download": Policy(_FRESH, [("Content-Disposition", 'attachment; filename="a b.txt"')]),
     "annotated": Policy(

@@ -265,6 +265,18 @@ async def test_header_for_one_client_passes_through_the_owner_once(
         assert values == [b"a=1", None, None]
 
 
+async def test_response_with_an_ignored_cookie_is_shared_without_it(
+    start_edge: Any, origin: Any
+) -> None:
+    origin.gives(b"/a", b"hello", b"Cache-Control: max-age=600", b"Set-Cookie: _fbp=1")
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        owner, other = cluster.ranked(b"/a")
+        for node in (other, other, owner):
+            reply = await node.edge.get(b"/a")
+            assert (reply.body, reply.get(b"set-cookie")) == (b"hello", None)
+    assert origin.counts[b"/a"] == 1
+
+
 async def test_cookie_of_a_304_passes_through_the_owner(start_edge: Any, origin: Any) -> None:
     @origin.on(b"/a")
     async def respond(request: Any) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.config.sites.recipe_detection import suggest_recipe
+from neuro.config.sites.recipes import RECIPES
 from neuro.edge.files.responses import TTL_S
 from neuro.engine.cache.purge_rule import parse_selector
 from tests.support.edge import run_edge
@@ -16,7 +17,10 @@ from tests.support.site_toml import TEXT, read_site
 if TYPE_CHECKING:
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
+CONTENT_RECIPES = [name for name, recipe in RECIPES.items() if "[site.checks]" in recipe.text]
 ZERO = b"Cache-Control: public, max-age=0"
+PAST = b"Expires: Sat, 1 Jan 2000 00:00:00 GMT"
+PREVIEW = b"/p/0b9f2c1e-5a47-4d0c-9c1b-7e3f6a8d2b10/"
 WIKI = (
     TEXT,
     b"Cache-Control: private, must-revalidate, max-age=0",
@@ -33,7 +37,8 @@ SHARED: dict[str, Responses] = {
         b"/app.js": (b"Content-Type: text/javascript", ZERO),
         b"/logo.png": (b"Content-Type: image/png",),
     },
-    "ghost": {b"/": (TEXT, ZERO), b"/tag/ghost/": (TEXT, ZERO)},
+    "ghost": dict.fromkeys((b"/a/", b"/tag/ghost/", b"/blog/", b"/blog/tag/email/"), (TEXT, ZERO)),
+    "wordpress": {b"/rocket/": (TEXT, b"Cache-Control: max-age=0", PAST), b"/blog/": (TEXT,)},
     "mediawiki": dict.fromkeys(
         (b"/wiki/A", b"/index.php/Caf%C3%A9_(1)", b"/index.php?title=A"), WIKI
     ),
@@ -48,7 +53,16 @@ UNSHARED: dict[str, Responses] = {
         b"/api/time": (b"Content-Type: application/json",),
         b"/admin/": (TEXT,),
     },
-    "ghost": dict.fromkeys((b"/ghost/", b"/p/1/", b"/members/api/member/"), (TEXT, ZERO)),
+    "ghost": {
+        directory + path: (TEXT, ZERO)
+        for directory in (b"", b"/blog")
+        for path in (b"/ghost/", PREVIEW, PREVIEW + b"tag/", b"/members/api/member/", b"/email/1/")
+    },
+    "wordpress": {
+        b"/cart/": (TEXT, b"Cache-Control: no-cache, must-revalidate, max-age=0", PAST),
+        b"/blog/wp-admin/": (TEXT,),
+        b"/blog/wp-login.php": (TEXT,),
+    },
     "mediawiki": {
         b"/wiki/Spezial:X": WIKI,
         b"/wiki/Special%3aX": WIKI,
@@ -83,6 +97,57 @@ async def test_only_anonymous_public_responses_are_shared(
             assert len({reply.body for reply in (first, *own)}) == 1 + len(own), target
             if WIKI[1] in lines:
                 assert all(b"private" in (each.get(b"cache-control") or b"") for each in own)
+
+
+@pytest.mark.parametrize("recipe", CONTENT_RECIPES)
+async def test_past_expires_is_overridden_like_max_age_0(
+    origin: ScriptedOrigin, recipe: str
+) -> None:
+    cases = {
+        (b"Cache-Control: max-age=0",): True,
+        (PAST,): True,
+        (b"Expires: -1",): True,
+        (PAST, b"Pragma: no-cache"): False,
+        (PAST, b"Cache-Control: must-revalidate"): False,
+        (PAST, b"Cache-Control: no-cache"): False,
+        (PAST, b"CDN-Cache-Control: max-age=0"): False,
+        (PAST, b"Set-Cookie: session=1"): False,
+    }
+    async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
+        for number, (lines, is_shared) in enumerate(cases.items()):
+            path = b"/%d" % number
+            origin.gives(path, b"page", TEXT, *lines)
+            for _ in range(2):
+                await edge.get(path)
+            assert (origin.counts[path] == 1) == is_shared, lines
+
+
+@pytest.mark.parametrize("recipe", CONTENT_RECIPES)
+async def test_consent_cookie_does_not_reach_the_origin(
+    origin: ScriptedOrigin, recipe: str
+) -> None:
+    origin.gives(b"/", b"page", TEXT, b"Cache-Control: max-age=60")
+    async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
+        await edge.get(b"/", b"Cookie: cookie_notice_accepted=true")
+    assert origin.requests[0].get(b"cookie") is None
+
+
+@pytest.mark.parametrize(
+    ("recipe", "path"),
+    [
+        ("wordpress", b"/blog/wp-includes/a.css"),
+        ("ghost", b"/blog/assets/built/a.css"),
+        ("mediawiki", b"/w/skins/a.css"),
+        ("nextjs", b"/shop/_next/static/a.css"),
+    ],
+)
+async def test_logged_in_user_gets_cached_files_in_a_subdirectory(
+    origin: ScriptedOrigin, recipe: str, path: bytes
+) -> None:
+    origin.gives(path, b"a{}", b"Content-Type: text/css", b"Cache-Control: max-age=60")
+    async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
+        await edge.get(path)
+        assert b"; hit" in (await edge.get(path, b"Cookie: session=1")).cache_status
 
 
 async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrigin) -> None:

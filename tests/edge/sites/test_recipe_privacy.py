@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 READER_ADDRESS = b"127.0.7.77"
 PRIVATE = b"Cache-Control: private, must-revalidate, max-age=0"
+OPTIONAL_COOKIE = b"Set-Cookie: _fbp=1"
 SUFFIXES = (b"/x.css", b"/x.woff2", b"/x.js")
 BY_EXTENSION = (b"Cache-Control: public, max-age=604800",)
 BY_DIRECTORY = (b"Cache-Control: max-age=604800",)
@@ -38,6 +39,7 @@ CACHING_HEADERS = (
     (b"Cache-Control: no-cache", b'ETag: "1"'),
     (b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT",),
     (PRIVATE, b"Vary: Cookie"),
+    (b"Expires: Sat, 01 Jan 2000 00:00:00 GMT", OPTIONAL_COOKIE),
 )
 _SECRET = re.compile(rb"secret-\w+|" + re.escape(READER_ADDRESS))
 
@@ -114,6 +116,7 @@ async def visit(client: Client, target: bytes, visitor: Visitor) -> bytes:
     client.send(b"GET", target, visitor.lines)
     reply = await client.read()
     assert reply.status == 200, (target, reply)
+    assert b"; hit" not in reply.cache_status or not reply.get(b"set-cookie"), (target, reply)
     return reply.body
 
 

@@ -134,9 +134,10 @@ pub fn find_ttl_row(
     path: []const u8,
     status: u16,
     headers: Headers,
+    now_s: i64,
 ) !?usize {
     const decision = try rules.decision();
-    const found = try ttl.find(scratch, &decision, path, status, headers) orelse return null;
+    const found = try ttl.find(scratch, &decision, path, status, headers, now_s) orelse return null;
     for (decision.rules, 0..) |*rule, index| {
         if (rule.action == .ttl and &rule.action.ttl == found) return index;
     }

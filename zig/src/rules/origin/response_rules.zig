@@ -14,6 +14,7 @@ const freshness = @import("../../http/caching/freshness.zig");
 const http_headers = @import("../../http/headers.zig");
 const location_rewrite = @import("../../http/proxying/location_rewrite.zig");
 const classification = @import("../../http/classification.zig");
+const optional_cookies = @import("optional_cookies.zig");
 const range = @import("../../http/caching/range.zig");
 const tags = @import("../../http/caching/tags.zig");
 const ttl = @import("ttl.zig");
@@ -161,6 +162,15 @@ pub const Response = struct {
             .headers = try unchanged.extend(scratch, headers.lines),
         };
     }
+
+    fn findTtlRule(
+        self: Response,
+        scratch: *Scratch,
+        decision: *const Decision,
+        head: Head,
+    ) Scratch.Error!?*const ttl.Rule {
+        return ttl.find(scratch, decision, self.path, head.status, head.headers, self.now_s);
+    }
 };
 
 /// What happens to the origin's body. A response to HEAD gets the same value, but has no body to
@@ -258,13 +268,21 @@ pub fn transform(
         original,
     );
 
+    const is_for_any_client = isForAnyClient(site, decision, request, response);
+    const has_optional_cookies = is_for_any_client and headers.hasAny(set_cookie_headers) and
+        optional_cookies.areAll(site, request.message, response.status, headers);
     var unstripped: ?Headers = null;
     if (site.origin.set_cookie != .store and headers.hasAny(set_cookie_headers)) {
         const personal = if (scope == .shared)
             try edit_limits.enforce(scratch, original, headers, .browser)
         else
             headers;
-        if (site.origin.set_cookie == .strip and classification.isCacheable(response.method)) {
+        const strips = site.origin.set_cookie == .strip or has_optional_cookies;
+        if (has_optional_cookies and response.status == 404) {
+            // Browsers request missing icons. With a keyed cookie from such a response, every new
+            // visitor would leave the variant that background requests fetch.
+            headers = try personal.without(scratch, .{set_cookie_headers});
+        } else if (strips and classification.isCacheable(response.method)) {
             unstripped = try personal.only(scratch, .{unstripped_headers});
             headers = try headers.without(scratch, .{set_cookie_headers});
         } else {
@@ -287,12 +305,8 @@ pub fn transform(
     var evaluated = headers;
     if (decision.hasAction(.ttl) and !directory_tags.isFallback(original)) {
         var complete = try response.complete(scratch, headers);
-        const ttl_rule =
-            try ttl.find(scratch, decision, response.path, complete.status, complete.headers);
-        if (ttl_rule) |rule| {
-            if (isForAnyClient(decision, request, original) and
-                (request.hides_client or !rule.overridesPrivate()))
-            {
+        if (try response.findTtlRule(scratch, decision, complete)) |rule| {
+            if (is_for_any_client and (request.hides_client or !rule.overridesPrivate())) {
                 headers = try rule.removeRestrictions(scratch, headers);
                 complete = try response.complete(scratch, headers);
             }
@@ -310,9 +324,16 @@ pub fn transform(
 }
 
 /// Whether an exchange uses the cache, and neither has a session nor starts one.
-fn isForAnyClient(decision: *const Decision, request: CacheRequest, response: Headers) bool {
-    return classification.isCacheable(request.method) and !decision.bypasses_cache and
-        !request.message.isPersonal() and !response.hasAny(set_cookie_headers);
+fn isForAnyClient(
+    site: *const Site,
+    decision: *const Decision,
+    request: CacheRequest,
+    response: Response,
+) bool {
+    if (!classification.isCacheable(request.method) or decision.bypasses_cache) return false;
+    if (request.message.isPersonal()) return false;
+    if (!response.headers.hasAny(set_cookie_headers)) return true;
+    return optional_cookies.areAll(site, request.message, response.status, response.headers);
 }
 
 /// Extend Vary by what matters only if the response is stored.
@@ -326,10 +347,14 @@ fn addStorageVary(
     if (variesByUnkeyedCookie(site, request, response.headers)) {
         return headers.replace(scratch, .{ .name = "Vary", .value = "*" });
     }
-    if (try content_coding.mayDependOnOffer(scratch, request, headers, response.completeLength())) {
-        return content_coding.addVary(scratch, headers);
+    var result = headers;
+    if (optional_cookies.revealNegotiatedLanguage(site, response.path, response.headers)) {
+        result = try vary.add(scratch, result, &.{"Accept-Language"});
     }
-    return headers;
+    if (try content_coding.mayDependOnOffer(scratch, request, result, response.completeLength())) {
+        return content_coding.addVary(scratch, result);
+    }
+    return result;
 }
 
 /// Return the edited headers, and the scope that has limited the edits. It is null if there are no
@@ -354,7 +379,8 @@ fn applyHeaderRules(
         site.key.selecting_names,
     );
     if (scope == .browser) {
-        if (try ttl.find(scratch, decision, response.path, status, complete.headers)) |rule| {
+        const head = Head{ .status = status, .headers = complete.headers };
+        if (try response.findTtlRule(scratch, decision, head)) |rule| {
             // This mode declares that all clients get the same response.
             if (rule.mode == .force) scope = .shared;
         }

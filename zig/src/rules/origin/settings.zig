@@ -16,6 +16,9 @@ pub const Settings = struct {
     has_default_ttl: bool = false,
 
     set_cookie: enum { no_store, strip, store } = .no_store,
+    /// The patterns of `Site.cookies` that do not make a Set-Cookie optional, because they may
+    /// match a session cookie: `*`, and the cookies that rules remove from requests.
+    required_cookies: []const Pattern = &.{},
     /// Whether the site's CORS rules replace the origin's CORS headers on every response.
     owns_cors: bool = false,
     /// The request headers that the cache key depends on. They are added to Vary for downstream

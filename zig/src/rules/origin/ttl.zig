@@ -19,6 +19,8 @@ const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const rule_header = cache_control.rule_header;
 
+const max_age_zero = Headers{ .lines = &.{.{ .name = "Cache-Control", .value = "max-age=0" }} };
+
 /// `TtlRule` in neuro/config/sites/rules.py documents the modes.
 pub const Rule = struct {
     mode: enum { default, override, cap, force },
@@ -30,10 +32,17 @@ pub const Rule = struct {
     /// If not empty, Cache-Control must have exactly one of these sets of directives.
     cache_controls: []const []const []const u8,
 
-    fn acceptsCacheControl(self: *const Rule, scratch: *Scratch, response: Headers) !bool {
+    fn acceptsCacheControl(
+        self: *const Rule,
+        scratch: *Scratch,
+        headers: Headers,
+        now_s: i64,
+    ) Scratch.Error!bool {
         if (self.cache_controls.len == 0) return true;
         const targets = cache_control.default_targets;
-        if ((try cache_control.ofResponse(scratch, response, targets)).isTargeted()) return false;
+        const origin = try cache_control.ofResponse(scratch, headers, targets);
+        if (origin.isTargeted()) return false;
+        const response = if (hasOnlyPastExpires(headers, &origin, now_s)) max_age_zero else headers;
         const sent = try http_headers.collect(scratch, response.members("cache-control"));
         for (self.cache_controls) |expected| {
             if (expected.len != sent.len) continue;
@@ -119,6 +128,12 @@ pub const Rule = struct {
     }
 };
 
+/// Whether a response says `max-age=0` in the terms of HTTP/1.0. With Pragma, it says `no-cache`.
+fn hasOnlyPastExpires(response: Headers, directives: *const Directives, now_s: i64) bool {
+    if (response.has("cache-control") or response.hasMember("pragma", "no-cache")) return false;
+    return freshness.explicitLifetimeS(response, directives, now_s) == 0;
+}
+
 /// Return the first TTL rule that applies to a response. Only a `cap` applies to a page with a CSP
 /// nonce.
 pub fn find(
@@ -127,11 +142,12 @@ pub fn find(
     path: []const u8,
     status: u16,
     response: Headers,
+    now_s: i64,
 ) Scratch.Error!?*const Rule {
     const media_type = response.first("content-type");
     var rules = decision.actions(.ttl, .{ .status = status, .content_type = media_type orelse "" });
     while (rules.next()) |rule| {
-        if (!try rule.acceptsCacheControl(scratch, response)) continue;
+        if (!try rule.acceptsCacheControl(scratch, response, now_s)) continue;
         if (rule.mode == .cap) return rule;
         if (content_security.hasNonce(response)) continue;
         if (rule.checks_content_type and try content_type.isDeceptive(scratch, path, media_type)) {
