@@ -104,9 +104,7 @@ class Deployment(Installation):
 
     def start_nodes(self, recipe: str, count: int = 1) -> None:
         """Start the nodes. Several get network namespaces, so that they can be partitioned."""
-        token = self.write("token", _TOKEN)
-        token.chmod(0o600)
-        args = [f"--config={self.folder}/neurocache.toml", f"--token-file={token}"]
+        args = [f"--config={self.folder}/neurocache.toml", self._write_token()]
         options: dict[str, Any] = {"count": count, "memory": "128MiB", "program": PROGRAM}
         origin_host = "127.0.0.2"
         if count > 1:
@@ -129,7 +127,8 @@ class Deployment(Installation):
 
     def start_empty_node(self) -> None:
         """Start one node without a configuration."""
-        self.cluster = Cluster(self.folder.parent, count=1, memory="128MiB", program=PROGRAM)
+        directory, token = self.folder.parent, self._write_token()
+        self.cluster = Cluster(directory, token, count=1, memory="128MiB", program=PROGRAM)
         self._stack.enter_context(self.cluster).start()
 
     def open_client(self) -> httpx.Client:
@@ -175,6 +174,12 @@ class Deployment(Installation):
     def read_last_request_s(self) -> float:
         """Return the Unix time at which the nodes' last request has ended."""
         return (self._recorder.folder / "requests.log").stat().st_mtime
+
+    def _write_token(self) -> str:
+        """Write the nodes' token, and return its flag."""
+        token = self.write("token", _TOKEN)
+        token.chmod(0o600)
+        return f"--token-file={token}"
 
     def _start_recorder(self, host: str, recipe: str) -> str:
         """Start the nginx for the nodes, and return the site's configuration."""

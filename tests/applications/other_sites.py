@@ -107,10 +107,10 @@ def start_gitea(site: Installation) -> None:
                 api.post(f"/repos/owner/{name}/contents/{path}", json=file).raise_for_status()
 
 
-def start_plone(site: Installation) -> None:
+def start_plone(site: Installation, *, has_sitemap: bool = False) -> None:
     """Start Plone, which has no sitemap by default."""
     command = (sys.executable, "-S", HERE / "plone_site.py", str(site.port), PASSWORD)
-    site.start(*command, PYTHONPATH=f"{FETCHED}/plone")
+    site.start(*command, "sitemap" if has_sitemap else "default", PYTHONPATH=f"{FETCHED}/plone")
 
 
 def start_django_cms(site: Installation) -> None:

@@ -1,6 +1,7 @@
 """Plone with Classic UI, its default settings, 30 more pages and the user alice.
 
-`plone_site.py PORT PASSWORD` creates the database, and then serves it.
+`plone_site.py PORT PASSWORD SETTINGS` creates the database, and then serves it. SETTINGS is
+`default`, or `sitemap` to enable the sitemap as in the site settings.
 """
 
 import sys
@@ -8,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-PORT, PASSWORD = sys.argv[1:]
+PORT, PASSWORD, SETTINGS = sys.argv[1:]
 PAGE_COUNT = 30
 CONFIG = """
 instancehome {folder}
@@ -39,6 +40,7 @@ def install() -> None:
         page = content.create(folder, "Document", f"story-{number}", f"Story {number}", text=text)
         content.transition(page, "publish")
     content.create(folder, "Document", "secret", title="Secret", description="alice")
+    portal.portal_registry["plone.enable_sitemap"] = SETTINGS == "sitemap"
     import_module("transaction").commit()
 
 

@@ -5,6 +5,7 @@ test_website_privacy.py adds the applications whose pages must not be shared.
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -31,7 +32,9 @@ def wait_until_warm(site: Deployment, paths: Sequence[str]) -> None:
         checks = site.read_checks()
         return bool(checks and checks["cached"] >= HIT_SHARE_MIN * len(paths) and not checks["due"])
 
+    started_s = time.monotonic()
     wait_until(is_warm, "the pages are cached", poll_s=SLOW_POLL_S, deadline_s=WARMING_S_MAX)
+    print(f"the pages were cached after {time.monotonic() - started_s:.0f} s")
 
 
 def check_hits(site: Deployment, paths: Sequence[str]) -> None:
