@@ -166,7 +166,8 @@ class SitePlan:
         keys = [*listing.removed, *listing.added]
         if not is_site_wide:
             keys += listing.modified
-        self._record_evidence("sitemap", keys[0] if keys else b"", now_s, is_site_wide=is_site_wide)
+        self._open_change("sitemap", keys[0] if keys else b"", now_s)
+        self._record_evidence("sitemap", now_s, is_site_wide=is_site_wide)
         named: list[Page] = []
         for key in map(self.pages.follow_redirect, keys):
             is_new = self.pages.is_listed(key) and len(named) < UNCHANGED_MAX
@@ -244,31 +245,37 @@ class SitePlan:
         self.sweeps.record_result(page, is_changed=True)
         if not self.pages.is_evidence(page):
             return
-        if is_deployment and page.key == self.pages.follow_redirect(self.pages.front_key):
-            self._record_evidence("assets", page.key, now_s, is_site_wide=True)
+        is_front = page.key == self.pages.follow_redirect(self.pages.front_key)
+        evidence: Evidence = "assets" if is_deployment and is_front else "page"
+        if evidence == "page" and not page.is_stable:
+            return
+        self._open_change(evidence, page.key, now_s, unchanged_s=page.checked_s).page_count += 1
+        if evidence == "assets":
+            self._record_evidence(evidence, now_s, is_site_wide=True)
             for other in self.pages.by_key.values():
                 if other is not page:
                     self._mark_outdated(other, now_s)
-        elif not page.is_stable:
-            return
         elif page.checked_s >= self.sweeps.started_s:  # Otherwise, the last sweep explains it.
-            self._record_evidence("page", page.key, now_s, is_site_wide=False)
+            self._record_evidence(evidence, now_s, is_site_wide=False)
         self.sweeps.record_change()
-        self._open_change("page", page.key, now_s).page_count += 1
 
-    def _record_evidence(
-        self, evidence: Evidence, key: bytes, now_s: float, *, is_site_wide: bool
-    ) -> None:
+    def _record_evidence(self, evidence: Evidence, now_s: float, *, is_site_wide: bool) -> None:
         self._evidence_s = now_s
-        self._open_change(evidence, key, now_s)
+        self.expired_keys += self.pages.expire_single_views()
         self.sweeps.record_evidence(now_s, is_site_wide=is_site_wide)
         self.sweeps.record_change()
         if evidence != "sitemap":
             self.needs_complete_sitemap = True
 
-    def _open_change(self, evidence: Evidence, key: bytes, now_s: float) -> Change:
-        """Return the change that is being followed up, or else add one."""
-        if not self.changes or now_s - self.changes[-1].updated_s > GAP_S_MIN:
+    def _open_change(
+        self, evidence: Evidence, key: bytes, now_s: float, *, unchanged_s: float = -inf
+    ) -> Change:
+        """Return the change that is being followed up, or else add one.
+
+        `unchanged_s` is the last time at which the origin is known to have sent the old version.
+        """
+        last = self.changes[-1] if self.changes else None
+        if last is None or unchanged_s > last.found_s or now_s - last.updated_s > GAP_S_MIN:
             self.changes.append(Change(now_s, evidence, key))
             self.change_count += 1
             self.expired_keys += self.pages.expire_single_views()

@@ -414,6 +414,24 @@ def test_page_of_one_client_is_never_requested_but_expires_with_a_change(site: P
     assert site.view(UNLISTED) == Decision.WAIT
 
 
+@pytest.mark.parametrize("is_hinted", [False, True])
+def test_page_of_one_client_expires_with_each_of_two_changes_in_a_row(
+    site: PlannedSite, is_hinted: bool
+) -> None:
+    for count in (1, 2):
+        site.edit(UNLISTED)
+        site.view(UNLISTED)
+        site.edit(UNLISTED, *site.keys)
+        if is_hinted:
+            site.hint()
+        for _ in range(MINUTE_S):
+            site.run(1)
+            if site.list_outdated() == [UNLISTED]:
+                break
+        assert site.plan.pages.is_single_view_expired(UNLISTED)
+        assert len(site.plan.changes) == count
+
+
 def test_popular_invented_urls_do_not_end_a_sweep(site: PlannedSite) -> None:
     invented = [b"%b/robots.txt?%d" % (BASE, number) for number in range(200)]
     site.edit(*invented)

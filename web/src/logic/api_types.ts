@@ -1067,7 +1067,7 @@ export interface PageClass {
 
 /** The page views of the members that respond. */
 export interface PageViewReport {
-  /** Up to 200 sites, those with the most views first */
+  /** Up to 100 sites, those with the most views first */
   sites: SitePageViews[];
   gaps: HistoryGap[];
 }
@@ -1747,7 +1747,7 @@ export interface SiteTable {
 
 /** The pages to fetch for warming a whole site. */
 export interface SitemapPages {
-  /** The front page, and up to 5,000 pages of the sitemap */
+  /** The front page, and up to 20,000 pages of the sitemap */
   urls: string[];
   /** The result of reading the sitemap */
   detail: string;
