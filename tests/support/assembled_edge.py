@@ -6,10 +6,11 @@ import contextlib
 import os
 import tempfile
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import patch
 
 from neuro.edge.feature import Features
 from neuro.edge.peers.member_queries import MemberQueries
@@ -38,6 +39,10 @@ NODE_FEATURES = ("DnsFeature", "RolloutFeature", "TlsFeature", "TrainingFeature"
 
 async def _send_no_keys(exchange: ClientExchange) -> None:
     exchange.send_bytes(200, Headers(), b"", outcome=Outcome.BYPASS)
+
+
+def _assign_none(**_: bool) -> Iterator[None]:
+    return iter(())
 
 
 class AssembledEdge(EdgeService):
@@ -82,6 +87,8 @@ class AssembledEdge(EdgeService):
             kinds = (kind for kind in FEATURES if kind.__name__ not in NODE_FEATURES)
             await start_features(kinds, cast("NodeParts", parts), services, requests)
             self.freshness = self.features[FreshnessFeature]
+            # Probes would race with the requests that a test counts. Real nodes test the watchers.
+            requests.enter_context(patch.object(self.freshness.watchers, "_assign", _assign_none))
             self.learning = self.features[PredictionFeature]
             self.prediction = self.learning.pipeline
             self.explainer = self.features[ExplainFeature]
