@@ -58,7 +58,9 @@ pytestmark = pytest.mark.usefixtures("no_interval")
 
 
 async def check_origin(url: str, **settings: object) -> SiteTest:
-    sites, errors = read_sites([{"hosts": [HOST], "origins": [url], **settings}], str, Path)
+    sites, errors = read_sites(
+        [{"hosts": [HOST], "origins": [url], **settings}], lambda *_: "", Path
+    )
     assert not errors
     (site,) = make_edge_settings(replace(CONFIG, sites=sites), "test").sites
     return await run_site_test(site, LocalParser(CpuBudget()))
@@ -208,7 +210,10 @@ def test_markup_without_a_token_is_not_taken_for_one(html: str) -> None:
 
 
 async def test_rules_of_the_site_apply_to_the_requests() -> None:
-    rules = {"request_headers": [{"set": {"X-Secret": "1"}}], "bypass": [{"path": ["/b"]}]}
+    rules: dict[str, Any] = {
+        "request_headers": [{"set": {"X-Secret": "1"}}],
+        "bypass": [{"path": ["/b"]}],
+    }
     test = await check(lambda sent: ["page"] if sent.get(b"x-secret") else ["", NO_CACHE], **rules)
     assert (list_cached(test), test["findings"][0]["cause"]) == (["/", "/a"], "bypass")
 
