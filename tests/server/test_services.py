@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -180,7 +181,8 @@ def test_node_runs_without_the_packages_that_are_removed_from_the_assembly(tmp_p
     package = shutil.copytree(source, tmp_path / "neuro")
     (package / "_core").symlink_to(source.parent / "_core")
     assembly = package / "server/assembly.py"
-    lines = assembly.read_text().splitlines(keepends=True)
+    text = re.sub(r"(?ms)^    AdviceFeature: .*?^    \),\n", "", assembly.read_text())
+    lines = text.splitlines(keepends=True)
     for name, kind in ("advice", "Advice"), ("images", "Image"), ("dns", "Dns"):
         shutil.rmtree(package / "features" / name)
         lines = [line for line in lines if f"{kind}Feature" not in line]

@@ -28,7 +28,6 @@ from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.sites.bucket import read_credentials
 from neuro.config.value_types import directory_of
 from neuro.errors import AdminError, AdminTimeout, AdminUnreachable, ConfigError, StartError
-from neuro.features.advice.site_test_output import describe_finding, describe_result
 from neuro.server.reports.alerts import check_supervisor, describe_member
 from neuro.util.fd_limits import count_wanted_fds
 from neuro.util.listener import is_local_address
@@ -157,6 +156,9 @@ def check_pages(config: Config) -> Iterator[CheckResult]:
 
 
 def _describe_site_test(site: SiteConfig, test: SiteTest) -> Iterator[CheckResult]:
+    # The other checks need no feature.
+    from neuro.features.advice.site_test_output import describe_finding, describe_result  # noqa: PLC0415
+
     text = f"site `{site.title}`: {describe_result(test)}"
     cached = [page for page in test["pages"] if page["is_cached"]]
     is_mostly_cached = 2 * len(cached) > len(test["pages"])
