@@ -98,7 +98,8 @@ def test_ghost_in_a_subdirectory() -> None:
         editor = editors.log_in_to_ghost(site.open_client())
         posts = {"posts": [{"title": "Unfinished", "status": "draft"}]}
         (draft,) = editor.post("/ghost/api/admin/posts/", json=posts).json()["posts"]
-        for path in ("/ghost/", f"/p/{draft['uuid']}/") * 2:
+        preview = f"/p/{draft['uuid']}/"
+        assert "Unfinished" in site.view(preview).text
+        for path in ("/ghost/", preview) * 2:
             response = site.view(path).raise_for_status()
             assert "fwd=bypass" in response.headers["cache-status"], path
-        assert "Unfinished" in response.text
