@@ -231,8 +231,11 @@ class Navigation:
     @property
     def session_count(self) -> int: ...
     @property
-    def clicks(self) -> int:
-        """Page views that followed a prediction."""
+    def clicks(self) -> float:
+        """Page views that followed another one, scaled up if only some clients are sampled."""
+    @property
+    def model_clicks(self) -> int:
+        """Clicks that followed a prediction of GPT-2."""
     @property
     def model_hits(self) -> int:
         """Clicks on one of the 4 likeliest pages of the prediction that was used."""

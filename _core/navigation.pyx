@@ -103,7 +103,8 @@ cdef inline Decision classify_record(const nc_access *record, bint with_cookies)
 cdef class Navigation:
     cdef readonly UrlTable urls
     cdef readonly PrefetchCandidates prefetch
-    cdef readonly uint64_t clicks, model_hits, rule_hits
+    cdef readonly double clicks
+    cdef readonly uint64_t model_clicks, model_hits, rule_hits
     cdef public bint with_cookies, predicts_requests, keeps_requests, keeps_ended, is_busy
     cdef public uint64_t seed
     cdef public object may_skip_miss
@@ -114,7 +115,6 @@ cdef class Navigation:
     cdef double time_scale, horizon_s_max
     cdef Allowance general, protected
     cdef ScoredClick recent_clicks[RECENT_CLICKS]  # a ring
-    cdef int64_t recent_count
     cdef uint64_t decisions[<int>DECISION_COUNT]
 
     def __cinit__(self, int64_t bytes_max, double horizon_s=300, double time_scale=1):
@@ -224,9 +224,9 @@ cdef class Navigation:
 
     def list_recent_clicks(self):
         cdef ScoredClick click
-        cdef int64_t i
+        cdef int64_t i, count = self.model_clicks
         found = []
-        for i in range(max(0, self.recent_count - <int64_t>RECENT_CLICKS), self.recent_count):
+        for i in range(max(0, count - <int64_t>RECENT_CLICKS), count):
             click = self.recent_clicks[i % RECENT_CLICKS]
             found.append((click.at_s / self.time_scale, self.urls.get(click.page),
                           self.urls.get(click.predicted), click.probability,
@@ -396,8 +396,8 @@ cdef class Navigation:
     cdef int learn_view(self, Session session, Url page, bint is_due, bint with_inputs) except -1:
         cdef double now_s = self.urls.now_s
         cdef list history = session.list_history(self.urls, page.host)
-        if session.predicted_view and session.predicted_view == session.view_count:
-            self.score_click(session, page)
+        if session.view_count and not session.is_remote:
+            self.count_click(session, page)
         session.add_view(page.id, now_s)
         if session.is_bot:
             return 0
@@ -409,6 +409,16 @@ cdef class Navigation:
             self.add_page_view(session, [page, *history[:PAGES_MAX - 1]], with_inputs)
         return 0
 
+    cdef void count_click(self, Session session, Url page) noexcept:
+        """Count a click, with or without a prediction, and those of the clients not sampled."""
+        cdef double share = self.get_allowance(page).share
+        cdef bint was_predicted = session.predicted_view == session.view_count
+        if session.is_bot and not was_predicted:
+            return
+        self.clicks += 1 / share if share > 0 else 1
+        if was_predicted:
+            self.score_click(session, page)
+
     cdef void score_click(self, Session session, Url page) noexcept:
         """Compare a click with the prediction that was made after the previous view."""
         cdef int i, rank = 0
@@ -416,13 +426,12 @@ cdef class Navigation:
             if session.model_top[i] == page.id:
                 rank = i + 1
             self.rule_hits += session.rule_top[i] == page.id
-        self.clicks += 1
         self.model_hits += rank > 0
         if session.top_probability > 0:
-            self.recent_clicks[self.recent_count % RECENT_CLICKS] = ScoredClick(
+            self.recent_clicks[self.model_clicks % RECENT_CLICKS] = ScoredClick(
                 self.urls.now_s, session.page_step.id, session.model_top[0], page.id, rank,
                 session.top_probability)
-            self.recent_count += 1
+            self.model_clicks += 1
 
     cdef int add_page_view(self, Session session, list history, bint with_inputs) except -1:
         cdef NextPages pages = self.page_candidates.reuse(history)

@@ -28,7 +28,7 @@ programs=(
     "zsh|zsh|completions in zsh"
     "fish|fish|completions in fish"
     "ip|iproute2|network partitions between namespaces"
-    "sysctl|procps|the Sites page's steps to public HTTPS"
+    "sysctl|procps|the dashboard's steps to public HTTPS"
     "promtool|prometheus|the Prometheus alert rules"
     "chromium|chromium|the dashboard in a real browser"
     "chromium-headless-shell|chromium-headless-shell|the differential test in a browser"

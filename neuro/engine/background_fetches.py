@@ -21,6 +21,7 @@ Kind = Literal[
 ]
 DOWNLOAD_BYTES_MAX: Final = 16 << 20
 """Limit on a downloaded body in its content coding. Mirrors drivers/downloading.zig."""
+_US_PER_S: Final = 1_000_000
 
 
 class FetchOutcome(IntEnum):
@@ -63,8 +64,14 @@ class FetchResult(NamedTuple):
     reason: str = ""
     """The reason code if the response to a check was not stored, such as `set-cookie`."""
     header_lines: bytes = b""
+    """Those of a download, or of the response to a check if it was not stored."""
     body: bytes = b""
-    """Only a download has the header lines and the body."""
+    """Only a download has a body."""
+
+    @property
+    def first_byte_s(self) -> float:
+        """The origin's time to first byte."""
+        return self.first_byte_us / _US_PER_S
 
 
 class BackgroundFetches:
@@ -102,7 +109,7 @@ class BackgroundFetches:
         return result
 
     def receive_download(self, query: Query) -> None:
-        """Keep the header lines of a download, or the next part of its body."""
+        """Keep the header lines of a response, or the next part of a downloaded body."""
         reader = PackedReader(query.payload)
         [number] = reader.read_integers(1)
         self._downloads.setdefault(number, []).append(reader.remainder())

@@ -29,9 +29,4 @@ class SavingsCounter:
 
     def _count_origin_costs(self) -> dict[str, int]:
         totals = self._edge.upstreams.activity.read_totals()
-        return {
-            "origin_requests": totals["requests"],
-            "origin_bytes": totals["bytes_received"],
-            "origin_responses": totals["responses"],
-            "origin_wait_ms": totals["first_byte_sum_us"] // 1_000,
-        }
+        return {"origin_requests": totals["requests"], "origin_bytes": totals["bytes_received"]}

@@ -49,11 +49,6 @@ def sites(expression: str) -> dict[str, str]:
     return {"{{site}}": expression}
 
 
-def total(metric: str, labels: str = "") -> str:
-    """Return PromQL for a counter's rate on all selected nodes, or 0 if none exports it."""
-    return f"({rate(metric, labels, by='')} or vector(0))"
-
-
 _HITS: Final = rate("requests_total", ',cache=~"hit|stale|prefetched"', "job")
 _LOOKUPS: Final = rate("requests_total", ',cache!~"bypass|error|object_api"', "job")
 _FETCHED: Final = rate("origin_received_bytes_total", by="job")
@@ -65,20 +60,9 @@ _TIMES: Final = {
 _CPU: Final = f'rate(process_cpu_seconds_total{{{_NODE},job="neurocache"}}[$__rate_interval])'
 _FAILURES: Final = rate("origin_errors_total", by="origin, code")
 _VIEWS: Final = rate("site_page_views_total", by="site")
-_WAITED: Final = total("request_duration_seconds_sum")
-_MISSES_AVOIDED: Final = (
-    total("prediction_results_total", ',result="saved"')
-    + " + "
-    + total("stale_budget_responses_total", ',result="served"')
-    + " - "
-    + total("prediction_hits_lost_total")
-)
-_MISS_TIME: Final = (
-    f"{total('origin_first_byte_seconds_sum')} / ({total('origin_first_byte_seconds_count')} > 0)"
-)
 
 ROWS: Final[dict[str, tuple[Panel, ...]]] = {
-    "Page views and learning": (
+    "Page views": (
         Panel(
             "Page views without a wait",
             "percentunit",
@@ -88,14 +72,6 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
             "Outdated views, estimated",
             "percentunit",
             sites(f"{rate('site_page_views_outdated_total', by='site')} / {_VIEWS}"),
-        ),
-        Panel(
-            "Waiting time of all clients, per second",
-            "s",
-            {
-                "measured": _WAITED,
-                "without learning, estimated": f"{_WAITED} + ({_MISSES_AVOIDED}) * {_MISS_TIME}",
-            },
         ),
         Panel("Background checks/s", "reqps", sites(rate("site_checks_total", by="site"))),
         Panel(

@@ -104,8 +104,10 @@ async def see_learning(page: Page) -> None:
     counts = page.get_by_role("table", name="PPO decisions").locator("tbody td:nth-child(3)")
     await expect(counts).to_have_text([POSITIVE] * 3)
     await expect(page.get_by_text("until the cache is full")).to_have_count(0)
-    await expect(page.locator(".savings dd").first).to_have_text(POSITIVE)
-    await page.get_by_text(re.compile(r"learning has avoided \([1-9]")).wait_for()
+    await web.navigate(page, "Traffic")
+    avoided = page.get_by_role("table", name="Misses avoided").locator("tbody td:nth-child(2)")
+    await avoided.filter(has_text=POSITIVE).first.wait_for()
+    await web.navigate(page, "Overview")
 
 
 async def feel_a_predicted_click(browser: Browser, demo: RunningDemo) -> None:
@@ -122,8 +124,8 @@ async def feel_a_predicted_click(browser: Browser, demo: RunningDemo) -> None:
 
 
 async def see_chart_lines(page: Page) -> None:
-    await web.navigate(page, "Overview")
-    await expect(page.locator(".chart tbody tr:nth-child(2)")).to_have_count(5)
+    await web.navigate(page, "Traffic")
+    await expect(page.locator(".chart tbody tr:nth-child(2)")).to_have_count(4)
     await web.navigate(page, "Learning")
 
 
@@ -168,7 +170,7 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
     async with web.open_browser() as browser:
         started_s = time.monotonic()
         with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
-            page = await web.open_page(browser, f"http://localhost:{demo.dashboard}/#/learning")
+            page = await web.open_page(browser, f"http://localhost:{demo.dashboard}/")
             errors = web.collect_errors(page)
             await see_chart_lines(page)
             print(f"charts were lines after {time.monotonic() - started_s:.0f} s")
@@ -181,7 +183,7 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
             print(f"learned after {learned_s - started_s:.0f} s, with {cores:.2f} cores")
             edit_s = await see_an_edit(browser, demo)
             print(f"every node served the edit after {edit_s:.1f} s")
-            await page.get_by_text(re.compile(r"^[1-9]\d* edits? detected")).wait_for()
+            await page.get_by_text(re.compile(r"^[1-9]\d* pages?; origin checked")).wait_for()
             assert edit_s <= 10
             assert learned_s - started_s <= 60
             assert cores <= 0.5

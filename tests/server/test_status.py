@@ -160,7 +160,7 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
     assert levels == sorted(levels)
     assert len(rows) == 20
     assert sum("cannot be renewed" in row["text"] for row in rows) == 1
-    assert {row["page"] for row in rows if row["text"].startswith("origin ")} == {"origins"}
+    assert {row["page"] for row in rows if row["text"].startswith("origin ")} == {"traffic"}
     assert any(row["text"].endswith("day.test expires in 3 hours") for row in rows)
     assert any(row["text"].startswith("c.test") for row in rows)
     for row in rows:

@@ -39,17 +39,7 @@ if TYPE_CHECKING:
 View = tuple[int, Literal["light", "dark"]]
 VIEWS: Final[tuple[View, ...]] = ((1_440, "light"), (390, "dark"), (390, "light"), (1_440, "dark"))
 """Widths and color schemes."""
-PAGES: Final = (
-    "overview",
-    "sites",
-    "traffic",
-    "history",
-    "cache",
-    "origins",
-    "cluster",
-    "learning",
-    "configuration",
-)
+PAGES: Final = ("overview", "traffic", "cache", "cluster", "learning", "configuration")
 SETTLE_S: Final = 2.0
 AXE: Final = ROOT / "web/node_modules/axe-core/axe.min.js"
 _TIMEOUT_MS: Final = 60_000

@@ -57,27 +57,28 @@ async def wait_for_shop(table: Locator) -> None:
 
 
 async def select_shop(page: Page) -> None:
-    requests, hit_ratio = (page.locator(".tiles > div > dd:not(.note)").nth(n) for n in (0, 1))
-    await page.get_by_text("No active alerts").wait_for()
+    requests, hits = (page.locator(".tiles > div > dd:not(.note)").nth(n) for n in (0, 1))
+    await web.navigate(page, "Traffic")
     await expect(requests).to_have_text("69")
     await page.get_by_label("Time range").select_option("Last 5 minutes")
     await expect(page.get_by_label("Site", exact=True)).to_be_enabled()
     await page.get_by_label("Time range").select_option("Last 12 months")
-    await page.get_by_role("link", name="shop").click()
+    await page.get_by_role("link", name="shop", exact=True).click()
     await expect(requests).to_have_text("6")
-    await expect(hit_ratio).to_have_text("50.0%")
+    await expect(hits).to_have_text("50.0%")
 
 
 async def check_pages_of_shop(page: Page, shop: RecordingOrigin) -> None:
-    await web.navigate(page, "Origins")
     origins = page.get_by_role("table", name="Origin health").get_by_role("rowheader")
     await expect(origins).to_have_text([f"http://127.0.0.1:{shop.port}shop"])
     await expect(page.get_by_label("Time range")).to_have_value("year")
-    await web.navigate(page, "Sites")
+    await web.navigate(page, "Overview")
     await page.get_by_role("link", name="All sites").click()
-    await page.get_by_role("table", name="2 sites").wait_for()
+    sites = page.get_by_role("heading", level=2)
+    await expect(sites).to_have_text([OTHER, "shop"])
     await page.get_by_label("Search").fill("IMG.test")
-    await expect(page.get_by_role("table", name="1 site")).to_contain_text("650.0%")
+    await expect(sites).to_have_text(["shop"])
+    await page.get_by_text("no recipe and no background checks").wait_for()
     await page.get_by_role("link", name="shop").click()
     await page.get_by_text("This node has no revisions").wait_for()
     await web.navigate(page, "Learning")
@@ -89,7 +90,6 @@ async def check_pages_of_shop(page: Page, shop: RecordingOrigin) -> None:
     await wait_for_shop(page.get_by_role("table", name="Recent misses"))
     await page.get_by_role("link", name="Objects").click()
     await wait_for_shop(page.get_by_role("table", name="3 objects"))
-    await wait_for_shop(page.get_by_role("table", name="Most requested objects"))
     assert not await web.find_accessibility_violations(page)
     await page.get_by_role("link", name="Purge").click()
     await page.get_by_text("ctl purge --host 'b.test' --host 'www.b.test'").wait_for()
@@ -98,6 +98,8 @@ async def check_pages_of_shop(page: Page, shop: RecordingOrigin) -> None:
 
 async def explain_live_request(page: Page, node: ServedNode) -> None:
     await web.navigate(page, "Traffic")
+    await wait_for_shop(page.get_by_role("table", name="Top URLs", exact=True))
+    await page.get_by_text("Live requests").click()
     await page.get_by_label("Cache status").select_option("HIT")
     await page.get_by_text("ctl log --site 'shop' --cache-status 'HIT'").wait_for()
     log = page.get_by_role("table", name="Live requests")

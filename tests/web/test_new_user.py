@@ -1,4 +1,4 @@
-"""A new user goes from `neurocache serve --id 1` to public HTTPS with only the Sites page.
+"""A new user goes from `neurocache serve --id 1` to public HTTPS with only the dashboard.
 
 The scenario runs in its own network namespace, so every command is pasted unchanged, with the real
 ports. The test supplies only the ACME server and the DNS record. `TEST_PROGRAM` selects a binary.

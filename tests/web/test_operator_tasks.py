@@ -79,7 +79,6 @@ async def check_every_page(page: Page, root: str) -> None:
 
 async def find_dead_node(page: Page, leader: int, dead: int) -> None:
     await web.navigate(page, "Overview")
-    await page.get_by_role("table", name="Misses avoided").get_by_text("Refresh-ahead").wait_for()
     alerts = page.get_by_role("region", name="Alerts").get_by_role("listitem")
     await alerts.filter(has_text=f"node {dead} is down").get_by_role("link").click()
     await page.get_by_role("heading", level=1, name="Cluster").wait_for()
@@ -94,14 +93,20 @@ async def find_dead_node(page: Page, leader: int, dead: int) -> None:
 async def block_abusive_client(page: Page, cluster: Cluster, other: ServedNode) -> None:
     """The client sends its requests to a node other than the one that serves the dashboard."""
     await web.navigate(page, "Traffic")
+    await page.get_by_role("table", name="Misses avoided").get_by_text("Refresh-ahead").wait_for()
+    await page.get_by_text("Live requests").click()
     await page.get_by_text("is not included").wait_for()
+    live = page.get_by_role("table", name="Live requests").get_by_role("cell", name=ABUSIVE)
     clients = page.get_by_role("table", name="Top clients").get_by_role("rowheader")
     async with asyncio.timeout(DEADLINE_S):
-        while await clients.all_inner_texts() != [ABUSIVE, INNOCENT]:
+        while (await clients.all_inner_texts())[:1] != [ABUSIVE] or not await live.count():
             for client in (ABUSIVE, ABUSIVE, ABUSIVE, INNOCENT):
                 assert get_status(other, client) == 200
             await asyncio.sleep(0.2)
     await page.get_by_role("button", name=f"Block {ABUSIVE}").click()
+    await page.get_by_label("Block its whole network").check()
+    await page.get_by_text('+networks = ["127.0.0.0/24"]').wait_for()
+    await page.get_by_label("Block its whole network").uncheck()
     await page.get_by_text(f'+networks = ["{ABUSIVE}"]').wait_for()
     assert not await web.find_accessibility_violations(page)
     await page.get_by_role("button", name="Block on all nodes").click()

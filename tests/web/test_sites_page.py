@@ -1,4 +1,4 @@
-"""Browser test of the Sites page with the single binary, on nodes that start without a file."""
+"""Browser test of a site's page with the single binary, on nodes that start without a file."""
 
 from __future__ import annotations
 
@@ -134,9 +134,7 @@ async def get_hit(page: Page) -> None:
     await asyncio.to_thread(subprocess.check_output, command)
     assert b"; hit" in await asyncio.to_thread(subprocess.check_output, command)
     await page.get_by_role("link", name="All sites").click()
-    await expect(page.get_by_role("row", name=HOST)).to_contain_text(
-        re.compile(r"php\W*2(50.0|100)%")
-    )
+    await expect(page.get_by_label(f"Site {HOST}")).to_contain_text("Recipe php")
     await page.get_by_role("link", name=HOST).click()
 
 

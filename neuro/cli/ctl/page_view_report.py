@@ -31,6 +31,8 @@ def describe(report: "PageViewReport", now_s: float) -> Iterator[str]:
             yield from _describe_checks(checks, now_s)
             yield from _describe_changes(checks, now_s)
             yield from _describe_skipped(checks)
+        else:
+            yield "    background checks: off, or their node is missing"
     if len(report["sites"]) > _SHOWN_MAX:
         yield "  `-o json` lists more sites"
     for gap in report["gaps"]:

@@ -28,12 +28,14 @@ def describe(state: "Policy", *, has_cluster_config: bool = False) -> Iterator[s
 
 
 def _describe_learning(learning: "Learning") -> Iterator[str]:
-    yield "learned policies (PPO); reward is misses avoided, minus their cost"
+    yield "policies that PPO trains; reward is misses avoided, minus their cost"
     if not learning["is_on"]:
         yield "  `policy.online_learning` is off, so they are neither trained nor used"
     for each in learning["decisions"]:
         counts = f"{each['samples']:,} outcomes, {each['updates']:,} updates"
         yield f"  {each['name']}: {each['policy']} policy in effect ({counts})"
+        if not each["updates"]:
+            continue
         for name in ("learned", "baseline") if each["samples"] else ():
             score = each[name]
             yield (
@@ -47,10 +49,10 @@ def _describe_learning(learning: "Learning") -> Iterator[str]:
     yield "  refresh: revalidate an object before a client requests it, or let it expire"
     yield "  duration: serve an expired object stale, or wait for the origin"
     yield "  For sites without a staleness budget, the rewards of `duration` are projections."
-    yield "waiting time saved by PPO, compared with the baseline"
+    yield "waiting time saved by PPO's own choices, which no fixed rule would have made"
     for row in learning.get("savings", ()):
         note = f" ({row['note']})" if row["note"] else ""
-        yield f"  {row['name']}: {row['saved_s']:+,.1f} s in {row['decisions']:,} decisions{note}"
+        yield f"  {row['name']}: {row['saved_s']:+,.1f} s over {row['decisions']:,} decisions{note}"
 
 
 def _compute_gains(curve: "list[LearningCurvePoint]") -> Iterator[float]:
@@ -66,14 +68,14 @@ def _describe_stale(stale: "Stale", command: str) -> Iterator[str]:
     yield "staleness budget"
     for row in stale["budgets"]:
         name = f"site {row['site']}" + (f", stale[{row['rule']}]" if row["rule"] else "")
-        counts = f"{row['served_stale']:,} of {row['requests']:,} requests"
+        counts = f"{row['served_stale']:,} of {row['requests']:,} cacheable requests"
         budget = f"1/{row['one_in']}"
         if row["is_active"]:
             yield f"  {name}: {counts} served stale, {row['outdated']:,} outdated (budget {budget})"
         elif percent := _compute_stale_percent(row):
             yield (
-                f"  {name}: with a budget of {budget}, another {percent}% of requests would not "
-                f"wait for the origin ({counts} so far)"
+                f"  {name}: with a budget of {budget}, {counts} so far ({percent}%) would not "
+                "have waited for the origin"
             )
     if any(_compute_stale_percent(row) for row in stale["budgets"] if not row["is_active"]):
         yield f"  to enable it, add this to the configuration and run `neurocache ctl {command}`:"
@@ -81,7 +83,7 @@ def _describe_stale(stale: "Stale", command: str) -> Iterator[str]:
         yield f'    outdated_max = "1/{stale["projected_one_in"]}"'
     elif not any(row["is_active"] for row in stale["budgets"]):
         requests = stale["projected"]["requests"]
-        yield f"  disabled; almost none of the {requests:,} requests so far would have benefited"
+        yield f"  disabled; almost none of the {requests:,} cacheable requests would have benefited"
 
 
 def _compute_stale_percent(row: "StaleTally") -> int:

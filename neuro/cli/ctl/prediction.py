@@ -105,6 +105,8 @@ def describe(state: "Prediction") -> Iterator[str]:
     for name, text in _KINDS:
         if name in state and state[name]["fetched"] + state[name]["failed"]:
             yield from _describe_outcomes(text, state[name])
+    if hits_lost := state.get("hits_lost"):
+        yield f"misses caused by fetching an object early: {hits_lost}"
     if "from_model" in state:
         yield from _describe_model(state["next"], state["from_model"])
     yield from _describe_training(state.get("training", []))
@@ -119,7 +121,7 @@ def describe(state: "Prediction") -> Iterator[str]:
     yield "budgets"
     yield f"  origin time for prefetches: {100 * state['budget']:.0f}% left, for the lowest site"
     if cpu := state.get("cpu"):
-        yield f"  CPU time: {cpu['cores']:g} cores, {_describe_load(cpu)}"
+        yield f"  CPU time: limit of {cpu['cores']:g} cores, {_describe_load(cpu)}"
     threshold = state["threshold"]
     yield f"  admission threshold: {threshold:g} (0.05 admits almost all, 10 almost none)"
     queue = state["queue"]
@@ -145,7 +147,9 @@ def _describe_load(cpu: "LearningCpu") -> str:
         return f"exceeded; {cpu['sampled']:.0%} of the clients are processed"
     if cpu["is_scarce"]:
         return "exceeded; the hand rule replaces GPT-2"
-    return "sufficient" + "; rarely requested pages and images are skipped" * cpu["is_reduced"]
+    if cpu["is_reduced"]:
+        return "learning is reduced; rarely requested pages and images get no prediction"
+    return "sufficient"
 
 
 def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:
@@ -154,16 +158,15 @@ def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:
     if model["error"]:
         yield f"  error: {model['error']}"
     if predicted["clicks"]:
+        yield f"  clicks from one cached page to another: {predicted['clicks']}"
+        yield f"    with a prediction by GPT-2: {predicted['model_share']:.0%}"
         yield (
-            f"  clicks on the 4 likeliest pages: {predicted['recall']:.0%} of "
-            f"{predicted['clicks']} (hand rule: {predicted['rule_recall']:.0%})"
+            f"    on one of the 4 predicted pages: {predicted['recall']:.0%} "
+            f"(hand rule alone: {predicted['rule_recall']:.0%})"
         )
-        yield f"  predictions made by GPT-2: {predicted['model_share']:.0%}"
     if from_model["fetched"]:
-        used, total = from_model["used"], predicted["used"]
-        share = f"{used / max(1, total):.0%} ({used} of {total})"
-        yield f"  fetched: {from_model['fetched']}, used: {used}, wasted: {from_model['wasted']}"
-        yield f"  share of useful next-page prefetches: {share}"
+        results = ", ".join(f"{name}: {from_model[name]}" for name in ("fetched", "used", "wasted"))
+        yield f"  next pages that GPT-2 chose; {results}"
 
 
 def _describe_outcomes(text: str, outcomes: "Outcomes") -> Iterator[str]:
@@ -174,4 +177,4 @@ def _describe_outcomes(text: str, outcomes: "Outcomes") -> Iterator[str]:
     yield f"  used: {outcomes['used']} ({size(outcomes['used_bytes'])}), late: {outcomes['late']}"
     wasted = f"{outcomes['wasted']} ({size(outcomes['wasted_bytes'])})"
     yield f"  wasted: {wasted}, failed: {outcomes['failed']}"
-    yield f"  misses avoided: {outcomes['saved']}"
+    yield f"  misses avoided: {outcomes['saved']} ({outcomes['saved_s']:,.1f} s of waiting)"

@@ -1,4 +1,4 @@
-"""`neurocache ctl site list`, `add` and `remove`, which use the endpoints of the Sites page."""
+"""`neurocache ctl site list`, `add` and `remove`, which use the endpoints of the dashboard."""
 
 from collections.abc import Iterator
 from pathlib import Path

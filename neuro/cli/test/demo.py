@@ -41,10 +41,10 @@ def format_banner(demo: Demo, name_option: str) -> str:
 The NeuroCache demo is running.
 
   Demo site   http://localhost:{demo.site_port}/
-  Dashboard   http://localhost:{demo.dashboard_port}/#/learning
+  Dashboard   http://localhost:{demo.dashboard_port}/
 
 {NODE_COUNT} nodes with {CACHE_MIB} MiB of cache each serve a slow site of {site_mib} MiB.
-{VISITOR_COUNT} simulated visitors browse it. Watch the nodes learn for a minute, then
+{VISITOR_COUNT} simulated visitors browse it. Watch the dashboard for a minute, then
 browse it yourself: Chrome and Edge get predicted pages before you click.
 
 Change the front page's headline. Every node shows it at once, without a purge:

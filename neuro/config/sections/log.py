@@ -71,7 +71,7 @@ class LogConfig:
     )
     history: bool = option(
         BOOLEAN,
-        "Keep a sample of requests for the dashboard's History page. Turning it off deletes them",
+        "Keep a sample of requests for the dashboard's top lists. Turning it off deletes them",
         reason="it cannot be turned on after an incident",
         default=True,
         is_public=True,

@@ -201,6 +201,7 @@ class SiteTable:
             "hosts": list(site.hosts),
             "origins": list(dict.fromkeys(site.list_origin_urls())),
             "recipe": None if config is None else config.recipe,
+            "has_checks": config is not None and config.has_checks,
         }
 
     def search(self, text: str) -> list[str]:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from http import HTTPStatus
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
 
 from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
+from neuro.edge.parsing.sitemap_listing import SHOWN_LENGTH_MAX
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache.key import url_of
 from neuro.engine.fetch_report import Finding
@@ -17,6 +19,7 @@ from neuro.engine.http.headers import Headers
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome
 from neuro.features.freshness.sender import RETRY_S
 from neuro.features.freshness.stored_copies import hash_tags, read_copy, remove_other_variants
+from neuro.telemetry.miss_causes import list_causes
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 from neuro.util.url_encoding import encode_url
@@ -30,6 +33,8 @@ if TYPE_CHECKING:
 
 WAIT_S: Final = scale_deadline(10.0)
 """The time limit for a client's fetch of the same page, and for the comparison."""
+_TTL_HEADERS: Final = ("CDN-Cache-Control", "Surrogate-Control", "Cache-Control", "Expires")
+"""In their order of precedence."""
 _OUTCOMES: Final = {
     Finding.UNKNOWN: Outcome.STORED,
     Finding.UNCHANGED: Outcome.UNCHANGED,
@@ -59,6 +64,31 @@ def describe_fetch(copy: Copy, fetched: FetchedObject, node: int) -> Fetched:
         has_new_assets=fetched.traits.has_new_assets,
         has_varying_urls=fetched.traits.has_varying_urls,
     )
+
+
+def _explain_uncacheable(result: FetchResult) -> str:
+    """Name the cookies or the header that have kept a response out of the cache."""
+    causes = list_causes(result.reason, b"", result.header_lines)
+    names = ", ".join(f"`{cause.partition(':')[2]}`" for cause in causes)
+    match result.reason:
+        case "set-cookie" if names:
+            return f"it sets the cookie{'s' if len(causes) > 1 else ''} {names}"
+        case "private" | "no-store" if names:
+            return f"its {names.title()} header has `{result.reason}`"
+        case "vary-star" | "vary-names" | "vary-values" if names:
+            return f"its `Vary` header has {names}"
+        case "no-freshness-no-validator":
+            return _explain_missing_ttl(result.header_lines)
+    return f"its response is not cacheable (`{result.reason}`)"
+
+
+def _explain_missing_ttl(header_lines: bytes) -> str:
+    """Quote the header that leaves a response without a TTL."""
+    for name in _TTL_HEADERS:
+        if found := re.search(rb"(?im)^%b:(.*)" % name.encode(), header_lines):
+            shown = found[1].strip()[:SHOWN_LENGTH_MAX].decode("latin-1")
+            return f"it has no TTL: the origin sends `{name}: {shown}`"
+    return "it has no TTL: the origin sends neither `Cache-Control` nor `Expires`"
 
 
 class Checker:
@@ -143,8 +173,9 @@ class Checker:
         if (pinned := self._slab.pin(result.handle)) is None:
             return self._describe_no_copy(check, Outcome.FAILED, "", None)  # A purge intervened.
         has_ttl = pinned.expires > pinned.born
+        header_lines = pinned.headers
         pinned.release()
-        problem = "it is not a page" if has_ttl else "its response has no TTL"
+        problem = "it is not a page" if has_ttl else _explain_missing_ttl(header_lines)
         return self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
 
     def _describe_failure(
@@ -154,7 +185,7 @@ class Checker:
         problem = f"it has status {status}" if status else "the origin has not responded"
         if result.is_withdrawn:
             if status == HTTPStatus.OK:
-                problem = f"its response is not cacheable: {result.reason}"
+                problem = _explain_uncacheable(result)
             unusable = self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
             return unusable._replace(redirect=self._find_redirect(check.key, result.location))
         if status != HTTPStatus.OK:

@@ -89,8 +89,8 @@ class FreshnessFeature(Feature):
             sender=self.sender,
             rates=self.rates,
         )
-        self._server = StaleServer(edge, self.watchers)
         self._page_views = PageViewCounter(slab, edge.access, edge.get_sites, edge.engine)
+        self._server = StaleServer(edge, self.watchers, self._page_views.record_expired_view)
         edge.access.subscribe(pick=self._page_views.record_accesses)
         self.results = FetchResults(edge, self.comparer)
         self.results.listeners += [
@@ -219,12 +219,17 @@ class FreshnessFeature(Feature):
             f"the origin of site {title}{others} {cause}, so changes are not found and visitors "
             "get the cached pages; to show a maintenance page, purge the site"
         )
-        return make_alerts("sites", [("warning", text, "neurocache ctl predict status")])
+        return make_alerts("traffic", [("warning", text, "neurocache ctl predict status")])
 
     def count_savings(self) -> dict[str, int]:
+        views = self._page_views
         return {
-            "refreshes": self.watchers.request_count,
-            "stale_avoided": self._server.served_count,
+            "sitemap_fetches": views.warmed_count,
+            "sitemap_avoided": views.first_views.count,
+            "sitemap_saved_ms": views.first_views.saved_ms,
+            "checks": self.watchers.request_count,
+            "checks_avoided": views.expired_views.count,
+            "checks_saved_ms": views.expired_views.saved_ms,
         }
 
     async def _query_page_views(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:

@@ -7,6 +7,8 @@ with the traffic.
 A node cannot see when a page changes at the origin. It keeps the views of each copy until a later
 fetch shows whether the content has changed. If it has, the change is taken to be equally likely at
 any time between the two fetches. Each view counts with the probability that it came later.
+
+A view that the checks have kept from waiting is valued at its own page's last time to first byte.
 """
 
 from __future__ import annotations
@@ -53,6 +55,24 @@ class _SiteCounts:
     outdated: float = 0.0
 
 
+@dataclass(slots=True)
+class AvoidedMisses:
+    """The views that would have waited for the origin without one mechanism."""
+
+    count: int = 0
+    saved_us: int = 0
+
+    @property
+    def saved_ms(self) -> int:
+        """The time that they would have waited."""
+        return self.saved_us // 1_000
+
+    def add(self, first_byte_us: int) -> None:
+        """Count one view."""
+        self.count += 1
+        self.saved_us += first_byte_us
+
+
 class _Interval(NamedTuple):
     """The time between two fetches of a page, in Unix seconds."""
 
@@ -78,6 +98,9 @@ class _Page:
     """The number of views and their mean time, by the birth time of their copy."""
     last: _Interval | None = None
     """It ends with the last fetch, whose report can overtake the access records."""
+    first_byte_us: int = 0
+    awaits_first_view: bool = False
+    """Whether it is cached only because a check has fetched it."""
 
     def record_view(self, at_s: float, born_s: int, weight: int) -> None:
         """Record views without a wait. `born_s` is 0 if their copy has been replaced."""
@@ -113,6 +136,11 @@ class PageViewCounter:
         self._sites: dict[str, _SiteCounts] = {}
         self._pages: OrderedDict[int, _Page] = OrderedDict()
         """By the hashes of their primary keys and their variants' keys, least recent first."""
+        self.warmed_count = 0
+        """The checks that have stored a page of which there was no copy."""
+        self.first_views = AvoidedMisses()
+        """The first views of those pages."""
+        self.expired_views = AvoidedMisses()
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         """Drop the counts of all other sites."""
@@ -142,10 +170,22 @@ class PageViewCounter:
         page, born_s = self._track_page(handle, int.from_bytes(key_hash[:8], byteorder))
         if page is not None and outcome in _HITS:
             page.record_view((ended_us - duration_us) / US_PER_S, born_s, weight)
+            # A view of an expired copy counts in `expired_views`, or for the staleness budget.
+            if page.awaits_first_view and outcome != Outcome.STALE:
+                self.first_views.add(page.first_byte_us)
+        if page is not None:
+            page.awaits_first_view = False
         return page
 
+    def record_expired_view(self, key: bytes) -> None:
+        """Count a page that is served after its TTL, because its site is being checked."""
+        page = self._pages.get(self._slab.hash(key)[0])
+        self.expired_views.add(0 if page is None else page.first_byte_us)
+
     def record_fetch(self, fetched: FetchedObject) -> None:
-        """Count the outdated views of the copy that a fetch has replaced."""
+        """Record a page's fetch time, and the outdated views of the copy that it has replaced."""
+        if fetched.site.has_checks:
+            self._record_fetch_time(fetched)
         if fetched.finding == Finding.UNKNOWN:
             return
         key_hash = self._slab.hash(fetched.key)[0]
@@ -158,6 +198,16 @@ class PageViewCounter:
         is_changed = fetched.finding == Finding.CHANGED
         interval = _Interval(fetched.report.born_s, fetched.ended_s, is_changed)
         page.record_fetch(interval, born_s if born_s > interval.start_s else interval.end_s)
+
+    def _record_fetch_time(self, fetched: FetchedObject) -> None:
+        report = fetched.report
+        page, _ = self._track_page(report.handle, self._slab.hash(fetched.key)[0])
+        if page is None:
+            return
+        page.first_byte_us = report.first_byte_us
+        if report.is_check and report.handle and not report.born_s:
+            page.awaits_first_view = True
+            self.warmed_count += 1
 
     def describe(self, checks: Iterable[SiteChecks]) -> list[SitePageViews]:
         """Return the counts of the sites that have page views or checks."""

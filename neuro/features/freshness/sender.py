@@ -20,7 +20,6 @@ from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache.key import primary_of
 from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.features.freshness.budget import OriginBudget
-from neuro.features.freshness.fetch_results import US_PER_S
 from neuro.features.freshness.origin_load import BUSY_STATUSES, OriginLoad
 from neuro.features.freshness.queue import JOBS, Reason, Request, RequestQueue
 from neuro.util.key_parts import split_key
@@ -276,7 +275,7 @@ class Sender(Service):
                 self._byte_limit.charge(result.body_bytes)
                 _record_status(origin, result.status, result.retry_after_s)
             if result.status:
-                origin.load.record_latency(result.first_byte_us / US_PER_S)
+                origin.load.record_latency(result.first_byte_s)
             request.job.end(result, monotonic() - started_s)
             for queue in [each for each, names in self._waiting.items() if request.origin in names]:
                 self._start_jobs(queue)

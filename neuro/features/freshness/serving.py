@@ -14,6 +14,8 @@ from neuro.features.freshness.stored_copies import find_copy
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.edge.service import EdgeService
     from neuro.engine.fetch_report import FetchReport
     from neuro.engine.queries import Query
@@ -41,10 +43,13 @@ class StalenessBudget(Protocol):
 class StaleServer(BackgroundTasks):
     """The handler of the query `serve-stale`. Its tasks wait for watchers on other nodes."""
 
-    def __init__(self, edge: EdgeService, watchers: Watchers) -> None:
+    def __init__(
+        self, edge: EdgeService, watchers: Watchers, on_served: Callable[[bytes], None]
+    ) -> None:
+        """`on_served` receives the key of each expired page that a watcher lets a client have."""
         super().__init__()
         self.budget: StalenessBudget | None = None
-        self.served_count = 0
+        self._on_served = on_served
         self._edge = edge
         self._watchers = watchers
         edge.queries.register("serve-stale", self._decide)
@@ -82,7 +87,7 @@ class StaleServer(BackgroundTasks):
             self.budget.decide(query)
             return
         if decision in _REPLIES:
-            self.served_count += 1
+            self._on_served(query.request.key)
         query.reply(_REPLIES.get(decision, b""))
 
     def _find_watched(

@@ -31,7 +31,8 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
     ]
     for url, reason in islice(sitemap.skipped if sitemap else (), SKIPPED_MAX - len(skipped)):
         skipped.append({"url": url, "reason": reason})
-    known_count = max(len(pages), len(plan.pages.entries)) - redirect_count
+    ignored_count = sitemap.skipped_count if sitemap else 0
+    known_count = max(len(pages), len(plan.pages.entries)) - redirect_count + ignored_count
     probed_s = plan.probes.succeeded_s
     return {
         "site": watcher.site.rules.title,
@@ -41,7 +42,7 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
         "cached": sum(page.state == State.CACHED for page in pages),
         "due": sum(map(plan.queue.count, CHECKS)) + plan.sweeps.remaining_count,
         "skipped": skipped,
-        "skipped_count": len(unusable) + (sitemap.skipped_count if sitemap else 0),
+        "skipped_count": len(unusable) + ignored_count,
         "probed_at": None if probed_s == -inf else round(probed_s + offset_s, 1),
         "probe_interval_s": round(plan.probes.interval_s, 1),
         "change_count": plan.change_count,

@@ -123,10 +123,17 @@ class PredictionFeature(Feature):
             "learning_cpu_ms": 100 * int(10 * state["cpu"]["spent_s"]) if "cpu" in state else 0,
             "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
+            "prefetch_saved_ms": _to_ms(sum(each["saved_s"] for each in prefetches)),
             "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),
             "refresh_avoided": sum(each["saved"] for each in refreshes),
+            "refresh_saved_ms": _to_ms(sum(each["saved_s"] for each in refreshes)),
             "hits_lost": 0 if pipeline is None else pipeline.scheduler.admission.hits_lost,
+            "lost_ms": 0 if pipeline is None else _to_ms(pipeline.scheduler.admission.lost_s),
             "stale_avoided": stale["active"]["served_stale"],
+            "stale_saved_ms": _to_ms(stale["active"]["saved_s"]),
             "stale_outdated": stale["active"]["outdated"],
-            "stale_projected": stale["projected"]["served_stale"],
         }
+
+
+def _to_ms(duration_s: float) -> int:
+    return round(1_000 * duration_s)

@@ -110,14 +110,14 @@ class Predictor:
     def describe(self) -> Accuracy:
         """Return the size of the tables, and how well the next page was predicted."""
         navigation = self.navigation
-        clicks = max(1, navigation.clicks)
+        clicks = max(1, round(navigation.clicks))
         return {
             "urls": len(navigation.urls),
             "table_bytes": navigation.urls.size_bytes,
-            "clicks": navigation.clicks,
+            "clicks": round(navigation.clicks),
             "recall": navigation.model_hits / clicks,
             "rule_recall": navigation.rule_hits / clicks,
-            "model_share": self.model.model_views / max(1, self.model.views),
+            "model_share": navigation.model_clicks / clicks,
             "model": self.model.describe(),
         }
 

@@ -99,16 +99,16 @@ def evaluate_alerts(
     store = status["store"]
     by_page: list[tuple[str, Iterable[Row]]] = [
         ("cluster", _check_node(status)),
-        ("sites", _check_sites(status)),
+        ("", _check_sites(status)),
         ("configuration", _check_reload(status)),
         ("", _check_failures(status)),
         ("cache?tab=objects", _check_cache(status)),
         ("cluster", _check_members(status)),
-        ("history?kind=5xx&range=hour", _check_error_rate(minutes)),
-        ("history", _check_history(status)),
+        ("traffic?kind=5xx&range=hour", _check_error_rate(minutes)),
+        ("traffic", _check_history(status)),
         ("", check_supervisor(status)),
-        *(("origins", _check_origin(origin)) for origin in status["origins"]),
-        *(("origins", _check_backlog(origin)) for origin in status["origins"]),
+        *(("traffic", _check_origin(origin)) for origin in status["origins"]),
+        *(("traffic", _check_backlog(origin)) for origin in status["origins"]),
         ("configuration", _check_certificates(status)),
         ("cluster", () if store is None else _check_kv_store(store)),
     ]

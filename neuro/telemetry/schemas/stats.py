@@ -96,6 +96,7 @@ class Site(TypedDict):
         list[str], "Origin URLs as in the status document; other sites may use the same origins"
     ]
     recipe: str | None
+    has_checks: Annotated[bool, "Whether background checks are on"]
 
 
 class SiteList(TypedDict):
@@ -149,23 +150,31 @@ class TrafficPeriod(Traffic):
 
 
 class Savings(TypedDict):
-    """The misses that learning has avoided, and what that has cost."""
+    """The misses that each mechanism has avoided, and what that has cost. A time in milliseconds
+    values each miss at the time to first byte of its own object."""
 
     origin_requests: Annotated[int, "All requests to origins, including background requests"]
     origin_bytes: Annotated[int, "Bytes received from origins"]
-    origin_responses: int
-    origin_wait_ms: Annotated[int, "Total time to first byte of those responses"]
+    sitemap_fetches: Annotated[int, "Checks that have stored a page of which there was no copy"]
+    sitemap_avoided: Annotated[int, "First views of those pages, on the node that fetched them"]
+    sitemap_saved_ms: int
+    checks: Annotated[int, "Origin requests of all checks of pages, including `sitemap_fetches`"]
+    checks_avoided: Annotated[int, "Expired pages that were served because the site is checked"]
+    checks_saved_ms: int
     background_bytes: Annotated[int, "Body bytes of prefetch and refresh-ahead"]
     background_used_bytes: Annotated[int, "Of these, bytes that are known to have been used"]
     learning_cpu_ms: Annotated[int, "CPU time of learning, without training jobs"]
     prefetches: int
     prefetch_avoided: int
+    prefetch_saved_ms: int
     refreshes: Annotated[int, "Requests of refresh-ahead"]
     refresh_avoided: int
+    refresh_saved_ms: int
     hits_lost: Annotated[int, "Misses caused by fetching an object early"]
+    lost_ms: int
     stale_avoided: Annotated[int, "Responses served under a staleness budget"]
-    stale_outdated: Annotated[int, "Of these, responses whose content had changed"]
-    stale_projected: Annotated[int, "Misses that a budget would have avoided on sites without one"]
+    stale_saved_ms: int
+    stale_outdated: Annotated[int, "Stale responses whose content had changed"]
 
 
 class SavingsTotal(Savings):

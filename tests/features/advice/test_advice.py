@@ -362,6 +362,9 @@ async def test_dashboard_shows_the_diff_and_adds_the_confirmed_rule(node: Served
     wait_for_advice(node, "24 of 24", "web")
     async with browser.open_browser() as chromium:
         page = await browser.open_page(chromium, browser.make_login_link(node))
+        summary = page.get_by_label("Site web", exact=True)
+        await summary.get_by_text("The caching advice offers a rule").wait_for()
+        await summary.get_by_role("link", name="Details").click()
         row = page.get_by_label("Caching advice").locator("li", has_text="web:")
         await row.get_by_role("button", name="Review the rule").click()
         await page.get_by_text('+remove_cookies = ["theme"]').wait_for()

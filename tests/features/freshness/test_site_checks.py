@@ -360,10 +360,14 @@ def test_status_has_the_reason_of_each_skipped_page(tmp_path: Path, blog: Blog) 
     blog.responses = {
         b"/denied/": build_response(b"", status=b"403 Forbidden"),
         b"/private/": build_response(*page, b"Cache-Control: private"),
+        b"/cookie/": build_response(*page, b"Set-Cookie: form=secret", *blog.header_lines),
+        b"/expired/": build_response(*page, b"Expires: Sat, 01 Jan 2000 00:00:00 GMT"),
+        b"/validated/": build_response(*page, b"Cache-Control: no-cache", b'ETag: "1"'),
         b"/moved/": build_response(b"", b"Location: /target/", status=b"301 Moved Permanently"),
         b"/target/": build_response(*page, *blog.header_lines),
     }
     blog.texts |= dict.fromkeys(["/", "/denied/", "/private/", "/moved/", "/id-3f2a9c1e7b4d/"], "x")
+    blog.texts |= dict.fromkeys(["/cookie/", "/expired/", "/validated/"], "x")
     with run_nodes(tmp_path, blog) as [node]:
         wait_until_cached(node, len(PATHS) + 3)
         checks = read_checks(node)
@@ -371,9 +375,13 @@ def test_status_has_the_reason_of_each_skipped_page(tmp_path: Path, blog: Blog) 
     reasons = {
         each["url"].removeprefix("http://site.test"): each["reason"] for each in checks["skipped"]
     }
-    assert reasons.keys() == {"/denied/", "/private/"}
-    assert "403" in reasons["/denied/"]
-    assert "private" in reasons["/private/"]
+    assert reasons == {
+        "/denied/": "it has status 403",
+        "/private/": "its `Cache-Control` header has `private`",
+        "/cookie/": "it sets the cookie `form`",
+        "/expired/": "it has no TTL: the origin sends `Expires: Sat, 01 Jan 2000 00:00:00 GMT`",
+        "/validated/": "it has no TTL: the origin sends `Cache-Control: no-cache`",
+    }
     assert checks["pages"] == checks["cached"] + checks["skipped_count"]
 
 

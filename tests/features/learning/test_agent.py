@@ -152,9 +152,29 @@ def test_each_policy_is_scored_on_the_outcomes_for_which_it_acted() -> None:
     learner.observe(learner.decide((0, 0), 9, 2, baseline_acts=True), 0, latency_s=7)
     learner.observe(learner.decide((0, 0), 9, 100, baseline_acts=False), 0, latency_s=7)
     status = learner.status()
-    assert status.baseline == status.chosen == Score(1, 1, reward=3 - 2, saved_s=0.5)
+    assert status.baseline == status.chosen == Score(1, 1, reward=3 - 2)
     assert status.learned == Score(0, 2, reward=-2 - DECISION.price_max)
     assert status.recent_gain == pytest.approx((-3 - DECISION.price_max) / 3, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("correction", "prior", "baseline_acts", "saved_s"),
+    [(9, 0, False, 0.5), (-9, 3, True, -0.5), (9, 0, True, 0), (0, 3, False, 0), (9, 3, False, 0)],
+)
+def test_saved_time_counts_only_choices_that_no_fixed_rule_would_have_made(
+    correction: float, prior: float, baseline_acts: bool, saved_s: float
+) -> None:
+    learner = Learner(DECISION, mode="frozen")
+    learner.network.set_weights([*learner.network.get_weights()[:-1], correction], 1)
+    learner.observe(learner.decide((0, 0), prior, 2, baseline_acts=baseline_acts), 1, 0.5)
+    assert learner.status().saved_s == saved_s
+
+
+def test_policy_without_an_update_is_not_reported_as_learned() -> None:
+    agent = OnlineAgent(None)
+    agent.learner(DECISION._replace(tolerance=1))
+    (savings,) = agent.describe()["savings"]
+    assert (savings["is_active"], savings["note"]) == (False, "not trained yet")
 
 
 def test_learned_policy_does_not_act_at_odds_that_equal_the_price() -> None:
@@ -165,9 +185,9 @@ def test_learned_policy_does_not_act_at_odds_that_equal_the_price() -> None:
     ("mode", "has_spare_cpu", "policy", "updates"),
     [
         ("baseline", True, "baseline", 0),
-        ("frozen", True, "learned", 0),
+        ("frozen", True, "untrained", 0),
         ("learned", True, "learned", 1),
-        ("learned", False, "learned", 0),
+        ("learned", False, "untrained", 0),
     ],
 )
 def test_mode_selects_the_policy_and_an_update_needs_spare_cpu_time(
@@ -180,7 +200,7 @@ def test_mode_selects_the_policy_and_an_update_needs_spare_cpu_time(
 
 def test_baselines_of_all_decisions_apply_while_learning_is_off() -> None:
     def list_active() -> list[bool]:
-        return [savings["is_active"] for savings in agent.describe()["savings"]]
+        return [each["policy"] != "baseline" for each in agent.describe()["decisions"]]
 
     agent, tolerant = OnlineAgent(None), DECISION._replace(tolerance=1)
     first = agent.learner(tolerant)

@@ -1,4 +1,4 @@
-// The one source of every page's totals, so that a figure has the same value wherever it appears.
+// Polls the totals of the selected sites, nodes and time range.
 
 import type { Analytics } from "../logic/api_types.ts";
 import type { Scope } from "../logic/scope.ts";
@@ -12,6 +12,7 @@ export function useAnalytics({ site, node, range, isOwnTraffic }: Scope) {
   const notices = (
     <>
       <ErrorNotice text={errorText} />
+      {!data && !errorText && <p className="muted">Loading…</p>}
       {data?.gaps.map((gap) => <p key={gap.node} className="muted" role="status"><Prose text={`The totals of node ${gap.node} are missing: ${gap.error}`} /></p>)}
     </>
   );

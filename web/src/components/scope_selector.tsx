@@ -8,7 +8,7 @@ import { ErrorNotice } from "./prose.tsx";
 import { usePoll } from "./use_poll.ts";
 
 /** Query parameters that are cleared when another site is selected. */
-const SITE_SPECIFIC_PARAMS = { host: "", url: "", headers: "", value: "", from: "", add: "" };
+const SITE_SPECIFIC_PARAMS = { host: "", url: "", headers: "", value: "", from: "", add: "", of: "", hour: "" };
 
 interface Props {
   scope: Scope;
@@ -57,7 +57,7 @@ export function useSites(): Site[] {
 export function WithSite({ name, show }: { name: string; show: (site: Site) => ReactNode }) {
   const { data, errorText } = usePoll<Site>(`site?${new URLSearchParams({ name })}`, 10_000);
   if (data) return show(data);
-  return errorText ? <><ErrorNotice text={errorText} /><a href={makeHref("sites", { site: "" })}>Show all sites</a></> : <p className="muted">Loading…</p>;
+  return errorText ? <><ErrorNotice text={errorText} /><a href={makeHref("overview", { site: "" })}>Show all sites</a></> : <p className="muted">Loading…</p>;
 }
 
 export function topPath(site: Site | null): string {

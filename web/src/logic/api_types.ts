@@ -6,13 +6,13 @@ export interface Accuracy {
   urls: number;
   /** Memory of that table */
   table_bytes: number;
-  /** Page views that followed a prediction */
+  /** Views of a cached page that followed another one, with or without a prediction. An estimate while only some clients are processed */
   clicks: number;
   /** Share of those clicks on one of the 4 likeliest pages, 0 to 1 */
   recall: number;
   /** The share that the hand rule alone would have had, 0 to 1 */
   rule_recall: number;
-  /** Share of the predictions that GPT-2 has made, 0 to 1 */
+  /** Share of the clicks that followed a prediction of GPT-2, 0 to 1 */
   model_share: number;
   model: LoadedModel;
 }
@@ -291,9 +291,9 @@ export interface DecisionSavings {
   baseline: string;
   /** Decisions that were evaluated since the node started */
   decisions: number;
-  /** Estimated waiting time of clients under the baseline policy, minus that under the policy in effect, since the node started. Negative if the baseline would have done better */
+  /** Estimated waiting time that PPO's own choices have saved since the node started: those that neither the baseline nor an untrained network would have made. It can be negative */
   saved_s: number;
-  /** Whether the learned policy makes the decision now */
+  /** Whether a trained policy makes the decision now */
   is_active: boolean;
   /** Remark on the state, such as why the decision has no effect; or empty */
   note: string;
@@ -679,8 +679,8 @@ export interface Leader {
 export interface LearnedDecision {
   /** `refresh` or `duration` */
   name: string;
-  /** The policy in effect */
-  policy: "baseline" | "learned";
+  /** The policy in effect. `untrained` is the network before its first update, which follows a fixed estimate */
+  policy: "baseline" | "untrained" | "learned";
   /** Outcomes observed since the node started */
   samples: number;
   /** Outcomes observed while the learned policy was in effect */
@@ -924,6 +924,8 @@ export interface Next {
   wasted: number;
   /** Misses avoided */
   saved: number;
+  /** Their waiting time, each at its own object's time to first byte */
+  saved_s: number;
   fetched_bytes: number;
   used_bytes: number;
   wasted_bytes: number;
@@ -931,13 +933,13 @@ export interface Next {
   urls: number;
   /** Memory of that table */
   table_bytes: number;
-  /** Page views that followed a prediction */
+  /** Views of a cached page that followed another one, with or without a prediction. An estimate while only some clients are processed */
   clicks: number;
   /** Share of those clicks on one of the 4 likeliest pages, 0 to 1 */
   recall: number;
   /** The share that the hand rule alone would have had, 0 to 1 */
   rule_recall: number;
-  /** Share of the predictions that GPT-2 has made, 0 to 1 */
+  /** Share of the clicks that followed a prediction of GPT-2, 0 to 1 */
   model_share: number;
   model: LoadedModel;
 }
@@ -1053,6 +1055,8 @@ export interface Outcomes {
   wasted: number;
   /** Misses avoided */
   saved: number;
+  /** Their waiting time, each at its own object's time to first byte */
+  saved_s: number;
   fetched_bytes: number;
   used_bytes: number;
   wasted_bytes: number;
@@ -1067,7 +1071,7 @@ export interface PageClass {
 
 /** The page views of the members that respond. */
 export interface PageViewReport {
-  /** Up to 200 sites, those with the most views first */
+  /** Up to 100 sites, those with the most views first */
   sites: SitePageViews[];
   gaps: HistoryGap[];
 }
@@ -1351,6 +1355,8 @@ export interface Refresh {
   wasted: number;
   /** Misses avoided */
   saved: number;
+  /** Their waiting time, each at its own object's time to first byte */
+  saved_s: number;
   fetched_bytes: number;
   used_bytes: number;
   wasted_bytes: number;
@@ -1511,9 +1517,16 @@ export interface SavingsTotal {
   origin_requests: number;
   /** Bytes received from origins */
   origin_bytes: number;
-  origin_responses: number;
-  /** Total time to first byte of those responses */
-  origin_wait_ms: number;
+  /** Checks that have stored a page of which there was no copy */
+  sitemap_fetches: number;
+  /** First views of those pages, on the node that fetched them */
+  sitemap_avoided: number;
+  sitemap_saved_ms: number;
+  /** Origin requests of all checks of pages, including `sitemap_fetches` */
+  checks: number;
+  /** Expired pages that were served because the site is checked */
+  checks_avoided: number;
+  checks_saved_ms: number;
   /** Body bytes of prefetch and refresh-ahead */
   background_bytes: number;
   /** Of these, bytes that are known to have been used */
@@ -1522,17 +1535,19 @@ export interface SavingsTotal {
   learning_cpu_ms: number;
   prefetches: number;
   prefetch_avoided: number;
+  prefetch_saved_ms: number;
   /** Requests of refresh-ahead */
   refreshes: number;
   refresh_avoided: number;
+  refresh_saved_ms: number;
   /** Misses caused by fetching an object early */
   hits_lost: number;
+  lost_ms: number;
   /** Responses served under a staleness budget */
   stale_avoided: number;
-  /** Of these, responses whose content had changed */
+  stale_saved_ms: number;
+  /** Stale responses whose content had changed */
   stale_outdated: number;
-  /** Misses that a budget would have avoided on sites without one */
-  stale_projected: number;
   requests: number;
 }
 
@@ -1608,6 +1623,8 @@ export interface Site {
   /** Origin URLs as in the status document; other sites may use the same origins */
   origins: string[];
   recipe: string | null;
+  /** Whether background checks are on */
+  has_checks: boolean;
 }
 
 /** One reason why pages or assets of a site are not cached. The numbers are estimates. */
@@ -1747,7 +1764,7 @@ export interface SiteTable {
 
 /** The pages to fetch for warming a whole site. */
 export interface SitemapPages {
-  /** The front page, and up to 5,000 pages of the sitemap */
+  /** The front page, and up to 20,000 pages of the sitemap */
   urls: string[];
   /** The result of reading the sitemap */
   detail: string;
@@ -1825,6 +1842,8 @@ export interface StaleBudget {
   requests: number;
   /** Requests that were served stale instead of waiting for the origin */
   served_stale: number;
+  /** Their waiting time, each at its own object's time to first byte */
+  saved_s: number;
   /** Stale responses that revalidation found unchanged */
   confirmed: number;
   /** Stale responses that revalidation found changed. The result of the remaining ones is unknown */
@@ -1844,6 +1863,8 @@ export interface StaleTally {
   requests: number;
   /** Requests that were served stale instead of waiting for the origin */
   served_stale: number;
+  /** Their waiting time, each at its own object's time to first byte */
+  saved_s: number;
   /** Stale responses that revalidation found unchanged */
   confirmed: number;
   /** Stale responses that revalidation found changed. The result of the remaining ones is unknown */

@@ -69,6 +69,11 @@ export function latency(seconds: number): string {
   return seconds < 60 ? `${threeDigits(seconds)}${NBSP}s` : age(seconds);
 }
 
+/** Format a sum of durations, which may be 0. */
+export function duration(seconds: number): string {
+  return seconds > 0 ? latency(seconds) : `0${NBSP}s`;
+}
+
 /** Format a difference of durations with its sign. */
 export function signedSeconds(seconds: number): string {
   return seconds === 0 ? `0${NBSP}s` : `${seconds < 0 ? "−" : "+"}${latency(Math.abs(seconds))}`;

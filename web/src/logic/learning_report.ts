@@ -1,30 +1,11 @@
 // Combines the members' reports for the Learning page.
 
-import type { Analytics, DecisionSavings, NavigationLink, NodeLearning, SavingsTotal } from "./api_types.ts";
+import type { DecisionSavings, NavigationLink, NodeLearning } from "./api_types.ts";
 
 const DEPTH_MAX = 4;
 const PAGES_PER_DEPTH_MAX = 4;
 
 export const sumOf = <T>(items: T[], read: (item: T) => number) => items.reduce((total, item) => total + read(item), 0);
-
-/** The misses that each mechanism has avoided, and its extra origin requests. */
-export function summarizeSavings(savings: SavingsTotal) {
-  // A background request that avoids a miss replaces the client's own request, and is not extra.
-  const describe = (name: string, avoided: number, sent: number) => ({ name, avoided, extra: Math.max(0, sent - avoided) });
-  const rows = [
-    describe("Prefetch", savings.prefetch_avoided, savings.prefetches),
-    describe("Refresh-ahead", Math.max(0, savings.refresh_avoided - savings.hits_lost), savings.refreshes),
-    describe("Staleness budget", savings.stale_avoided, 0),
-  ];
-  return { rows, total: { name: "Total", avoided: sumOf(rows, (row) => row.avoided), extra: sumOf(rows, (row) => row.extra) } };
-}
-
-/** The measured response time of all requests, and an estimate in which each avoided miss waits for an origin. */
-export function compareWaiting({ total, savings }: Pick<Analytics, "total" | "savings">) {
-  const measuredS = sumOf(total.durations, (count) => count) * (total.mean_s ?? 0);
-  const missS = savings.origin_wait_ms / Math.max(1, savings.origin_responses) / 1_000;
-  return { measuredS, missS, withoutLearningS: measuredS + summarizeSavings(savings).total.avoided * missS };
-}
 
 /** Add up each kind of decision. `activeCount` is the number of nodes on which PPO makes it. */
 export function mergeDecisions(nodes: NodeLearning[]): (DecisionSavings & { activeCount: number })[] {

@@ -1,4 +1,4 @@
-// The access log stream for the Traffic page: the most recent entries, and what is missing from them.
+// The access log stream for the live requests: the most recent entries, and what is missing from them.
 
 import { useEffect, useState } from "react";
 import { ApiError, streamEvents } from "./admin_api_client.ts";

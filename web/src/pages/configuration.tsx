@@ -1,5 +1,5 @@
-// The Configuration page: rollout status, editor and history of the cluster configuration, and the
-// effective settings of this node.
+// The Configuration page: rollout status, editor and history of the cluster configuration, the
+// certificates, and the effective settings of this node.
 
 import { useState } from "react";
 import type { RevisionRow, Revisions } from "../logic/api_types.ts";
@@ -7,6 +7,7 @@ import { age } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Command, LoginHint } from "../components/cli_command.tsx";
 import { RevisionDiff } from "../components/config_diff.tsx";
+import { Certificates } from "../components/configuration/certificates.tsx";
 import { ConfigEditor } from "../components/configuration/config_editor.tsx";
 import { type Action, ActionDialog, Dialog } from "../components/confirm_action.tsx";
 import { Folded } from "../components/folded.tsx";
@@ -25,6 +26,7 @@ export function Configuration({ live, query }: PageProps) {
     return (
       <>
         <NoRevisions />
+        <Certificates https={live.status.https} />
         <Settings query={query} />
       </>
     );
@@ -33,6 +35,7 @@ export function Configuration({ live, query }: PageProps) {
     <>
       {live.status.revision.file_error && <p className="notice error"><Prose text={live.status.revision.file_error} /></p>}
       <ClusterConfiguration now={live.now} />
+      <Certificates https={live.status.https} />
       <Folded title={`Effective settings of node ${live.status.id}`}><Settings query={query} /></Folded>
     </>
   );

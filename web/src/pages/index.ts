@@ -6,11 +6,8 @@ import { type Coverage, type Range, RANGES, type Scope } from "../logic/scope.ts
 import { Cache } from "./cache.tsx";
 import { Cluster } from "./cluster.tsx";
 import { Configuration } from "./configuration.tsx";
-import { RequestHistory } from "./history.tsx";
 import { Learning } from "./learning.tsx";
-import { Origins } from "./origins.tsx";
 import { Overview } from "./overview.tsx";
-import { Sites } from "./sites.tsx";
 import { Traffic } from "./traffic.tsx";
 
 export interface PageProps {
@@ -35,27 +32,15 @@ const ALL_RANGES = Object.keys(RANGES) as Range[];
 export const PAGES: Page[] = [
   {
     name: "overview", title: "Overview", View: Overview, icon: "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z",
-    sites: "any", nodes: "any", ranges: ALL_RANGES,
-  },
-  {
-    name: "sites", title: "Sites", View: Sites, icon: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M3 12h18M12 3c-5 5-5 13 0 18M12 3c5 5 5 13 0 18",
-    sites: "any", nodes: "any", ranges: ALL_RANGES,
+    sites: "any", nodes: "all", ranges: "Since startup",
   },
   {
     name: "traffic", title: "Traffic", View: Traffic, icon: "M3 12h4l3-8 4 16 3-8h4",
-    sites: "any", nodes: "any", ranges: "Live",
-  },
-  {
-    name: "history", title: "History", View: RequestHistory, icon: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 7v5l3 2",
-    sites: "any", nodes: "any", ranges: ["5m", "hour", "day", "month"],
+    sites: "any", nodes: "any", ranges: ALL_RANGES,
   },
   {
     name: "cache", title: "Cache", View: Cache, icon: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
     sites: "any", nodes: "own", ranges: "Now",
-  },
-  {
-    name: "origins", title: "Origins", View: Origins, icon: "M4 4h16v6H4zM4 14h16v6H4zM8 7h.01M8 17h.01",
-    sites: "any", nodes: "any", ranges: ALL_RANGES,
   },
   {
     name: "cluster", title: "Cluster", View: Cluster, icon: "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM12 9v3M6 15v-3h12v3",
@@ -63,7 +48,7 @@ export const PAGES: Page[] = [
   },
   {
     name: "learning", title: "Learning", View: Learning, icon: "M3 18l6-6 4 3 8-9M15 6h6v6",
-    sites: "all", nodes: "any", ranges: ALL_RANGES,
+    sites: "all", nodes: "any", ranges: "Since startup",
   },
   {
     name: "configuration", title: "Configuration", View: Configuration, icon: "M4 7h9M17 7h3M4 17h3M11 17h9M13 4h4v6h-4zM7 14h4v6H7z",

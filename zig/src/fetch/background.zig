@@ -19,6 +19,7 @@ const purge = @import("../slab/purge/purge.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
+const control_plane = @import("messages/control_plane.zig");
 const empty_response = @import("storing/empty_response.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const invalidation = @import("storing/invalidation.zig");
@@ -239,6 +240,7 @@ pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
 /// Discard a response that is not accepted, and finish. Only a check removes the stored one.
 pub fn reject(miss: *Miss, reason: Reason) void {
     recordReason(miss, reason);
+    if (miss.background.isCheck()) sendHeaderLines(miss);
     const status = miss.fetch.?.reading.head.status;
     report.recordFailure(miss, if (status < 500) .background_fetch_rejected else .origin_error, 0);
     // The page may be gone or private now, so the next client must wait for the origin.
@@ -247,6 +249,14 @@ pub fn reject(miss: *Miss, reason: Reason) void {
     if (may_be_gone and miss.background.isCheck()) withdraw(miss);
     if (may_be_gone) endStaleWindow(miss);
     miss.finish();
+}
+
+/// Let Python name the header or the cookie that keeps a page out of the cache. If the message is
+/// lost, it reports only the reason code.
+fn sendHeaderLines(miss: *const Miss) void {
+    const id: u64 = (miss.background.result_event orelse return).event.serial;
+    const lines = miss.fetch.?.reading.head.lines;
+    _ = control_plane.send(&miss.input, "download", 0, &.{ std.mem.asBytes(&id), lines });
 }
 
 /// Whether an empty body in this response must not replace the stored response.

@@ -58,6 +58,8 @@ class PrefetchRecord:
     would_expire_s: float
     """Time until which clients would have had hits without this prefetch."""
     size_bytes: int = 0
+    first_byte_s: float = 0.0
+    """What a client would have waited for the same object."""
     was_used: bool = False
     saved: int = 0
     """Misses that this prefetch avoided."""
@@ -91,6 +93,8 @@ class Admission:
         self.mean_bytes = MovingMean()
         """The size of the objects that clients request."""
         self.hits_lost = 0
+        self.lost_s = 0.0
+        """The waiting time that the lost hits have caused."""
         self._open_budget = open_budget
 
     def configure(self, parameters: PrefetchParameters) -> None:
@@ -141,9 +145,10 @@ class Admission:
         payment = None if budget is None else budget.prepay()
         return None if payment is None else PrefetchRecord(p, payment, would_expire_s)
 
-    def record_lost_hit(self, key: bytes) -> None:
+    def record_lost_hit(self, key: bytes, first_byte_s: float) -> None:
         """Charge for a miss that occurs because an object was fetched, and has expired, early."""
         self.hits_lost += 1
+        self.lost_s += first_byte_s
         if (budget := self._open_budget(key)) is not None:
             budget.record_lost_hit()
 
@@ -180,6 +185,7 @@ class Outcomes:
     wasted: int = 0
     saved: int = 0
     """Client misses avoided."""
+    saved_s: float = 0.0
     fetched_bytes: int = 0
     used_bytes: int = 0
     wasted_bytes: int = 0
@@ -200,6 +206,7 @@ class Outcomes:
     def record_end(self, record: PrefetchRecord) -> None:
         """Count a prefetch as used or wasted once its object is expired, evicted or refreshed."""
         self.saved += record.saved
+        self.saved_s += record.saved * record.first_byte_s
         if record.was_used:
             self.used += 1
             self.used_bytes += record.size_bytes

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from neuro.native import Object, Slab
 
 _NEVER: Final = NO_DIRECT_HIT | VARIANTS | SOFT_PURGED
-_US_PER_S: Final = 1_000_000
 
 
 class ExpiringObjects:
@@ -81,7 +80,8 @@ class ExpiringObjects:
             policy.record_failed(due)
             return
         self._scheduler.changed_share.add(1 if result.outcome == FetchOutcome.STORED else 0)
-        policy.record_latency(due.key, result.first_byte_us / _US_PER_S)
+        due.record.first_byte_s = result.first_byte_s
+        policy.record_latency(due.key, due.record.first_byte_s)
         policy.outcomes.record_response(
             due.record, result.body_bytes, was_waited_for=bool(result.was_awaited)
         )

@@ -117,6 +117,8 @@ class TrackedObject:
     forecasts: tuple[_Forecast, ...] = ()
     would_expire_s: float = 0.0
     """Time until which clients would have had hits without refresh-ahead."""
+    first_byte_s: float = 0.0
+    """That of the last prefetch."""
     record: PrefetchRecord | None = None
     outcomes: Outcomes | None = None
     """Counters that receive this prefetch's result, or None for the refresh counters."""
@@ -488,13 +490,14 @@ class ExpiryPolicy:
             at_s = max(tracked.begins_s, record.would_expire_s) + gap_s
             record.record_hit(at_s if at_s <= now_s else tracked.begins_s, lifetime_s)
         tracked.would_expire_s = record.would_expire_s
+        tracked.first_byte_s = record.first_byte_s
         (tracked.outcomes or self.outcomes).record_end(record)
         tracked.outcomes = None
 
     def _record_miss(self, tracked: TrackedObject, now_s: float) -> None:
         """Charge a client miss that would have been a hit without refresh-ahead."""
         if tracked.would_expire_s > now_s:
-            self._admission.record_lost_hit(tracked.state.key)
+            self._admission.record_lost_hit(tracked.state.key, tracked.first_byte_s)
         tracked.would_expire_s = 0
 
     def _lead_s(self, state: ObjectState, now_s: float) -> float:

@@ -259,6 +259,7 @@ class PrefetchScheduler(Service):
             _log.info("prefetch failed", extra={"reason": reason})
             job.outcomes.failed += 1
             return
+        job.record.first_byte_s = result.first_byte_s
         was_awaited = bool(result.was_awaited)
         job.outcomes.record_response(job.record, result.body_bytes, was_waited_for=was_awaited)
         if not self.is_stopped:

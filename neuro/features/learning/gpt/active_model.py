@@ -64,8 +64,6 @@ class ActiveModel(Service):
         self._check_s = 0.0
         self._retry_s = inf
         self._loading: asyncio.Task[None] | None = None
-        self.views = self.model_views = 0
-        """Page views that had candidates, and those among them that GPT-2 has scored."""
 
     def request_loading(self, predictions: list[NextPages]) -> bool:
         """Start the first load if predictions need it, and return whether they must wait for it."""
@@ -83,11 +81,6 @@ class ActiveModel(Service):
                 self._model.predict(predictions)
             except ModelInvalid as error:
                 self._reject(str(error))
-        for prediction in predictions:
-            if prediction.urls:
-                self.views += 1
-            if prediction.is_from_model:
-                self.model_views += 1
 
     def predict_in_steps(self, predictions: list[NextPages]) -> Iterator[None]:
         """Like `predict`, but yield after each run of the model."""

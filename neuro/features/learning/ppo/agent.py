@@ -177,9 +177,9 @@ def _describe_savings(learner: Learner) -> DecisionSavings:
         "title": learner.decision.title,
         "baseline": learner.decision.baseline,
         "decisions": status.samples,
-        "saved_s": round(status.chosen.saved_s - status.baseline.saved_s, 3),
-        "is_active": learner.is_learned_active and not learner.unused_reason,
-        "note": learner.unused_reason,
+        "saved_s": 0.0 if learner.unused_reason else round(status.saved_s, 3),
+        "is_active": status.policy == "learned" and not learner.unused_reason,
+        "note": learner.unused_reason or ("" if status.updates else "not trained yet"),
     }
 
 

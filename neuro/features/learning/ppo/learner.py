@@ -20,6 +20,8 @@ from neuro import native
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from neuro.features.learning.status.policy import PolicyName
+
 UPDATE_SAMPLES: Final = 64
 """Outcomes between two PPO updates. An update takes about 1 ms."""
 SCORE_SAMPLES: Final = 4_096
@@ -76,15 +78,12 @@ class Score:
     failures: int = 0
     """Outcomes for which the policy chose to act, by result."""
     reward: float = 0.0
-    saved_s: float = 0.0
-    """Waiting time that its successes avoided."""
 
-    def add(self, reward: float, latency_s: float) -> None:
+    def add(self, reward: float) -> None:
         """Count an outcome for which the policy chose to act."""
         self.reward += reward
         if reward > 0:
             self.successes += 1
-            self.saved_s += latency_s
         else:
             self.failures += 1
 
@@ -102,7 +101,7 @@ class LearnerStatus:
     """Snapshot of a learner. All but `updates` and `recent_gain` count from the node's start."""
 
     name: str
-    policy: Literal["baseline", "learned"]
+    policy: PolicyName
     """The policy in effect."""
     samples: int
     learned_samples: int
@@ -110,6 +109,8 @@ class LearnerStatus:
     updates: int
     recent_gain: float
     """Recent reward of the learned policy minus that of the baseline, per outcome."""
+    saved_s: float
+    """Waiting time that the choices have saved which only the trained network would make."""
     baseline: Score
     learned: Score
     chosen: Score
@@ -143,6 +144,7 @@ class Learner:
         )
         self._samples = self._learned_samples = 0
         self._gain = self._gain_samples = 0.0
+        self._saved_s = 0.0
         self._baseline = Score()
         self._learned = Score()
         self._chosen = Score()
@@ -156,6 +158,13 @@ class Learner:
             return self._gain + self.decision.tolerance > 0
         return self.mode != "baseline"
 
+    @property
+    def policy(self) -> PolicyName:
+        """The policy in effect. A network without an update has learned nothing."""
+        if not self.is_learned_active:
+            return "baseline"
+        return "learned" if self.network.updates else "untrained"
+
     def decide(
         self, features: Sequence[float], prior: float, price: float, *, baseline_acts: bool
     ) -> Choice:
@@ -166,8 +175,8 @@ class Learner:
             price: Cost of acting in vain, in client waits. Positive; infinity forbids acting.
             baseline_acts: The baseline policy's action.
         """
-        margin = self.decision.margin * (-2 if baseline_acts else 1)
-        learned_acts = self.network.log_odds(features, prior) > log(price) + margin
+        log_odds_min = self._compute_log_odds_min(price, baseline_acts=baseline_acts)
+        learned_acts = self.network.log_odds(features, prior) > log_odds_min
         acts = learned_acts if self.is_learned_active else baseline_acts
         return Choice(features, prior, price, baseline_acts, learned_acts, acts)
 
@@ -183,13 +192,15 @@ class Learner:
         """
         reward = benefit if benefit > 0 else -min(choice.price, self.decision.price_max)
         if choice.baseline_acts:
-            self._baseline.add(reward, latency_s)
+            self._baseline.add(reward)
         if choice.learned_acts:
-            self._learned.add(reward, latency_s)
+            self._learned.add(reward)
         if choice.acts:
-            self._chosen.add(reward, latency_s)
+            self._chosen.add(reward)
+        if benefit > 0 and self._is_own(choice):
+            self._saved_s += latency_s if choice.acts else -latency_s
         self._samples += 1
-        if self.is_learned_active:
+        if self.policy == "learned":
             self._learned_samples += 1
         self._update_recent_gain(choice, reward)
         if self._samples % self._curve_step == 0:
@@ -203,11 +214,12 @@ class Learner:
         """Return a snapshot of the scores and the learning curve."""
         return LearnerStatus(
             name=self.decision.name,
-            policy="learned" if self.is_learned_active else "baseline",
+            policy=self.policy,
             samples=self._samples,
             learned_samples=self._learned_samples,
             updates=self.network.updates,
             recent_gain=self._gain / max(1.0, self._gain_samples),
+            saved_s=self._saved_s,
             baseline=replace(self._baseline),
             learned=replace(self._learned),
             chosen=replace(self._chosen),
@@ -242,6 +254,16 @@ class Learner:
         except (KeyError, TypeError, OverflowError) as error:
             raise ValueError(f"missing or malformed field: {error}") from error
         self._gain, self._gain_samples = gain, gain_samples
+
+    def _compute_log_odds_min(self, price: float, *, baseline_acts: bool) -> float:
+        """Return the log odds of success above which the network acts."""
+        return log(price) + self.decision.margin * (-2 if baseline_acts else 1)
+
+    def _is_own(self, choice: Choice) -> bool:
+        """Whether neither the baseline nor an untrained network would have taken the action."""
+        log_odds_min = self._compute_log_odds_min(choice.price, baseline_acts=choice.baseline_acts)
+        untrained_acts = choice.prior > log_odds_min
+        return choice.acts not in (choice.baseline_acts, untrained_acts)
 
     def _update_recent_gain(self, choice: Choice, reward: float) -> None:
         """Add the difference between the rewards of both policies, and let older ones decay."""

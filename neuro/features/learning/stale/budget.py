@@ -50,6 +50,8 @@ class Tally:
     requests: float = 0
     served_stale: int = 0
     """Responses served stale, each of which avoided a wait."""
+    saved_s: float = 0.0
+    """The time that their revalidations took, which their clients did not wait."""
     confirmed: int = 0
     outdated: int = 0
     """Stale responses found outdated. Pending and failed revalidations are in neither count."""
@@ -58,6 +60,7 @@ class Tally:
         """Add the counters of `other` to this tally, in place."""
         self.requests += other.requests
         self.served_stale += other.served_stale
+        self.saved_s += other.saved_s
         self.confirmed += other.confirmed
         self.outdated += other.outdated
 
@@ -66,6 +69,7 @@ class Tally:
         return {
             "requests": round(self.requests),
             "served_stale": self.served_stale,
+            "saved_s": round(self.saved_s, 3),
             "confirmed": self.confirmed,
             "outdated": self.outdated,
         }
@@ -239,6 +243,7 @@ class StalenessBudget:
         level = self._level + self._peer_level + served_stale if had_client else 0
         price = self._price(cached, now_s, level)
         self._settle(served_stale, is_changed=is_changed)
+        self.tally.saved_s += served_stale * latency_s
         if now_s > cached.born_s:
             self._observe(self._decide(cached, now_s, price), latency_s, is_changed=is_changed)
 

@@ -12,6 +12,8 @@ from neuro.telemetry.stat_declarations import (
     Nested,
 )
 
+PolicyName = Literal["baseline", "untrained", "learned"]
+
 _STALE_RESPONSES = Counter(
     "stale_budget_responses",
     "Responses served stale under a staleness budget (`served`), and of these the ones "
@@ -29,6 +31,7 @@ class StaleTally(TypedDict):
         "Requests that were served stale instead of waiting for the origin",
         _STALE_RESPONSES.series("served"),
     ]
+    saved_s: Annotated[float, "Their waiting time, each at its own object's time to first byte"]
     confirmed: Annotated[
         int,
         "Stale responses that revalidation found unchanged",
@@ -97,12 +100,13 @@ class LearnedDecision(TypedDict):
 
     name: Annotated[str, "`refresh` or `duration`"]
     policy: Annotated[
-        Literal["baseline", "learned"],
-        "The policy in effect",
+        PolicyName,
+        "The policy in effect. `untrained` is the network before its first update, which follows "
+        "a fixed estimate",
         Gauge(
             "policy_learned_active",
             "1 if the learned policy makes the decision (`refresh` or `duration`), 0 if the "
-            "baseline policy does",
+            "baseline policy or an untrained network does",
             read=lambda decision: decision["policy"] == "learned",
         ),
     ]
@@ -133,10 +137,10 @@ class DecisionSavings(TypedDict):
     decisions: Annotated[int, "Decisions that were evaluated since the node started"]
     saved_s: Annotated[
         float,
-        "Estimated waiting time of clients under the baseline policy, minus that under the policy "
-        "in effect, since the node started. Negative if the baseline would have done better",
+        "Estimated waiting time that PPO's own choices have saved since the node started: those "
+        "that neither the baseline nor an untrained network would have made. It can be negative",
     ]
-    is_active: Annotated[bool, "Whether the learned policy makes the decision now"]
+    is_active: Annotated[bool, "Whether a trained policy makes the decision now"]
     note: Annotated[str, "Remark on the state, such as why the decision has no effect; or empty"]
 
 

@@ -53,6 +53,7 @@ class Outcomes(TypedDict):
     used: Annotated[int, _RESULTS.series("used")]
     wasted: Annotated[int, "Fetches that were never used", _RESULTS.series("wasted")]
     saved: Annotated[int, "Misses avoided", _RESULTS.series("saved")]
+    saved_s: Annotated[float, "Their waiting time, each at its own object's time to first byte"]
     fetched_bytes: Annotated[int, _BYTES.series("fetched")]
     used_bytes: Annotated[int, _BYTES.series("used")]
     wasted_bytes: Annotated[int, _BYTES.series("wasted")]
@@ -87,7 +88,12 @@ class Accuracy(TypedDict):
 
     urls: Annotated[int, "URLs in the table of counts"]
     table_bytes: Annotated[int, "Memory of that table"]
-    clicks: Annotated[int, "Page views that followed a prediction", Counter("prediction_clicks")]
+    clicks: Annotated[
+        int,
+        "Views of a cached page that followed another one, with or without a prediction. An "
+        "estimate while only some clients are processed",
+        Counter("prediction_clicks"),
+    ]
     recall: Annotated[
         float,
         "Share of those clicks on one of the 4 likeliest pages, 0 to 1",
@@ -100,7 +106,7 @@ class Accuracy(TypedDict):
         ),
     ]
     rule_recall: Annotated[float, "The share that the hand rule alone would have had, 0 to 1"]
-    model_share: Annotated[float, "Share of the predictions that GPT-2 has made, 0 to 1"]
+    model_share: Annotated[float, "Share of the clicks that followed a prediction of GPT-2, 0 to 1"]
     model: LoadedModel
 
 

@@ -186,14 +186,14 @@ async def test_without_the_runtime_nothing_is_loaded_or_waited_for(
     assert model.describe() == {"name": "", "error": "no runtime"}
 
 
-async def test_views_with_candidates_are_counted_and_those_that_the_model_has_scored() -> None:
+async def test_views_with_candidates_are_scored_once_the_model_has_loaded() -> None:
     model, site = ActiveModel(None), teach(["/a", "/b"], 3)
     async with model:
         assert model.request_loading([site.predict("/a")])
         model.predict([site.predict("/a")])
     assert not model.request_loading([site.predict("/a")])
-    model.predict([site.predict("/a"), teach(["/a"]).predict("/a")])
-    assert (model.views, model.model_views) == (2, 1)
+    model.predict(views := [site.predict("/a"), teach(["/a"]).predict("/a")])
+    assert [view.is_from_model for view in views] == [True, False]
 
 
 @pytest.mark.parametrize(

@@ -48,6 +48,7 @@ def test_fetches_accuracy_and_pauses_are_shown() -> None:
     )
     assert "fetched: 7 (0 B), 5 of them not modified (304)" in text
     assert "GPT-2 model: pretrained\n  error: it is corrupt\n" in text
-    assert "4 likeliest pages: 70% of 9 (hand rule: 40%)" in text
-    assert "CPU time: 0.4 cores, exceeded; the hand rule replaces GPT-2" in text
+    assert "to another: 9\n    with a prediction by GPT-2: 100%\n" in text
+    assert "4 predicted pages: 70% (hand rule alone: 40%)" in text
+    assert "CPU time: limit of 0.4 cores, exceeded; the hand rule replaces GPT-2" in text
     assert "http://origin: concurrency limit 1, paused for 50 s" in text

@@ -105,7 +105,7 @@ async def test_polled_feeds_are_refreshed_after_they_have_expired(
             await asyncio.sleep(2.4 * TTL_S)  # Beyond the reach of a refresh at expiry.
         else:
             pytest.fail(f"never refreshed in time: {waiting}")
-        await wait_for(lambda: edge.service.learning.agent.describe()["savings"][1]["saved_s"] > 0)
+        await wait_for(lambda: edge.service.learning.agent.status()[1].chosen.successes > 0)
 
 
 @pytest.mark.slow

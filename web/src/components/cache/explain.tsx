@@ -72,7 +72,7 @@ export function Explain({ live, query, site }: PageProps) {
 
 function RecentMisses({ site }: { site: Site | null }) {
   const { data, errorText } = useTop(site, 5000);
-  if (!data) return errorText ? <p className="notice">{errorText}</p> : null;
+  if (!data) return errorText ? <p className="notice">{errorText}</p> : <p className="muted">Loading…</p>;
   return (
     <Table
       caption="Recent misses" note="Select a URL to see why it was not served from the cache"

@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "react";
 import { callApi } from "../../logic/admin_api_client.ts";
-import type { ObjectList, Site, Slab } from "../../logic/api_types.ts";
+import type { ObjectList, Slab } from "../../logic/api_types.ts";
 import { age, bytes, count, percent, plural } from "../../logic/format.ts";
 import { setQuery } from "../../logic/hash_router.ts";
 import { siteFlag, quote } from "../../logic/shell_quote.ts";
@@ -11,9 +11,8 @@ import { AgeHeatmap } from "./age_heatmap.tsx";
 import { Command } from "../cli_command.tsx";
 import { Folded } from "../folded.tsx";
 import { ErrorNotice } from "../prose.tsx";
-import { useTop } from "../scope_selector.tsx";
 import { SlabMap } from "./slab_map.tsx";
-import { RatioBar, Table } from "../table.tsx";
+import { Table } from "../table.tsx";
 import { Url } from "../url_link.tsx";
 
 const DEBOUNCE_MS = 300;
@@ -44,6 +43,7 @@ export function Objects({ live, query, site }: PageProps) {
         <Command text={`neurocache ctl site objects${text && ` ${quote(text)}`}${siteFlag(site?.name)}`} />
       </form>
       <ErrorNotice text={errorText} />
+      {!found && !errorText && <p className="muted">Loading…</p>}
       {found && (
         <Table
           caption={`${plural(found.objects, "object")}, ${bytes(found.bytes)}`}
@@ -59,7 +59,6 @@ export function Objects({ live, query, site }: PageProps) {
           footer={shown.length < found.rows.length && <button type="button" onClick={() => setShowAll(true)}>Show {found.rows.length} largest</button>}
         />
       )}
-      {!text && <PopularObjects site={site} />}
       <Folded title="Storage internals">
         {found && <AgeHeatmap found={found} />}
         <div className="columns">
@@ -68,19 +67,6 @@ export function Objects({ live, query, site }: PageProps) {
         </div>
       </Folded>
     </>
-  );
-}
-
-function PopularObjects({ site }: { site: Site | null }) {
-  const rows = useTop(site, 5000).data?.urls.slice(0, ROWS) ?? [];
-  return (
-    <Table
-      caption="Most requested objects" note="Last 5 minutes, estimated from a sample"
-      columns={["URL", "Requests", "Sent"]} wideColumns={[2]} empty="No cached object has enough requests for an estimate"
-      rows={rows.map(({ name, requests, bytes: size }) => ({
-        key: name, cells: [<Url text={name} />, <RatioBar ratio={requests / rows[0]!.requests} text={count(requests)} />, bytes(size)],
-      }))}
-    />
   );
 }
 

@@ -7,11 +7,11 @@ import { Table } from "../table.tsx";
 import { State } from "../tiles.tsx";
 
 export function DecisionSavingsTable({ nodes }: { nodes: NodeLearning[] }) {
-  const nameDecider = (active: number) => (active === 0 ? "baseline" : active === nodes.length ? "PPO" : `PPO on ${active} of ${nodes.length} nodes`);
+  const nameDecider = (active: number) => (active === 0 ? "fixed rule" : active === nodes.length ? "PPO" : `PPO on ${active} of ${nodes.length} nodes`);
   return (
     <Table
-      caption="PPO decisions" note="Compared with fixed rules, since startup" textColumns={[1]} wideColumns={[1]} isProse empty="None"
-      columns={["Decision", "In effect", "Count", "Time saved"]}
+      caption="PPO decisions" note="Since startup" textColumns={[1]} wideColumns={[1]} isProse empty="None"
+      columns={["Decision", "In effect", "Outcomes", "Time saved"]}
       rows={mergeDecisions(nodes).map(({ name, title, baseline, decisions, saved_s, activeCount, note }) => ({
         key: name,
         cells: [
@@ -21,7 +21,7 @@ export function DecisionSavingsTable({ nodes }: { nodes: NodeLearning[] }) {
           <b>{signedSeconds(saved_s)}</b>,
         ],
       }))}
-      footer="Estimated on the same requests; negative if the baseline would have saved more. A node uses the baseline while PPO is clearly worse, and PPO keeps learning."
+      footer="Time saved counts only the choices that no fixed rule would have made. It is an estimate, and can be negative. A node uses the baseline while PPO is clearly worse, and PPO keeps learning."
     />
   );
 }

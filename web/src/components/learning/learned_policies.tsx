@@ -2,7 +2,7 @@
 // table and as a learning curve.
 
 import type { Learning, Policy } from "../../logic/api_types.ts";
-import { capitalize, count, percent, signed } from "../../logic/format.ts";
+import { capitalize, count, NONE, percent, signed } from "../../logic/format.ts";
 import { ratio } from "../../logic/time_series.ts";
 import { Chart } from "../chart.tsx";
 import { Table } from "../table.tsx";
@@ -19,7 +19,7 @@ function isProjected(name: string, policy: Policy): boolean {
 
 export function LearnedPolicies({ learning: { is_on, decisions }, policy }: { learning: Learning; policy: Policy }) {
   // Each curve ends at the current totals, so that it agrees with the table.
-  const measured = decisions.filter(({ curve }) => curve.length > 0).map(({ name, curve, samples, learned, baseline }) => ({
+  const measured = decisions.filter(({ curve, updates }) => updates > 0 && curve.length > 0).map(({ name, curve, samples, learned, baseline }) => ({
     name, curve: [...curve.filter((point) => point.samples < samples), { samples, learned: learned.reward, baseline: baseline.reward }],
   }));
   return (
@@ -32,8 +32,8 @@ export function LearnedPolicies({ learning: { is_on, decisions }, policy }: { le
           cells: [
             <>{capitalize(row.name)}<span className="muted block">{DESCRIPTIONS[row.name]}</span></>,
             row.policy, count(row.samples), percent(ratio(row.learned_samples, row.samples)),
-            signed(row.baseline.reward), signed(row.learned.reward),
-            <><b>{signed(row.chosen.reward - row.baseline.reward)}</b>{isProjected(row.name, policy) && <span className="muted block">projected</span>}</>,
+            signed(row.baseline.reward), row.updates ? signed(row.learned.reward) : NONE,
+            <><b>{row.updates ? signed(row.chosen.reward - row.baseline.reward) : NONE}</b>{isProjected(row.name, policy) && <span className="muted block">projected</span>}</>,
           ],
         }))}
         footer={

@@ -12,7 +12,8 @@ const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from or
 const CURRENT_BUCKETS = ["0", "1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
 const PREVIOUS_BUCKETS = ["0", "1", "2", "3–4", "5–7", "8–11", "12+"];
 
-export function PredictionDetails({ prediction: { refresh, budget = 0, threshold = 0 } }: { prediction: Prediction }) {
+export function PredictionDetails({ prediction: { refresh, budget, threshold } }: { prediction: Prediction }) {
+  if (budget === undefined || threshold === undefined) return null;
   return (
     <>
       <Table
@@ -74,7 +75,7 @@ function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
   return (
     <Table
       caption="Staleness budgets" note="Actual or projected stale responses" empty="No data yet"
-      columns={["Site", "Budget", "Requests", "Served stale", "Outdated"]} textColumns={[1]} wideColumns={[2, 4]} isProse
+      columns={["Site", "Budget", "Cacheable requests", "Served stale", "Outdated"]} textColumns={[1]} wideColumns={[2, 4]} isProse
       rows={rows.map((row) => ({
         key: `${row.site} ${row.rule}`,
         cells: [

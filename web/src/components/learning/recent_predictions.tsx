@@ -15,7 +15,7 @@ export function RecentPredictions({ nodes }: { nodes: NodeLearning[] }) {
   const rows = paused ?? nodes.flatMap((node) => node.predictions).sort((a, b) => b.at_s - a.at_s).slice(0, ROWS);
   const scores = nodes.flatMap((node) => node.accuracy ?? []);
   const clicks = sumOf(scores, (each) => each.clicks);
-  const format = (name: "recall" | "rule_recall") => percent(sumOf(scores, (each) => each[name] * each.clicks) / clicks);
+  const format = (name: "recall" | "rule_recall" | "model_share") => percent(sumOf(scores, (each) => each[name] * each.clicks) / clicks);
   const model = scores.find((each) => each.model.name)?.model.name;
   return (
     <div className="predictions">
@@ -35,7 +35,10 @@ export function RecentPredictions({ nodes }: { nodes: NodeLearning[] }) {
           ],
         }))}
         footer={clicks > 0 && (
-          <><b>{format("recall")}</b> of {plural(clicks, "click")} since startup went to one of the 4 likeliest pages. With the hand rule alone: {format("rule_recall")}.</>
+          <>
+            <b>{format("recall")}</b> of all {plural(clicks, "click")} between cached pages went to one of the 4 predicted pages.
+            With the hand rule alone: {format("rule_recall")}. GPT-2 made a prediction before {format("model_share")} of the clicks.
+          </>
         )}
       />
     </div>

@@ -81,7 +81,7 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
         {view}
         <div className="heading">
           <button type="submit" form="new-site" className="main" disabled={isBusy}>Review and add</button>
-          <a href={makeHref("sites")} onClick={forget}>Cancel</a>
+          <a href={makeHref("overview")} onClick={forget}>Cancel</a>
         </div>
       </div>
     </FormContext>

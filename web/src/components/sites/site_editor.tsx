@@ -97,7 +97,7 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
   return (
     <FormContext value={{ errors, attachFile }}>
       <nav className="tabs" aria-label="Settings of the site">
-        {TABS.map((each) => <a key={each.name} href={makeHref("sites", { tab: each.name })} aria-current={each === current ? "page" : undefined}>{each.title}</a>)}
+        {TABS.map((each) => <a key={each.name} href={makeHref("overview", { tab: each.name })} aria-current={each === current ? "page" : undefined}>{each.title}</a>)}
       </nav>
       <div className="columns editing">
         <fieldset className="card form site-form" disabled={isBusy}>

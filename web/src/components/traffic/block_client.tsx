@@ -3,6 +3,7 @@
 import { useEffect, useState } from "react";
 import { callApi } from "../../logic/admin_api_client.ts";
 import type { BlockRequest, Pushed } from "../../logic/api_types.ts";
+import { findNetwork } from "../../logic/client_network.ts";
 import { useSession } from "../../logic/session.ts";
 import { Command, LoginHint } from "../cli_command.tsx";
 import { Diff } from "../config_diff.tsx";
@@ -25,11 +26,16 @@ interface Props {
   onEnd: (done: string) => void;
 }
 
-export function BlockDialog(props: Props) {
+export function BlockDialog({ target: selected, ...others }: Props) {
   const { can_operate } = useSession();
+  const [isNetwork, setNetwork] = useState(false);
+  const props = { ...others, target: isNetwork ? { ...selected, value: findNetwork(selected.value) } : selected };
   return (
     <Dialog title={`Block ${props.target.value}`} onClose={() => props.onEnd("")}>
-      {props.hasClusterConfig && can_operate && <BlockForm {...props} />}
+      {selected.key === "networks" && (
+        <label className="check"><input type="checkbox" checked={isNetwork} onChange={(event) => setNetwork(event.target.checked)} />Block its whole network</label>
+      )}
+      {props.hasClusterConfig && can_operate && <BlockForm key={props.target.value} {...props} />}
       {props.hasClusterConfig && !can_operate && <LoginHint purpose="block a client" />}
       {!props.hasClusterConfig && (
         <>
@@ -45,7 +51,7 @@ export function BlockDialog(props: Props) {
 function BlockForm({ target, site, onEnd }: Props) {
   const [plan, setPlan] = useState<{ request: BlockRequest; preview: Pushed } | null>(null);
   const [errorText, setErrorText] = useState("");
-  useEffect(() => void planBlock(target, site).then(setPlan, (error: Error) => setErrorText(error.message)), [target, site]);
+  useEffect(() => void planBlock(target, site).then(setPlan, (error: Error) => setErrorText(error.message)), [target.value, site]);
   if (!plan) return errorText ? <ErrorNotice text={errorText} /> : <p className="muted">Checking…</p>;
   const action = {
     text: `Matching requests to ${site || "any site"} get status 403 on all nodes. The change is a new revision without a canary phase, and you can roll it back on the Configuration page.`,

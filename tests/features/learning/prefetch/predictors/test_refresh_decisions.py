@@ -53,13 +53,14 @@ def test_polled_objects_are_refreshed_before_the_next_request(
     assert counters.fetches < (1 + waste_max) * counters.requests
 
 
-def test_saved_time_is_that_of_the_waits_that_the_baseline_causes() -> None:
+def test_waits_that_the_period_avoids_are_not_credited_to_ppo() -> None:
     for cache in (caches := (make_cache("baseline"), make_cache())):
         poll(cache, 2.5, 6, is_periodic=True)
     assert caches[0].counters.waits > 0.9 * caches[0].counters.requests
     status = caches[1].refresh_ahead.learner.status()
     avoided = caches[0].counters.waits - caches[1].counters.waits
-    assert status.chosen.saved_s - status.baseline.saved_s == pytest.approx(0.2 * avoided, rel=0.05)
+    assert status.chosen.successes - status.baseline.successes == pytest.approx(avoided, rel=0.05)
+    assert status.saved_s < 0.5 * 0.2 * avoided  # A fixed rule finds the period.
 
 
 def test_irregular_requests_cause_few_refreshes() -> None:

@@ -1,4 +1,4 @@
-"""Browser test of the History page, on a cluster that has restarted since the requests."""
+"""Browser test of the Traffic page, on a cluster that has restarted since the requests."""
 
 from __future__ import annotations
 
@@ -46,21 +46,15 @@ def send_traffic(cluster: Cluster) -> None:
 
 
 async def expect_rows(page: Page, table: str, *patterns: str) -> None:
-    rows = page.get_by_role("table", name=table).locator("tbody tr")
+    rows = page.get_by_role("table", name=table, exact=True).locator("tbody tr")
     await expect(rows).to_have_text([re.compile(each, re.DOTALL) for each in patterns])
 
 
-async def compare_pages(page: Page, cluster: Cluster) -> None:
-    """Each page reports the requests that the origin has received from all three nodes."""
+async def compare_totals(page: Page, cluster: Cluster) -> None:
+    """The page reports the requests that the origin has received from all three nodes."""
     received = sum(cluster.origin.request_counts.values())
-    figures = re.compile(rf"Origin requests{received}\D.*Origin offload{1 - received / 27:.1%}")
-    for title in ("Overview", "Origins", "Learning"):
-        await web.navigate(page, title)
-        if title == "Learning":
-            await page.get_by_text("Misses avoided, by mechanism").click()
-        await expect(page.get_by_role("main")).to_contain_text(figures)
-    await web.navigate(page, "Traffic")
-    await page.get_by_role("table", name="Earlier URLs").get_by_text("/search").wait_for()
+    totals = re.compile(rf"Origin requests{received}\D.*offload {1 - received / 27:.1%}")
+    await expect(page.get_by_role("main")).to_contain_text(totals)
 
 
 @pytest.mark.slow
@@ -80,12 +74,11 @@ async def test_history_explains_errors_and_misses_after_a_restart(tmp_path: Path
         assert first.get_private_json("/api/v1/requests?site=other")["requests"] == 0
         assert first.get_private_json(f"/api/v1/latency?site={HOST}")["p50_s"] > 0
         async with web.open_browser() as browser:
-            page = await web.open_page(browser, f"http://{first.admin}/")
+            page = await web.open_page(browser, f"http://{first.admin}/#/traffic?range=day")
             errors = web.collect_errors(page)
             await page.get_by_text(re.compile(r"^p99 \d")).wait_for()
-            await compare_pages(page, cluster)
-            await web.navigate(page, "History")
-            await page.get_by_text("27 requests").wait_for()
+            await compare_totals(page, cluster)
+            await page.get_by_text("27 requests, estimated").wait_for()
             await page.get_by_role("link", name="Server errors").click()
             await page.get_by_label("Site", exact=True).select_option(HOST)
             await expect_rows(page, "Top clients", f"^{CRAWLER}975", f"^{VISITOR}325")
@@ -98,7 +91,7 @@ async def test_history_explains_errors_and_misses_after_a_restart(tmp_path: Path
             await page.get_by_role("link", name="Clear filters").click()
             await page.get_by_role("link", name=VISITOR).wait_for()
 
-            await page.get_by_role("link", name="Misses").click()
+            await page.get_by_role("link", name="Misses", exact=True).click()
             fix = r'set-cookie:theme.*/news9.*path = \["/news"\].*remove = \["Set-Cookie"\]'
             await expect_rows(page, "Misses by reason", fix, "/private3.*Cache-Control")
             assert not await web.find_accessibility_violations(page)

@@ -1,0 +1,44 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { AdviceList, PageViewReport, Site, SiteChecks, Status } from "./api_types.ts";
+import { findNextStep, listMeasures, type SiteFacts } from "./site_summary.ts";
+
+const site = { name: "blog", hosts: ["blog.test"], origins: ["http://origin"], recipe: "website", has_checks: true } as Site;
+const status = { origins: [], members: [] } as unknown as Status;
+const advice: AdviceList = { advice: [], warnings: [], gaps: [] };
+const healthy = { state: "running", sitemap: "found", sitemap_pages: 20, pages: 20, cached: 20, due: 0, skipped: [], skipped_count: 0, changes: [], probed_at: 90 };
+
+function makeFacts(changes: Partial<SiteChecks> = {}): SiteFacts {
+  const report = { sites: [{ site: "blog", views: 84, without_wait: 44, checks: { ...healthy, ...changes } }], gaps: [] } as unknown as PageViewReport;
+  return { site, status, report, advice };
+}
+
+const listValues = (facts: SiteFacts) => listMeasures(facts, 100).map(([, value]) => value);
+
+test("data that has not arrived is neither 0 nor off nor healthy", () => {
+  const facts = { ...makeFacts(), report: null };
+  assert.deepEqual(listMeasures(facts, 100).map(([, value, note]) => `${value} ${note}`), Array(3).fill("– loading…"));
+  assert.equal(findNextStep(facts).label, "Loading…");
+  assert.equal(findNextStep({ ...makeFacts(), advice: null }).label, "Loading…");
+  assert.equal(findNextStep({ ...facts, report: { sites: [], gaps: [{ node: 2, error: "down" }] } }).label, "Unknown");
+  assert.deepEqual(listValues(makeFacts({ sitemap: "pending", probed_at: null })), ["–", "52.4%", "–"]);
+});
+
+test("a site has nothing to fix only once its pages are cached", () => {
+  assert.deepEqual(listValues(makeFacts()), ["20 of 20", "52.4%", "none"]);
+  assert.equal(findNextStep(makeFacts()).label, "Nothing to fix");
+  assert.equal(findNextStep(makeFacts({ cached: 3 })).label, "Fetching pages");
+});
+
+test("a site without a recipe or checks says so", () => {
+  const facts = { ...makeFacts(), report: { sites: [], gaps: [] } };
+  assert.match(findNextStep({ ...facts, site: { ...site, recipe: null, has_checks: false } }).text, /no recipe/);
+  assert.equal(findNextStep({ ...facts, site: { ...site, has_checks: false } }).label, "No background checks");
+});
+
+test("an outage goes before uncached pages, of which the most common reason is shown", () => {
+  const skipped = [{ url: "/a", reason: "rare" }, { url: "/b", reason: "common" }, { url: "/c", reason: "common" }];
+  const uncached = { cached: 17, skipped, skipped_count: 3 };
+  assert.match(findNextStep(makeFacts(uncached)).text, /^3 of 20 pages .*common/);
+  assert.equal(findNextStep(makeFacts({ ...uncached, state: "paused" })).label, "Failing");
+});

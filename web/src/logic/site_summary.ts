@@ -1,0 +1,127 @@
+// Whether a site is cached and current, and the one thing that its operator should fix first.
+
+import type { AdviceList, PageViewReport, Site, SiteChecks, SitePageViews, Status } from "./api_types.ts";
+import { age, capitalize, count, NONE, percent, plural } from "./format.ts";
+import { describeCertificate, describeHealth } from "./site_health.ts";
+import { ratio } from "./time_series.ts";
+
+/** The report lists only this many sites; see `SITES_MAX` in neuro/telemetry/site_metrics.py. */
+const REPORTED_SITES_MAX = 100;
+/** A few listed pages, such as a cart, are uncacheable on most sites. */
+const UNCACHED_SHARE_MAX = 0.1;
+const WAITING_SHARE_MAX = 0.5;
+const VIEWS_MIN = 20;
+const LOADING = "loading…";
+
+export type Measure = [name: string, value: string, note: string];
+
+export interface NextStep {
+  tone: "good" | "warn" | "bad" | "neutral";
+  label: string;
+  text: string;
+}
+
+/** What is known about a site. A document is null until it has arrived. */
+export interface SiteFacts {
+  site: Site;
+  status: Status;
+  report: PageViewReport | null;
+  advice: AdviceList | null;
+}
+
+export const findViews = ({ site, report }: SiteFacts) => report?.sites.find((row) => row.site === site.name);
+
+/** The pages that are cached, the views without a wait, and the last change. `nowS` is the node's time. */
+export function listMeasures(facts: SiteFacts, nowS: number): Measure[] {
+  const row = findViews(facts);
+  const checks = row?.checks;
+  const noChecks: [string, string] = [NONE, facts.site.has_checks ? explainAbsence(facts.report, "the checks have not reported yet") : "needs background checks"];
+  return [
+    ["Pages cached", ...(checks ? describeCached(checks) : noChecks)],
+    ["Views without a wait", ...describeViews(row, facts.report)],
+    ["Last change found", ...(checks ? describeChange(checks, nowS) : noChecks)],
+  ];
+}
+
+function explainAbsence(report: PageViewReport | null, otherwise: string): string {
+  if (!report) return LOADING;
+  if (report.sites.length >= REPORTED_SITES_MAX) return "shown on the site's page";
+  return report.gaps.length > 0 ? "unknown while a node is missing" : otherwise;
+}
+
+function describeCached({ cached, pages, sitemap, sitemap_pages, due }: SiteChecks): [string, string] {
+  if (sitemap === "pending") return [NONE, "reading the sitemap…"];
+  const source = sitemap_pages > 0 ? "listed or visited pages" : "visited pages; no sitemap";
+  return [`${count(cached)} of ${count(pages)}`, cached < pages && due > 0 ? `${count(due)} waiting to be fetched` : source];
+}
+
+function describeViews(row: SitePageViews | undefined, report: PageViewReport | null): [string, string] {
+  if (!row?.views) return [NONE, row ? "no anonymous page views yet" : explainAbsence(report, "no anonymous page views yet")];
+  return [percent(row.without_wait / row.views), `${count(row.without_wait)} of ${plural(row.views, "anonymous page view")}`];
+}
+
+function describeChange({ changes: [last], probed_at }: SiteChecks, nowS: number): [string, string] {
+  const probe = probed_at === null ? "origin not checked yet" : `origin checked ${age(nowS - probed_at)} ago`;
+  if (!last) return [probed_at === null ? NONE : "none", probe];
+  return [`${age(nowS - last.found_at)} ago`, last.pages > 0 ? `${plural(last.pages, "page")}; ${probe}` : probe];
+}
+
+/** The most urgent problem. It is "Nothing to fix" only if everything that could show one has arrived. */
+export function findNextStep(facts: SiteFacts): NextStep {
+  const row = findViews(facts);
+  const outage = findOutage(facts, row?.checks);
+  if (outage) return { tone: "bad", label: "Failing", text: outage };
+  if (!facts.report || !facts.advice) return { tone: "neutral", label: "Loading…", text: "" };
+  const problem = findProblem(facts, facts.advice, row);
+  if (problem) return { tone: "warn", label: "To fix", text: problem };
+  if (!facts.site.has_checks) return { tone: "neutral", label: "No background checks", text: "Pages are cached at their first visit, and a change appears after the TTL or a purge." };
+  if (!row?.checks) return { tone: "neutral", label: "Unknown", text: `${capitalize(explainAbsence(facts.report, "the checks have not reported yet"))}.` };
+  if (isWarming(row.checks)) return { tone: "neutral", label: "Fetching pages", text: "" };
+  return { tone: "good", label: "Nothing to fix", text: "" };
+}
+
+const isWarming = ({ sitemap, cached, pages, skipped_count }: SiteChecks) => sitemap === "pending" || pages - cached - skipped_count > UNCACHED_SHARE_MAX * pages;
+
+function findOutage({ site, status }: SiteFacts, checks: SiteChecks | null | undefined): string {
+  const health = describeHealth(site, status);
+  if (health.text === "down") return `The site is down, and responds with 503. ${capitalize(health.detail ?? "")}`;
+  if (health.tone === "bad" || checks?.state === "paused") {
+    return `The origin ${site.origins.join(", ")} is unreachable or responds with errors. Only cached pages can be served, and changes are not found.`;
+  }
+  const certificate = describeCertificate(site, status.https);
+  return certificate.tone === "bad" ? `Certificate: ${certificate.text}. ${capitalize(certificate.detail ?? "")}` : "";
+}
+
+function findProblem({ site, status }: SiteFacts, { advice }: AdviceList, row: SitePageViews | undefined): string {
+  const own = advice.filter((each) => each.site === site.name);
+  const withRule = own.find(({ fix }) => fix);
+  if (withRule) return `${withRule.text} The caching advice offers a rule.`;
+  if (!site.recipe && !site.has_checks && site.origins.length > 0) {
+    return "This site has no recipe and no background checks, so only responses with their own TTL are cached, and edits are not noticed. For a website, select a recipe.";
+  }
+  const health = describeHealth(site, status);
+  const certificate = describeCertificate(site, status.https);
+  const waitingShare = row && row.views >= VIEWS_MIN ? 1 - ratio(row.without_wait, row.views)! : 0;
+  return [
+    row?.checks && describeUncached(row.checks),
+    own[0]?.text,
+    health.tone === "warn" && `The site is ${health.text}. ${capitalize(health.detail || "some origin requests fail.")}`,
+    certificate.tone === "warn" && certificate.text !== "ordering" && `Certificate: ${certificate.text}. ${capitalize(certificate.detail ?? "")}`,
+    row?.checks && describeCheckProblem(row.checks),
+    waitingShare > WAITING_SHARE_MAX && `${percent(waitingShare)} of the page views have waited for the origin. The Traffic page lists the misses by reason.`,
+  ].find(Boolean) || "";
+}
+
+function describeUncached({ skipped, skipped_count, pages }: SiteChecks): string {
+  if (skipped_count <= UNCACHED_SHARE_MAX * pages || skipped.length === 0) return "";
+  const countSame = (reason: string) => skipped.filter((page) => page.reason === reason).length;
+  const [example] = [...skipped].sort((a, b) => countSame(b.reason) - countSame(a.reason));
+  return `${count(skipped_count)} of ${plural(pages, "page")} cannot be cached. For example, \`${example!.url}\`: ${example!.reason}.`;
+}
+
+function describeCheckProblem({ state, sitemap, sitemap_detail }: SiteChecks): string {
+  if (state === "cache_full") return "The cache is full, so pages are not fetched before their first visitor. Raise `node.cache_size`.";
+  if (state === "out_of_budget") return "The background checks have used up their origin time, so they are delayed. Raise `site.checks.origin_percent`.";
+  if (sitemap === "found" || sitemap === "pending") return "";
+  return `Only a sitemap lets every page be cached before its first visitor, and this site's is ${sitemap}. ${sitemap_detail}`;
+}
