@@ -254,7 +254,7 @@ class PageViewCounter:
             pinned.release()
         if not is_page:
             return self._pages.get(key_hash), born_s
-        if (site := self._get_sites().find(split_key(key).authority)) is None:
+        if (site := self._get_sites().find(split_key(primary_of(key)).authority)) is None:
             return None, 0
         return self._open_page(site, key), born_s
 

@@ -69,13 +69,16 @@ async def test_copy_from_a_peer_is_not_a_wait(origin: ScriptedOrigin) -> None:
         await wait_for(lambda: count(other) == [(1, 1, None)])
 
 
-async def test_stale_view_of_a_changed_page_is_outdated(origin: ScriptedOrigin) -> None:
-    lines = HTML, b"Cache-Control: max-age=10, stale-while-revalidate=9999", b"Age: 60"
+@pytest.mark.parametrize("vary", [b"A: 1", b"Vary: Cookie"])
+async def test_stale_view_of_a_changed_page_is_outdated(
+    origin: ScriptedOrigin, vary: bytes
+) -> None:
+    lines = HTML, vary, b"Cache-Control: max-age=10, stale-while-revalidate=9999", b"Age: 60"
     origin.gives(b"/", b"<p>old</p>", *lines)
     async with run_edge(origin.url, outdated_one_in=1_000) as edge:
         await edge.get(b"/", BROWSER)
         await wait_for(lambda: count(edge) == [(1, 0, 0)])
-        origin.gives(b"/", b"<p>new</p>", HTML, FRESH)
+        origin.gives(b"/", b"<p>new</p>", HTML, vary, FRESH)
         assert (await edge.get(b"/", BROWSER)).body == b"<p>old</p>"
         await wait_for(lambda: count(edge)[0][2])
         ((views, without_wait, outdated),) = count(edge)

@@ -200,12 +200,13 @@ def test_mode_selects_the_policy_and_an_update_needs_spare_cpu_time(
 
 def test_baselines_of_all_decisions_apply_while_learning_is_off() -> None:
     def list_active() -> list[bool]:
-        return [each["policy"] != "baseline" for each in agent.describe()["decisions"]]
+        return [savings["is_active"] for savings in agent.describe()["savings"]]
 
     agent, tolerant = OnlineAgent(None), DECISION._replace(tolerance=1)
     first = agent.learner(tolerant)
     agent.set_learning(is_on=False)
-    agent.learner(tolerant._replace(name="second"))
+    for learner in (first, agent.learner(tolerant._replace(name="second"))):
+        learner.network.set_weights(learner.network.get_weights(), 1)  # As after an update.
     assert (agent.describe()["is_on"], list_active()) == (False, [False, False])
     agent.set_learning(is_on=True)
     assert (agent.describe()["is_on"], list_active()) == (True, [True, True])

@@ -60,8 +60,8 @@ function describeViews(row: SitePageViews | undefined, report: PageViewReport | 
   return [percent(row.without_wait / row.views), `${count(row.without_wait)} of ${plural(row.views, "anonymous page view")}`];
 }
 
-function describeChange({ changes: [last], probed_at }: SiteChecks, nowS: number): [string, string] {
-  const probe = probed_at === null ? "origin not checked yet" : `origin checked ${age(nowS - probed_at)} ago`;
+function describeChange({ changes: [last], probed_at, state }: SiteChecks, nowS: number): [string, string] {
+  const probe = probed_at === null ? "origin not reached yet" : `origin ${state === "paused" ? "last reached" : "checked"} ${age(nowS - probed_at)} ago`;
   if (!last) return [probed_at === null ? NONE : "none", probe];
   return [`${age(nowS - last.found_at)} ago`, last.pages > 0 ? `${plural(last.pages, "page")}; ${probe}` : probe];
 }
@@ -123,5 +123,5 @@ function describeCheckProblem({ state, sitemap, sitemap_detail }: SiteChecks): s
   if (state === "cache_full") return "The cache is full, so pages are not fetched before their first visitor. Raise `node.cache_size`.";
   if (state === "out_of_budget") return "The background checks have used up their origin time, so they are delayed. Raise `site.checks.origin_percent`.";
   if (sitemap === "found" || sitemap === "pending") return "";
-  return `Only a sitemap lets every page be cached before its first visitor, and this site's is ${sitemap}. ${sitemap_detail}`;
+  return `The sitemap is ${sitemap}, so some pages are not cached before their first visitor. ${sitemap_detail}`;
 }

@@ -2,7 +2,7 @@
 // selected it is that site's page, and it also has the form for a new site.
 
 import type { Alert } from "../logic/api_types.ts";
-import { capitalize } from "../logic/format.ts";
+import { capitalize, plural } from "../logic/format.ts";
 import { makeHref, parseRoute } from "../logic/hash_router.ts";
 import { Command } from "../components/cli_command.tsx";
 import { ErrorNotice, Prose } from "../components/prose.tsx";
@@ -14,7 +14,7 @@ export function Overview({ live, query, site }: PageProps) {
   const { status } = live;
   return (
     <>
-      <Alerts rows={live.alerts} />
+      {site || query.has("add") ? <AlertCount rows={live.alerts} /> : <Alerts rows={live.alerts} />}
       <ErrorNotice text={capitalize(status.revision?.file_error ?? "")} />
       <Content live={live} query={query} site={site} />
     </>
@@ -52,6 +52,12 @@ function Alerts({ rows }: { rows: Alert[] }) {
       </ul>
     </section>
   );
+}
+
+/** On one site's page, the full alerts would seem to be about that site. */
+function AlertCount({ rows }: { rows: Alert[] }) {
+  if (rows.length === 0) return null;
+  return <p className="muted">This node has <a href={makeHref("overview", { site: "" })}>{plural(rows.length, "alert")}</a>.</p>;
 }
 
 /** An alert may concern another site or node than the selected one. */

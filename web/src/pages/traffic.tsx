@@ -4,7 +4,7 @@ import { useAnalytics } from "../components/analytics.tsx";
 import { Folded } from "../components/folded.tsx";
 import { AvoidedMisses } from "../components/traffic/avoided_misses.tsx";
 import { LiveRequests } from "../components/traffic/live_requests.tsx";
-import { Origins } from "../components/traffic/origins.tsx";
+import { CostlyUrls, OriginHealth } from "../components/traffic/origins.tsx";
 import { TopLists } from "../components/traffic/top_lists.tsx";
 import { Breakdowns, Totals } from "../components/traffic/totals.tsx";
 import type { PageProps } from "./index.ts";
@@ -16,12 +16,12 @@ export function Traffic({ live, history, query, scope, site }: PageProps) {
     <>
       {notices}
       {data && <Totals data={data} history={history} scope={scope} ownNode={status.id} hasFineCharts={hasFineCharts} />}
+      <OriginHealth status={status} site={site} />
+      {data && <Breakdowns data={data} scope={scope} members={status.members} />}
+      {data && !site && <AvoidedMisses savings={data.savings} />}
       <Folded title="Live requests"><LiveRequests members={status.members} query={query} scope={scope} /></Folded>
       <TopLists query={query} scope={scope} hasRevisions={Boolean(status.revision)} />
-      {data && <Breakdowns data={data} scope={scope} members={status.members} />}
-      <h2 className="section">Origins</h2>
-      <Origins status={status} site={site} />
-      {data && !site && <AvoidedMisses savings={data.savings} />}
+      <CostlyUrls site={site} />
     </>
   );
 }

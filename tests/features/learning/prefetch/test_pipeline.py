@@ -109,6 +109,8 @@ async def test_first_visitor_gets_the_links_that_gpt2_predicts(
         for path in (b"/old", b"/logout"):
             await edge.get(path, b"User-Agent: Googlebot")
         assert await view(edge, 1, "/new") == ["/old"]
+        await view(edge, 1, "/old")
+        await wait_for(lambda: edge.service.prediction.describe()["next"]["clicks"])
         state = edge.service.prediction.describe()["next"]
     assert state["model_share"] == 1
     assert state["model"]["name"] == "pretrained"

@@ -10,7 +10,7 @@ export function DecisionSavingsTable({ nodes }: { nodes: NodeLearning[] }) {
   const nameDecider = (active: number) => (active === 0 ? "fixed rule" : active === nodes.length ? "PPO" : `PPO on ${active} of ${nodes.length} nodes`);
   return (
     <Table
-      caption="PPO decisions" note="Since startup" textColumns={[1]} wideColumns={[1]} isProse empty="None"
+      caption="PPO decisions" note="Since startup" textColumns={[1]} wideColumns={[2]} isProse empty="None"
       columns={["Decision", "In effect", "Outcomes", "Time saved"]}
       rows={mergeDecisions(nodes).map(({ name, title, baseline, decisions, saved_s, activeCount, note }) => ({
         key: name,

@@ -32,8 +32,8 @@ function ReuseProbabilities({ rows }: { rows: number[][] }) {
       <div className="scroll heat" tabIndex={0} role="region" aria-label="Probability of another request">
         <table>
           <caption>
-            Learned probability that an object is requested again
-            <div className="muted">Rows: requests in the current TTL period. Columns: how many of about 16 earlier periods had requests.</div>
+            Estimated probability that an object is requested again
+            <div className="muted">Rows: requests in the current TTL period. Columns: how many of about 16 earlier periods had requests. The values start from fixed guesses.</div>
           </caption>
           <thead>
             <tr>
@@ -72,11 +72,13 @@ export function PolicyDetails({ policy }: { policy: Policy }) {
 }
 
 function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
+  // If a site's rules cover all of its requests, its unused default would read as a missing budget.
+  const isShown = (row: Stale["budgets"][number]) => row.is_active || row.requests > 0 || !rows.some((each) => each.site === row.site && each.is_active);
   return (
     <Table
       caption="Staleness budgets" note="Actual or projected stale responses" empty="No data yet"
       columns={["Site", "Budget", "Cacheable requests", "Served stale", "Outdated"]} textColumns={[1]} wideColumns={[2, 4]} isProse
-      rows={rows.map((row) => ({
+      rows={rows.filter(isShown).map((row) => ({
         key: `${row.site} ${row.rule}`,
         cells: [
           row.rule ? `${row.site}, stale[${row.rule}]` : row.site,

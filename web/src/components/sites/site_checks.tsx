@@ -22,7 +22,7 @@ export function UncachedPages({ checks: { skipped, skipped_count, pages, cached 
     <Table
       caption="Pages that are not cached" columns={["Page", "Reason"]} textColumns={[1]} isProse empty=""
       note={skipped_count > skipped.length && `${count(skipped.length)} of ${count(skipped_count)}`}
-      rows={skipped.map((page) => ({ key: page.url, cells: [<Url text={page.url} />, <Prose text={capitalize(page.reason)} />] }))}
+      rows={skipped.map((page) => ({ key: page.url, cells: [<Url text={page.url} />, <span><Prose text={capitalize(page.reason)} /></span>] }))}
       footer={otherCount > 0 && `Not fetched yet: ${plural(otherCount, "other page")}.`}
     />
   );

@@ -37,6 +37,7 @@ export function SitePage({ live, query, site }: Pick<PageProps, "live" | "query"
         )}
       </div>
       {site && <SiteState site={site} live={live} query={query} />}
+      {site && <h3 className="section">Settings</h3>}
       {!status.revision && <NoRevisions />}
       {status.revision && (can_operate
         ? <Forms name={site?.name} tab={query.get("tab") ?? ""} revision={status.revision.revision} />

@@ -42,7 +42,7 @@ export function LiveRequests({ members, query, scope }: { members: MemberHealth[
       <ErrorNotice text={log.errorText} />
       <div className="heading">
         <button type="button" aria-pressed={isPaused} onClick={() => setPaused(!isPaused)}>{isPaused ? "Resume" : "Pause"}</button>
-        <span className="muted" title={Object.values(log.excluded).join("\n")}>{[`${plural(rows.length, "request")} in ${age(seconds)}`, ...gaps].join("; ")}</span>
+        <span className="muted" title={Object.values(log.excluded).join("\n")}>{[rows.length ? `${plural(rows.length, "request")} in ${age(seconds)}` : "Waiting for requests", ...gaps].join("; ")}</span>
         <span className="end"><Command text={`neurocache ctl log${isMerged ? " --cluster" : ""}${flags}`} /></span>
       </div>
       <RequestLog rows={rows.slice(0, LOG_ROWS)} hasNodes={isMerged} />

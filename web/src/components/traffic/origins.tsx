@@ -12,7 +12,7 @@ const HEALTH_TONES: Record<Origin["health"], Tone> = { ok: "good", idle: "neutra
 const SITES_NAMED_MAX = 3;
 const URL_ROWS = 10;
 
-export function Origins({ status, site }: { status: Status; site: Site | null }) {
+export function OriginHealth({ status, site }: { status: Status; site: Site | null }) {
   const sites = useSites();
   const { origins, members } = status;
   const nameSites = (url: string) => {
@@ -21,21 +21,18 @@ export function Origins({ status, site }: { status: Status; site: Site | null })
     return names.slice(0, SITES_NAMED_MAX).join(", ") + (more > 0 ? ` and ${more} more` : "");
   };
   return (
-    <>
-      <Table
-        caption="Origin health" note={`Health of the last 30 s, and counts since node ${status.id} started`} action={<Command text="neurocache doctor" />}
-        columns={["Origin", "Health", "Requests", "Errors", "Time to first byte", "Connections"]} textColumns={[1]} wideColumns={[2, 4, 5]} isProse
-        empty={status.site_count ? "No origin requests yet" : "No sites are configured"}
-        rows={filterOrigins(origins, site).map((origin) => ({
-          key: origin.url,
-          cells: [
-            <>{origin.url}<span className="muted block">{nameSites(origin.url)}</span></>, <Health origin={origin} members={members} />,
-            count(origin.requests), count(origin.errors + origin.errors_5xx), latency(origin.first_byte_mean_s ?? 0), count(origin.connections_open),
-          ],
-        }))}
-      />
-      <CostlyUrls site={site} />
-    </>
+    <Table
+      caption="Origin health" note={`Health of the last 30 s, and counts since node ${status.id} started`} action={<Command text="neurocache doctor" />}
+      columns={["Origin", "Health", "Requests", "Errors", "Time to first byte", "Connections"]} textColumns={[1]} wideColumns={[2, 4, 5]} isProse
+      empty={status.site_count ? "No origin requests yet" : "No sites are configured"}
+      rows={filterOrigins(origins, site).map((origin) => ({
+        key: origin.url,
+        cells: [
+          <>{origin.url}<span className="muted block">{nameSites(origin.url)}</span></>, <Health origin={origin} members={members} />,
+          count(origin.requests), count(origin.errors + origin.errors_5xx), latency(origin.first_byte_mean_s ?? 0), count(origin.connections_open),
+        ],
+      }))}
+    />
   );
 }
 
@@ -50,13 +47,13 @@ function Health({ origin: { url, state, health }, members }: { origin: Origin; m
 }
 
 /** The URLs on which origins spent the most time, including uncacheable ones. */
-function CostlyUrls({ site }: { site: Site | null }) {
+export function CostlyUrls({ site }: { site: Site | null }) {
   const { data, errorText } = useTop(site, 5000);
   const rows = data?.costly.slice(0, URL_ROWS) ?? [];
   const longest = Math.max(...rows.map(({ taken_s }) => taken_s));
   return (
     <Table
-      caption="Top URLs by origin time" note="Last 5 minutes on this node, sampled under load" columns={["URL, without its query", "Requests", "Origin time", "Cacheable"]} wideColumns={[1]}
+      caption="Top URLs by origin time" note="Last 5 minutes on this node, including background requests" columns={["URL, without its query", "Requests", "Origin time", "Cacheable"]} wideColumns={[1]}
       empty={errorText || (data ? "No URL has enough origin requests for an estimate" : "Loading…")}
       rows={rows.map(({ name, taken_s, requests, cacheable }) => ({
         key: name,

@@ -1,6 +1,6 @@
 // The top clients, URLs, User-Agents, status codes and miss reasons of a time range.
 
-import { type ReactNode, useState } from "react";
+import { type ReactNode, useEffect, useRef, useState } from "react";
 import type { HistoryCount, RequestSummary } from "../../logic/api_types.ts";
 import { estimate, NONE, percent, plural } from "../../logic/format.ts";
 import { makeHref } from "../../logic/hash_router.ts";
@@ -21,6 +21,12 @@ export function TopLists({ query, scope: { site, node, range }, hasRevisions }: 
   const parameters = new URLSearchParams({ kind, client, hour: hour || "0", span: range, site, node: String(node) });
   const isRecent = range === "5m" || range === "hour";
   const { data, errorText } = usePoll<RequestSummary>(`requests?${parameters}`, isRecent ? 10_000 : 60_000);
+  // A link to one kind of request leads here, far down the page.
+  const heading = useRef<HTMLHeadingElement>(null);
+  const [isLinked] = useState(query.has("kind"));
+  const [hasLoaded, setLoaded] = useState(false);
+  useEffect(() => void (data && setLoaded(true)), [data]);
+  useEffect(() => void (isLinked && hasLoaded && heading.current!.scrollIntoView()), [hasLoaded]);
   const narrow = (change: Record<string, string>) => makeHref("traffic", { ...Object.fromEntries(query), ...change });
   const list = (caption: string, first: string, rows: HistoryCount[], show: (value: string) => ReactNode = (value) => value, blockKey?: BlockTarget["key"]) => (
     <Table
@@ -38,7 +44,7 @@ export function TopLists({ query, scope: { site, node, range }, hasRevisions }: 
   );
   return (
     <>
-      <h2 className="section">Top lists</h2>
+      <h2 ref={heading} className="section">Top lists</h2>
       <nav className="tabs" aria-label="Requests in the top lists">
         {Object.entries(KINDS).map(([name, title]) => (
           <a key={name} href={narrow({ kind: name })} aria-current={name === kind ? "page" : undefined}>{title}</a>

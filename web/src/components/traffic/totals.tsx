@@ -54,7 +54,7 @@ function listTiles({ total, savings }: Analytics, exact: Latency | null, hasOrig
   // Without a complete request history, only the coarser percentiles of the analytics remain.
   const [p50, p99] = exact?.p50_s != null && exact.gaps.length === 0 ? [latency(exact.p50_s), latency(exact.p99_s!)] : [formatBound(0.5), formatBound(0.99)];
   const offload = offloadRatio(savings.requests, savings.origin_requests);
-  const origins: Tile = ["Origin requests", count(savings.origin_requests), `including background requests${offload === null ? "" : `; offload ${percent(offload)}`}`];
+  const origins: Tile = ["Origin requests", count(savings.origin_requests), `including background requests${offload ? `; offload ${percent(offload)}` : ""}`];
   return [
     ["Requests", count(total.requests), `${bytes(total.bytes)} sent to clients`],
     ["Cache hits", percent(ratio(total.hits, total.requests)), `${count(total.hits)} of all ${plural(total.requests, "request")}`],
