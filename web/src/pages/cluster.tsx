@@ -53,7 +53,7 @@ export function Cluster({ live: { status, now, objects_from_peers } }: PageProps
       />
       <div className="columns">
         {members.length > 1 && members.length <= TOPOLOGY_NODES_MAX && <Topology members={members} own={own} roundTrips={roundTrips} />}
-        {store && <Tiles tiles={listQuorumTiles(status, store)} />}
+        {store && members.length > 1 && <Tiles tiles={listQuorumTiles(status, store)} />}
       </div>
       {store && members.length > 1 && <LeaderHistory terms={store.terms} now={now} />}
       {!store && !status.shared && <p className="notice">This node runs without a cluster. To create one, use <code>neurocache up</code> and <code>neurocache join</code>.</p>}

@@ -56,6 +56,7 @@ function ClusterConfiguration({ now }: { now: number }) {
   return (
     <>
       <ErrorNotice text={errorText} />
+      {!data && !errorText && <p className="muted">Loading…</p>}
       {data && <RolloutStatus revisions={data} />}
       {!can_operate && <LoginHint purpose="edit or roll back the configuration" />}
       {data && (

@@ -27,6 +27,7 @@ from tests.support.http_client import make_http_client
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN
 from tests.support.site_toml import read_site
+from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator

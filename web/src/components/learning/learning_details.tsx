@@ -17,7 +17,7 @@ export function PredictionDetails({ prediction: { refresh, budget, threshold } }
   return (
     <>
       <Table
-        caption="Prefetch budget" columns={["Budget", "Remaining"]} empty=""
+        caption="Prefetch budget" columns={["Budget", "Remaining"]} isProse empty=""
         rows={[{ key: "time", cells: ["Origin time, for the site with the least left", <RatioBar ratio={budget} text={percent(budget)} />] }]}
         footer={`Admission threshold: ${threshold.toPrecision(2)}. It rises as the budget runs out. At 0.05 almost every candidate is prefetched, at 10 almost none.`}
       />

@@ -57,7 +57,7 @@ function listTiles({ total, savings }: Analytics, exact: Latency | null, hasOrig
   const origins: Tile = ["Origin requests", count(savings.origin_requests), `including background requests${offload ? `; offload ${percent(offload)}` : ""}`];
   return [
     ["Requests", count(total.requests), `${bytes(total.bytes)} sent to clients`],
-    ["Cache hits", percent(ratio(total.hits, total.requests)), `${count(total.hits)} of all ${plural(total.requests, "request")}`],
+    ["Cache hits", percent(ratio(total.hits, total.requests)), total.requests ? `${count(total.hits)} of ${plural(total.requests, "request")}` : "no requests in this period"],
     ...(hasOrigins ? [origins] : []),
     ["Latency p50", p50, `p99 ${p99}`],
     ["Server errors", percent(ratio(total.status_5xx, total.requests)), `5xx responses: ${count(total.status_5xx)}`],
