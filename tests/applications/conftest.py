@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 collect_ignore = [
     f"test_{name}.py"
     for name in (
+        "added_sites",
         "caching_advice",
         "freshness",
         "mediawiki",
@@ -29,6 +30,7 @@ collect_ignore = [
         "oauth2_proxy",
         "parsers",
         "php",
+        "real_sites",
         "registry",
         "ssh",
         "video",

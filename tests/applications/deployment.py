@@ -79,8 +79,10 @@ class Deployment(Installation):
     The nodes reach it through an nginx that only logs their requests.
     """
 
-    def __init__(self, stack: contextlib.ExitStack, host: str = HOST) -> None:
-        super().__init__(make_folder("site", stack), reserve_port(), f"http://{host}", stack)
+    def __init__(self, stack: contextlib.ExitStack, host: str = HOST, directory: str = "") -> None:
+        """Create an empty installation. Its clients put `directory` in front of each path."""
+        url = f"http://{host}{directory}"
+        super().__init__(make_folder("site", stack), reserve_port(), url, stack)
         self.host = host
         self.cluster = Cluster(self.folder.parent, count=0)
         self.cms: Deployment | None = None
@@ -102,9 +104,7 @@ class Deployment(Installation):
 
     def start_nodes(self, recipe: str, count: int = 1) -> None:
         """Start the nodes. Several get network namespaces, so that they can be partitioned."""
-        token = self.write("token", _TOKEN)
-        token.chmod(0o600)
-        args = [f"--config={self.folder}/neurocache.toml", f"--token-file={token}"]
+        args = [f"--config={self.folder}/neurocache.toml", self._write_token()]
         options: dict[str, Any] = {"count": count, "memory": "128MiB", "program": PROGRAM}
         origin_host = "127.0.0.2"
         if count > 1:
@@ -124,6 +124,12 @@ class Deployment(Installation):
         self._stack.enter_context(self.cluster).start()
         if count > 1:
             self.cluster.wait_until_joined()
+
+    def start_empty_node(self) -> None:
+        """Start one node without a configuration."""
+        directory, token = self.folder.parent, self._write_token()
+        self.cluster = Cluster(directory, token, count=1, memory="128MiB", program=PROGRAM)
+        self._stack.enter_context(self.cluster).start()
 
     def open_client(self) -> httpx.Client:
         """Return a client that keeps its cookies, and uses the nodes in turn."""
@@ -169,6 +175,12 @@ class Deployment(Installation):
         """Return the Unix time at which the nodes' last request has ended."""
         return (self._recorder.folder / "requests.log").stat().st_mtime
 
+    def _write_token(self) -> str:
+        """Write the nodes' token, and return its flag."""
+        token = self.write("token", _TOKEN)
+        token.chmod(0o600)
+        return f"--token-file={token}"
+
     def _start_recorder(self, host: str, recipe: str) -> str:
         """Start the nginx for the nodes, and return the site's configuration."""
         port = self._recorder.port
@@ -195,9 +207,9 @@ def _list_address_args(host: str) -> list[str]:
 
 
 @contextlib.contextmanager
-def open_deployment() -> Iterator[Deployment]:
+def open_deployment(directory: str = "") -> Iterator[Deployment]:
     with contextlib.ExitStack() as stack:
-        yield (site := Deployment(stack))
+        yield (site := Deployment(stack, directory=directory))
         assert not [line for node in site.nodes for line in node.log() if line["level"] == "error"]
 
 
