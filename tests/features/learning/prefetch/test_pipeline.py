@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+from unittest import mock
 from urllib.parse import quote
 
 import httpx
@@ -27,7 +28,6 @@ from tests.support.http_client import make_http_client
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN
 from tests.support.site_toml import read_site
-from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -109,11 +109,12 @@ async def test_first_visitor_gets_the_links_that_gpt2_predicts(
     async with start_edge(origin.url, prediction=settings, rules=read_site(SITE)) as edge:
         for path in (b"/old", b"/logout"):
             await edge.get(path, b"User-Agent: Googlebot")
-        assert await view(edge, 1, "/new") == ["/old"]
-        await view(edge, 1, "/old")
-        await wait_for(lambda: edge.service.prediction.describe()["next"]["clicks"])
+        model = edge.service.prediction.predictor.model
+        with mock.patch.object(model, "predict", wraps=model.predict) as predict:
+            assert await view(edge, 1, "/new") == ["/old"]
         state = edge.service.prediction.describe()["next"]
-    assert state["model_share"] == 1
+    scored = [each for call in predict.call_args_list for each in call.args[0] if each.urls]
+    assert {each.is_from_model for each in scored} == {True}
     assert state["model"]["name"] == "pretrained"
     assert ("is corrupt" in state["model"]["error"]) == has_damaged_model
 
