@@ -47,7 +47,7 @@ def _describe_views(views: int, without_wait: int) -> str:
 def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
     state = checks["state"].replace("_", " ")
     cached = f"{checks['cached']:,} of {_count(checks['pages'], 'page')} cached"
-    yield f"    background checks: {state}, {cached}, {checks['due']:,} due"
+    yield f"    background checks: {state}, {cached}, {_count(checks['due'], 'check')} due"
     if (probed_at := checks["probed_at"]) is None:
         yield "    last probe: none has succeeded"
     else:

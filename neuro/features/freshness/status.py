@@ -60,7 +60,7 @@ class SiteChecks(TypedDict):
     cached: Annotated[
         int, "Known pages that were cached at their last check", Gauge("site_checks_cached_pages")
     ]
-    due: Annotated[int, "Pages that wait for a check", Gauge("site_checks_due")]
+    due: Annotated[int, "Checks that wait; a page can have several", Gauge("site_checks_due")]
     skipped: Annotated[list[SkippedPage], "Up to 20 listed pages that are not cached"]
     skipped_count: Annotated[int, "All listed pages that are not cached for a known reason"]
     probed_at: Annotated[

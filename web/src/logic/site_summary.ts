@@ -49,10 +49,11 @@ function explainAbsence(report: PageViewReport | null, otherwise: string): strin
   return report.gaps.length > 0 ? "unknown while a node is missing" : otherwise;
 }
 
-function describeCached({ cached, pages, sitemap, sitemap_pages, due }: SiteChecks): [string, string] {
+function describeCached({ cached, pages, sitemap, sitemap_pages, skipped_count }: SiteChecks): [string, string] {
   if (sitemap === "pending") return [NONE, "reading the sitemap…"];
   const source = sitemap_pages > 0 ? "listed or visited pages" : "visited pages; no sitemap";
-  return [`${count(cached)} of ${count(pages)}`, cached < pages && due > 0 ? `${count(due)} waiting to be fetched` : source];
+  const otherCount = pages - cached - skipped_count;
+  return [`${count(cached)} of ${count(pages)}`, otherCount > 0 ? `${count(otherCount)} not fetched yet` : source];
 }
 
 function describeViews(row: SitePageViews | undefined, report: PageViewReport | null): [string, string] {
