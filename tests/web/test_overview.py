@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import time
 from typing import TYPE_CHECKING
@@ -133,7 +134,7 @@ async def see_uncached_pages(page: Page) -> None:
 
 
 async def test_overview_agrees_with_the_clients_and_the_origin(tmp_path: Path) -> None:
-    with Blog() as blog:
+    with contextlib.closing(Blog()) as blog:
         (tmp_path / "neurocache.toml").write_text(CONFIG.format(url=blog.url))
         with served(tmp_path, "--no-cluster") as node:
             async with web.open_browser() as browser:

@@ -1649,7 +1649,7 @@ export interface SiteChecks {
   pages: number;
   /** Known pages that were cached at their last check */
   cached: number;
-  /** Pages that wait for a check */
+  /** Checks that wait; a page can have several */
   due: number;
   /** Up to 20 listed pages that are not cached */
   skipped: SkippedPage[];
