@@ -35,7 +35,7 @@ export function LastChanges({ checks: { changes }, nowS }: { checks: SiteChecks;
       caption="Last changes" columns={["Found", "Evidence", "First page", "Pages changed"]} textColumns={[1, 2]} wideColumns={[2]} isProse empty=""
       rows={changes.map((change) => ({
         key: `${change.found_at} ${change.url}`,
-        cells: [`${age(nowS - change.found_at)} ago`, EVIDENCE[change.evidence], change.url || NONE, count(change.pages)],
+        cells: [`${age(nowS - change.found_at)} ago`, EVIDENCE[change.evidence], change.url || NONE, change.pages > 0 ? count(change.pages) : NONE],
       }))}
     />
   );
