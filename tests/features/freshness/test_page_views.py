@@ -69,13 +69,16 @@ async def test_copy_from_a_peer_is_not_a_wait(origin: ScriptedOrigin) -> None:
         await wait_for(lambda: count(other) == [(1, 1, None)])
 
 
-async def test_stale_view_of_a_changed_page_is_outdated(origin: ScriptedOrigin) -> None:
-    lines = HTML, b"Cache-Control: max-age=10, stale-while-revalidate=9999", b"Age: 60"
+@pytest.mark.parametrize("vary", [b"A: 1", b"Vary: Cookie"])
+async def test_stale_view_of_a_changed_page_is_outdated(
+    origin: ScriptedOrigin, vary: bytes
+) -> None:
+    lines = HTML, vary, b"Cache-Control: max-age=10, stale-while-revalidate=9999", b"Age: 60"
     origin.gives(b"/", b"<p>old</p>", *lines)
     async with run_edge(origin.url, outdated_one_in=1_000) as edge:
         await edge.get(b"/", BROWSER)
         await wait_for(lambda: count(edge) == [(1, 0, 0)])
-        origin.gives(b"/", b"<p>new</p>", HTML, FRESH)
+        origin.gives(b"/", b"<p>new</p>", HTML, vary, FRESH)
         assert (await edge.get(b"/", BROWSER)).body == b"<p>old</p>"
         await wait_for(lambda: count(edge)[0][2])
         ((views, without_wait, outdated),) = count(edge)
@@ -115,7 +118,7 @@ def test_status_adds_up_the_nodes_and_shows_the_worst_region() -> None:
         "  site blog: 200 views, 95.0% without a wait",
         "    crawlers: 20 views, 80.0% without a wait",
         "    outdated, estimated: 1.0 (0.50%)",
-        "    background checks: paused, 7 of 10 pages cached, 2 due",
+        "    background checks: paused, 7 of 10 pages cached, 2 checks due",
         "    last probe: 25 s ago, by node 1 and node 4, every 10 s",
         "    origin time: 8.0 s in 40 requests, 120 s left",
         "    sitemap: found. It lists 20 pages.",

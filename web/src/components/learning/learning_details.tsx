@@ -12,11 +12,12 @@ const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from or
 const CURRENT_BUCKETS = ["0", "1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
 const PREVIOUS_BUCKETS = ["0", "1", "2", "3–4", "5–7", "8–11", "12+"];
 
-export function PredictionDetails({ prediction: { refresh, budget = 0, threshold = 0 } }: { prediction: Prediction }) {
+export function PredictionDetails({ prediction: { refresh, budget, threshold } }: { prediction: Prediction }) {
+  if (budget === undefined || threshold === undefined) return null;
   return (
     <>
       <Table
-        caption="Prefetch budget" columns={["Budget", "Remaining"]} empty=""
+        caption="Prefetch budget" columns={["Budget", "Remaining"]} isProse empty=""
         rows={[{ key: "time", cells: ["Origin time, for the site with the least left", <RatioBar ratio={budget} text={percent(budget)} />] }]}
         footer={`Admission threshold: ${threshold.toPrecision(2)}. It rises as the budget runs out. At 0.05 almost every candidate is prefetched, at 10 almost none.`}
       />
@@ -31,8 +32,8 @@ function ReuseProbabilities({ rows }: { rows: number[][] }) {
       <div className="scroll heat" tabIndex={0} role="region" aria-label="Probability of another request">
         <table>
           <caption>
-            Learned probability that an object is requested again
-            <div className="muted">Rows: requests in the current TTL period. Columns: how many of about 16 earlier periods had requests.</div>
+            Estimated probability that an object is requested again
+            <div className="muted">Rows: requests in the current TTL period. Columns: how many of about 16 earlier periods had requests. The values start from fixed guesses.</div>
           </caption>
           <thead>
             <tr>
@@ -71,11 +72,13 @@ export function PolicyDetails({ policy }: { policy: Policy }) {
 }
 
 function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
+  // If a site's rules cover all of its requests, its unused default would read as a missing budget.
+  const isShown = (row: Stale["budgets"][number]) => row.is_active || row.requests > 0 || !rows.some((each) => each.site === row.site && each.is_active);
   return (
     <Table
       caption="Staleness budgets" note="Actual or projected stale responses" empty="No data yet"
-      columns={["Site", "Budget", "Requests", "Served stale", "Outdated"]} textColumns={[1]} wideColumns={[2, 4]} isProse
-      rows={rows.map((row) => ({
+      columns={["Site", "Budget", "Cacheable requests", "Served stale", "Outdated"]} textColumns={[1]} wideColumns={[2, 4]} isProse
+      rows={rows.filter(isShown).map((row) => ({
         key: `${row.site} ${row.rule}`,
         cells: [
           row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
