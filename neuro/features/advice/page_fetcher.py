@@ -97,12 +97,20 @@ class FetchedPage(NamedTuple):
         return suggest_recipe(response.status, response.headers, bytes(response.body))
 
 
+class ListingProblem(Enum):
+    """Why a listing may lack pages."""
+
+    NONE = auto()
+    NO_SITEMAP = auto()
+    """The site is known to have no sitemap that lists its pages."""
+    FAILED = auto()
+
+
 class Listing(NamedTuple):
     """The pages from which the test selects."""
 
     urls: Sequence[Url]
-    lacks_sitemap: bool
-    """Whether the site is known to have no sitemap that lists its pages."""
+    problem: ListingProblem = ListingProblem.NONE
 
 
 class FetchFailed(Exception):
@@ -143,7 +151,7 @@ class PageFetcher:
         with contextlib.suppress(TimeoutError, FileUnusable):
             async with asyncio.timeout(LISTING_TIMEOUT_S):
                 return await self._list_pages(front_page)
-        return Listing([], lacks_sitemap=False)
+        return Listing([], ListingProblem.FAILED)
 
     async def compare_pages(
         self, front_page: FetchedPage, urls: Sequence[Url]
@@ -168,12 +176,13 @@ class PageFetcher:
         url, response = front_page
         robots = await self._read_file(url._replace(target=b"/robots.txt"))
         if pages := await self._read_sitemaps(robots, url):
-            return Listing(pages, lacks_sitemap=False)
+            return Listing(pages)
         page = Content(url, bytes(response.body), response.headers.get(b"content-encoding"), None)
         arguments = (url.base + url.target, robots.body, robots.coding)
         links = _decode_pages(await self._loader.parse("links", page, *arguments))
-        # For a host pattern, the sitemap may list a name that only the visitors will show.
-        return Listing(links, lacks_sitemap="*" not in self._rules.hosts[0])
+        if "*" in self._rules.hosts[0]:
+            return Listing(links)  # The sitemap may list a name that only the visitors will show.
+        return Listing(links, ListingProblem.NO_SITEMAP)
 
     async def _read_sitemaps(self, robots: Content, front_page: Url) -> list[Url]:
         """Return the first pages of a few files, because an index has one file for each type."""

@@ -31,6 +31,7 @@ from neuro.features.advice.page_fetcher import (
     Difference,
     FetchFailed,
     Listing,
+    ListingProblem,
     NoResponse,
     PageFetcher,
 )
@@ -57,11 +58,17 @@ _OVERRIDE_TTL: Final = (
     f"revalidation. A change can take that long to appear. {wording.TTL_RISK}"
 )
 _NO_SITEMAP: Final = (
-    "No sitemap lists pages of this host, so most are cached only at their first view."
+    "No sitemap lists pages of this host that `robots.txt` allows, so most are cached only at "
+    "their first view."
 )
 _ADD_SITEMAP: Final = (
-    "To cache them earlier, enable the application's sitemap, or name it with `checks.sitemap`."
+    "To cache them earlier, enable the application's sitemap, or name it with `checks.sitemap`. "
+    "If it exists, check the host name in its URLs, and `robots.txt`."
 )
+_NO_LISTING: Final = (
+    "Only the front page was tested, because listing the others failed or took too long."
+)
+_REPEAT_TEST: Final = "Once the site is added, `neurocache doctor` repeats the test."
 _PERSONAL: Final = "have a CSRF token or depend on the visitor's address"
 
 
@@ -138,8 +145,10 @@ def _judge(own: Trial, suggested: str, pages: Sequence[ComparedPage], listing: L
         trial = own
     cached = [page for page in pages if _is_cached(trial, page)]
     findings += _warn_about_cached(cached)
-    if cached and listing.lacks_sitemap and trial.config.has_checks:
+    if cached and listing.problem is ListingProblem.NO_SITEMAP and trial.config.has_checks:
         findings.append(_make_finding("no-sitemap", [], _NO_SITEMAP, _ADD_SITEMAP))
+    if listing.problem is ListingProblem.FAILED:
+        findings.append(_make_finding("no-listing", [], _NO_LISTING, _REPEAT_TEST))
     return {
         "error": "",
         "is_unreachable": False,

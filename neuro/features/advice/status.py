@@ -61,7 +61,8 @@ class SiteTestFinding(TypedDict):
     cause: Annotated[
         str,
         "`private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. "
-        "`personal`, `changing` and `no-sitemap` concern pages that would be cached",
+        "`personal`, `changing` and `no-sitemap` concern pages that would be cached. "
+        "`no-listing` means that only the front page was tested",
     ]
     text: str
     paths: list[str]

@@ -30,7 +30,7 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
         {"url": _to_url(page.key), "reason": page.problem} for page in unusable[:SKIPPED_MAX]
     ]
     for url, reason in islice(sitemap.skipped if sitemap else (), SKIPPED_MAX - len(skipped)):
-        skipped.append({"url": url, "reason": reason})
+        skipped.append({"url": url, "reason": f"not fetched in advance ({reason})"})
     ignored_count = sitemap.skipped_count if sitemap else 0
     known_count = max(len(pages), len(plan.pages.entries)) - redirect_count + ignored_count
     probed_s = plan.probes.succeeded_s

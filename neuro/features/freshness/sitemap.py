@@ -62,6 +62,7 @@ COMPLETE_S_MAX: Final = 3.0
 READ_S_MAX: Final = 60.0
 """Elapsed time after which a read leaves new and changed files to the next one."""
 _USUAL_NAME: Final = b"sitemap.xml"
+_NO_USABLE_URL: Final = Problem("invalid", "The sitemap lists no URL that can be used.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -492,6 +493,8 @@ class SitemapReader:
         count = len(self._pages)
         counted = "1 page" if count == 1 else f"{count:,} pages"
         if self._feed is not None and self._feed.problem is None:
+            if unused := _explain_unused([file.entries for file in self._files.values()]):
+                return unused
             feed = format_url(self._feed.url)
             return "found", f"Without a sitemap, the feed {feed} is used. It lists {counted}."
         problems = self._list_problems()
@@ -504,12 +507,9 @@ class SitemapReader:
             return "found", f"The sitemap lists {counted}."
         if failures:
             return failures[0]
-        for listing in listings:
-            if base := listing.foreign_base.decode():
-                return "foreign", f"The sitemap is for {base}, which is not this site."
-        return (
-            problems[0] if problems else ("invalid", "The sitemap lists no URL that can be used.")
-        )
+        if unused := _explain_unused(listings):
+            return unused
+        return problems[0] if problems else _NO_USABLE_URL
 
     def _list_problems(self) -> list[Problem]:
         problems = []
@@ -524,6 +524,15 @@ class SitemapReader:
             reason = "was skipped: the sitemap is too large"
             problems.append(describe_problem("truncated", self._first_omitted, reason))
         return problems
+
+
+def _explain_unused(listings: list[FileEntries]) -> Problem | None:
+    """Return why files that yield no page are of no use, or None if they have no entries."""
+    for listing in listings:
+        if base := listing.foreign_base.decode():
+            action = "Correct the site's URL in the application."
+            return Problem("foreign", f"The sitemap is for {base}, which is not this site. {action}")
+    return _NO_USABLE_URL if any(listing.skipped_count for listing in listings) else None
 
 
 def _find_directory(target: bytes) -> bytes:

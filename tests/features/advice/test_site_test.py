@@ -102,6 +102,12 @@ async def test_without_a_sitemap_only_harmless_links_are_followed() -> None:
     assert (list_cached(test), test["findings"][0]["cause"]) == (["/", "/a"], "no-sitemap")
 
 
+async def test_a_listing_that_times_out_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(page_fetcher, "LISTING_TIMEOUT_S", 0)
+    test = await check(lambda _: ["page"])
+    assert (list_cached(test), test["findings"][0]["cause"]) == (["/"], "no-listing")
+
+
 async def test_the_application_is_recognized_after_a_redirect() -> None:
     with start_page_origin(lambda _: ['<meta name="generator" content="WordPress 6">']) as origin:
         origin.responses[b"/"] = lambda sent: sent.respond(b"", b"Location: /a", status=b"302 X")

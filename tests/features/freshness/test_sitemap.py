@@ -248,6 +248,14 @@ async def test_configured_sitemap_replaces_the_search() -> None:
     assert files.requested == [b"/robots.txt", b"/blog/map.xml"]
 
 
+async def test_feed_does_not_hide_an_unusable_sitemap(files: Files) -> None:
+    files.give(b"/", b'<link rel="alternate" type="application/atom+xml" href="/feed">')
+    files.give(b"/feed", b"<feed></feed>")
+    for url, state in ((b"http://localhost:8000/", "foreign"), (b"/relative", "invalid")):
+        files.give(b"/sitemap.xml", urlset(url))
+        assert (await files.read(is_complete=True)).state == state
+
+
 async def test_feed_replaces_a_missing_sitemap(files: Files) -> None:
     def give_feed(text: bytes, *urls: bytes) -> None:
         entry = b'<entry><link rel="edit" href="/x"/><link href="%b"/><summary>%b</summary></entry>'

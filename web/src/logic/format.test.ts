@@ -39,3 +39,7 @@ test("a node without a quorum counts itself as up, and the others as unknown", (
   assert.equal(format.membersUp([{ state: "up" }, { state: "down" }]), "1 of 2");
   assert.equal(format.memberProblems([{ state: "up" }]), "");
 });
+
+test("a URL at the start of a sentence keeps its case", () => {
+  assert.deepEqual(["http://a.test/ is down", "hosts"].map(format.capitalize), ["http://a.test/ is down", "Hosts"]);
+});

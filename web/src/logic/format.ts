@@ -34,6 +34,7 @@ export function plural(value: number, noun: string): string {
 }
 
 export function capitalize(text: string): string {
+  if (/^https?:\/\//.test(text)) return text;
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 

@@ -42,3 +42,8 @@ test("an outage goes before uncached pages, of which the most common reason is s
   assert.match(findNextStep(makeFacts(uncached)).text, /^3 of 20 pages .*common/);
   assert.equal(findNextStep(makeFacts({ ...uncached, state: "paused" })).label, "Failing");
 });
+
+test("the sitemap of another host goes before its entries", () => {
+  const skipped = [{ url: "http://other.test/", reason: "not fetched in advance" }];
+  assert.match(findNextStep(makeFacts({ sitemap: "foreign", cached: 1, skipped, skipped_count: 19 })).text, /names another host/);
+});

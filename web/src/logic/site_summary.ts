@@ -12,6 +12,13 @@ const UNCACHED_SHARE_MAX = 0.1;
 const WAITING_SHARE_MAX = 0.5;
 const VIEWS_MIN = 20;
 const LOADING = "loading…";
+const SITEMAP_PROBLEMS = {
+  missing: "no sitemap was found",
+  truncated: "only a part of the sitemap is used",
+  invalid: "the sitemap cannot be used",
+  foreign: "the sitemap names another host",
+  unavailable: "the sitemap could not be fetched",
+};
 
 export type Measure = [name: string, value: string, note: string];
 
@@ -104,6 +111,8 @@ function findProblem({ site, status }: SiteFacts, { advice }: AdviceList, row: S
   const certificate = describeCertificate(site, status.https);
   const waitingShare = row && row.views >= VIEWS_MIN ? 1 - ratio(row.without_wait, row.views)! : 0;
   return [
+    // The entries of another host's sitemap also count as uncached pages.
+    row?.checks?.sitemap === "foreign" && describeCheckProblem(row.checks),
     row?.checks && describeUncached(row.checks),
     own[0]?.text,
     health.tone === "warn" && `The site is ${health.text}. ${capitalize(health.detail || "some origin requests fail.")}`,
@@ -117,12 +126,12 @@ function describeUncached({ skipped, skipped_count, pages }: SiteChecks): string
   if (skipped_count <= UNCACHED_SHARE_MAX * pages || skipped.length === 0) return "";
   const countSame = (reason: string) => skipped.filter((page) => page.reason === reason).length;
   const [example] = [...skipped].sort((a, b) => countSame(b.reason) - countSame(a.reason));
-  return `${count(skipped_count)} of ${plural(pages, "page")} cannot be cached. For example, \`${example!.url}\`: ${example!.reason}.`;
+  return `${count(skipped_count)} of ${plural(pages, "page")} are not kept in the cache. For example, \`${example!.url}\`: ${example!.reason}.`;
 }
 
 function describeCheckProblem({ state, sitemap, sitemap_detail }: SiteChecks): string {
   if (state === "cache_full") return "The cache is full, so pages are not fetched before their first visitor. Raise `node.cache_size`.";
   if (state === "out_of_budget") return "The background checks have used up their origin time, so they are delayed. Raise `site.checks.origin_percent`.";
   if (sitemap === "found" || sitemap === "pending") return "";
-  return `The sitemap is ${sitemap}, so some pages are not cached before their first visitor. ${sitemap_detail}`;
+  return `Some pages are not cached before their first visitor, because ${SITEMAP_PROBLEMS[sitemap]}. ${sitemap_detail}`;
 }
