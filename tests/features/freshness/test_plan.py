@@ -418,7 +418,7 @@ def test_page_of_one_client_is_never_requested_but_expires_with_a_change(site: P
 def test_page_of_one_client_expires_with_each_of_two_changes_in_a_row(
     site: PlannedSite, is_hinted: bool
 ) -> None:
-    for count in (1, 2):
+    for change_count in (1, 2):
         site.edit(UNLISTED)
         site.view(UNLISTED)
         site.edit(UNLISTED, *site.keys)
@@ -429,7 +429,7 @@ def test_page_of_one_client_expires_with_each_of_two_changes_in_a_row(
             if site.list_outdated() == [UNLISTED]:
                 break
         assert site.plan.pages.is_single_view_expired(UNLISTED)
-        assert len(site.plan.changes) == count
+        assert len(site.plan.changes) == change_count
 
 
 def test_popular_invented_urls_do_not_end_a_sweep(site: PlannedSite) -> None:
