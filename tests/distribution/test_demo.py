@@ -183,7 +183,9 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
             print(f"learned after {learned_s - started_s:.0f} s, with {cores:.2f} cores")
             edit_s = await see_an_edit(browser, demo)
             print(f"every node served the edit after {edit_s:.1f} s")
-            await page.get_by_text(re.compile(r"^[1-9]\d* pages?; origin checked")).wait_for()
+            await page.get_by_text(
+                re.compile(r"^[1-9]\d* pages?(: .+)?; origin checked")
+            ).wait_for()
             assert edit_s <= 10
             assert learned_s - started_s <= 60
             assert cores <= 0.5

@@ -64,7 +64,8 @@ def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
 def _describe_changes(checks: "SiteChecks", now_s: float) -> Iterator[str]:
     yield f"    changes found: {checks['change_count']:,}"
     for change in checks["changes"][:_DETAILS_MAX]:
-        age, pages = _describe_age(now_s - change["found_at"]), _count(change["pages"], "page")
+        age = _describe_age(now_s - change["found_at"])
+        pages = _count(change["pages"], "page") if change["pages"] else "no changed page so far"
         url = f": {change['url']}" if change["url"] else ""
         yield f"      {age}: {pages}, shown by {_EVIDENCE[change['evidence']]}{url}"
 

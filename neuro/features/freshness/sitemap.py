@@ -531,7 +531,9 @@ def _explain_unused(listings: list[FileEntries]) -> Problem | None:
     for listing in listings:
         if base := listing.foreign_base.decode():
             action = "Correct the site's URL in the application."
-            return Problem("foreign", f"The sitemap is for {base}, which is not this site. {action}")
+            return Problem(
+                "foreign", f"The sitemap is for {base}, which is not this site. {action}"
+            )
     return _NO_USABLE_URL if any(listing.skipped_count for listing in listings) else None
 
 

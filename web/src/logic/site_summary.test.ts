@@ -47,3 +47,10 @@ test("the sitemap of another host goes before its entries", () => {
   const skipped = [{ url: "http://other.test/", reason: "not fetched in advance" }];
   assert.match(findNextStep(makeFacts({ sitemap: "foreign", cached: 1, skipped, skipped_count: 19 })).text, /names another host/);
 });
+
+test("the last change is named by its first page", () => {
+  const describe = (url: string, pages: number) => listMeasures(makeFacts({ changes: [{ found_at: 80, evidence: "page", url, pages }] }), 100)[2]![2];
+  assert.match(describe("http://blog.test/a/", 3), /^3 pages: \/a\/, …; origin checked/);
+  assert.match(describe("http://blog.test/", 0), /^the front page; origin checked/);
+  assert.match(describe("", 0), /^origin checked/);
+});

@@ -1,6 +1,6 @@
 // Whether a site is cached and current, and the one thing that its operator should fix first.
 
-import type { AdviceList, PageViewReport, Site, SiteChecks, SitePageViews, Status } from "./api_types.ts";
+import type { AdviceList, PageViewReport, Site, SiteChange, SiteChecks, SitePageViews, Status } from "./api_types.ts";
 import { age, capitalize, count, NONE, percent, plural } from "./format.ts";
 import { describeCertificate, describeHealth } from "./site_health.ts";
 import { ratio } from "./time_series.ts";
@@ -71,7 +71,14 @@ function describeViews(row: SitePageViews | undefined, report: PageViewReport | 
 function describeChange({ changes: [last], probed_at, state }: SiteChecks, nowS: number): [string, string] {
   const probe = probed_at === null ? "origin not reached yet" : `origin ${state === "paused" ? "last reached" : "checked"} ${age(nowS - probed_at)} ago`;
   if (!last) return [probed_at === null ? NONE : "none", probe];
-  return [`${age(nowS - last.found_at)} ago`, last.pages > 0 ? `${plural(last.pages, "page")}; ${probe}` : probe];
+  return [`${age(nowS - last.found_at)} ago`, [describeChangedPages(last), probe].filter(Boolean).join("; ")];
+}
+
+function describeChangedPages({ url, pages }: SiteChange): string {
+  const path = url.replace(/^https?:\/\/[^/]*/, "");
+  const name = path === "/" ? "the front page" : path;
+  if (pages === 0) return name;
+  return name ? `${plural(pages, "page")}: ${name}${pages > 1 ? ", …" : ""}` : plural(pages, "page");
 }
 
 /** The most urgent problem. It is "Nothing to fix" only if everything that could show one has arrived. */
