@@ -37,6 +37,8 @@ _NO_IMPLICIT_VARY: Final = {
     b"x-requested-with": 4_096,
     b"sec-purpose": 8_192,
 }
+_LOGIN_TEST_COOKIE: Final = "wordpress_test_cookie"
+"""It is ignored, but WordPress rejects a login unless the form's page has set it."""
 
 
 class SiteRules:
@@ -131,7 +133,7 @@ class SiteRules:
             ],
             has_default_ttl=has_default_ttl,
             set_cookie=(config.cache.set_cookie or "no-store").replace("-", "_"),
-            required_cookies=self._required_cookies,
+            required_cookies=[*self._required_cookies, _LOGIN_TEST_COOKIE],
             owns_cors=self._owns_cors,
             added_vary=[
                 *key.headers,

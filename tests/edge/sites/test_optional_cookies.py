@@ -68,6 +68,12 @@ async def test_page_is_shared_without_its_cookies(
         (WEBSITE, b"/admin/", (), (ENGLISH,)),
         ("", b"/", (b"Cookie: session=1",), (ANALYTICS, FRESH)),
         ('key.cookies = ["id"]', b"/", (), (b"Set-Cookie: id=0123456789abcdef", FRESH)),
+        ('key.cookies = ["id"]', b"/", (), (b"Set-Cookie: id=1042", FRESH)),
+        ('key.cookies = ["user"]', b"/", (), (b"Set-Cookie: user=alice", FRESH)),
+        ('key.ignored_cookies = ["XSRF-*"]', b"/", (), (b"Set-Cookie: XSRF-TOKEN=a", FRESH)),
+        (WEBSITE, b"/login", (), (b"Set-Cookie: wordpress_test_cookie=WP%20Cookie%20check",)),
+        (WEBSITE, b"/withdraw", (), (b"Set-Cookie: cookie_consent=deleted; Max-Age=0",)),
+        (WEBSITE, b"/withdraw", (), (b"Set-Cookie: cookie_consent=; Path=/",)),
         ('key.ignored_cookies = ["*"]', b"/", (), (b"Set-Cookie: session=1", FRESH)),
         ('request_headers = [{ remove = ["Cookie"] }]', b"/", (), (b"Set-Cookie: a=1", FRESH)),
         ('request_headers = [{ remove_cookies = ["a"] }]', b"/", (), (b"Set-Cookie: a=1", FRESH)),
@@ -95,6 +101,14 @@ async def test_redirect_keeps_its_cookie_and_a_404_does_not(origin: ScriptedOrig
         for _ in range(2):
             assert list_cookies(await edge.get(b"/english"))
             assert not list_cookies(await edge.get(b"/favicon.ico"))
+
+
+async def test_response_to_a_script_keeps_its_cookie(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/json", b"{}", b"Content-Type: application/json", ENGLISH)
+    origin.gives(b"/empty", b"", TEXT, ENGLISH, status=b"204 No Content")
+    async with run_edge(origin.url, rules=read_site('recipe = "django"')) as edge:
+        for path in (b"/json", b"/empty"):
+            assert list_cookies(await edge.get(path)), path
 
 
 async def test_negotiated_language_is_a_variant_although_the_origin_sends_no_vary(

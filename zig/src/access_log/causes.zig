@@ -5,6 +5,11 @@
 //! separated by commas. `ctl explain` calls this module through neuro/telemetry/miss_causes.py.
 
 const std = @import("std");
+const name_words = @import("../http/proxying/name_words.zig");
+const containsAny = name_words.containsAny;
+const containsPair = name_words.containsPair;
+const isAny = name_words.isAny;
+const mayBeCredential = name_words.mayBeCredential;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 const count_max = 8;
@@ -189,21 +194,6 @@ fn suggestForUnkeyed(scratch: *Scratch, headers: Names, key: Key) Scratch.Error!
     };
 }
 
-/// Whether a name suggests a user's state. Ignoring or removing it could share a user's response.
-pub fn mayBeCredential(name: []const u8) bool {
-    const words: Names = &.{
-        "?",     "auth",   "sess",  "sid",      "token",    "key",       "secret", "pass",
-        "jwt",   "user",   "csrf",  "remember", "identity", "signature", "xsrf",   "nonce",
-        "gitea", "aspnet", "flash", "basket",   "messages", "cart",
-    };
-    return containsAny(name, words) or
-        containsPair(name, "log", "in") or
-        containsPair(name, "logged", "in") or
-        isAny(name, &.{"_t"}) or
-        std.ascii.startsWithIgnoreCase(name, "__host-") or
-        std.ascii.startsWithIgnoreCase(name, "__secure-");
-}
-
 /// Only a few kinds of cookies are suggested for removal, because a login can have any name.
 fn mayAffectResponse(cookie: []const u8) bool {
     if (mayBeCredential(cookie)) return true;
@@ -267,30 +257,4 @@ fn any(names: Names, predicate: fn ([]const u8) bool) bool {
 
 fn cut(text: []const u8, separator: u8) struct { []const u8, []const u8 } {
     return std.mem.cutScalar(u8, text, separator) orelse .{ text, "" };
-}
-
-// The following comparisons ignore case.
-
-fn isAny(text: []const u8, words: Names) bool {
-    for (words) |word| {
-        if (std.ascii.eqlIgnoreCase(text, word)) return true;
-    }
-    return false;
-}
-
-fn containsAny(text: []const u8, words: Names) bool {
-    for (words) |word| {
-        if (std.ascii.findIgnoreCase(text, word) != null) return true;
-    }
-    return false;
-}
-
-/// Whether `text` has two words with at most one character between them.
-fn containsPair(text: []const u8, first: []const u8, second: []const u8) bool {
-    for (0..text.len) |at| {
-        if (!std.ascii.startsWithIgnoreCase(text[at..], first)) continue;
-        const rest = text[at + first.len ..];
-        if ((std.ascii.findIgnoreCase(rest, second) orelse return false) <= 1) return true;
-    }
-    return false;
 }

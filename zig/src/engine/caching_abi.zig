@@ -20,6 +20,7 @@ const http_headers = @import("../http/headers.zig");
 const invalidation = @import("../http/caching/invalidation.zig");
 const location_rewrite = @import("../http/proxying/location_rewrite.zig");
 const metadata = @import("../http/caching/metadata.zig");
+const name_words = @import("../http/proxying/name_words.zig");
 const peers_sources = @import("../fetch/peers/sources.zig");
 const range = @import("../http/caching/range.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
@@ -63,7 +64,7 @@ const rules = struct {
     pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
     pub const is_static_type = sharing.isStaticType;
     pub const has_csp_nonce = content_security.hasNonce;
-    pub const may_be_credential = causes.mayBeCredential;
+    pub const may_be_credential = name_words.mayBeCredential;
     pub const list_causes = causes.list;
     pub const suggest_for_causes = causes.suggest;
 

@@ -10,6 +10,7 @@ const char_scan = @import("../../http/char_scan.zig");
 const classification = @import("../../http/classification.zig");
 const http_headers = @import("../../http/headers.zig");
 const implicit_vary = @import("../implicit_vary.zig");
+const name_words = @import("../../http/proxying/name_words.zig");
 const parameters = @import("../conditions/parameters.zig");
 const types = @import("../../http/caching/types.zig");
 const wildcard = @import("../wildcard.zig");
@@ -20,6 +21,8 @@ const Site = @import("../site_table.zig").Site;
 /// A value that selects one of a few variants is short. A longer one may identify the client: 64
 /// random bits take 16 hexadecimal digits.
 const keyed_value_bytes_max = 15;
+/// A number with more digits may be that of a user or a cart.
+const keyed_value_digits_max = 1;
 /// ISO 639-1.
 const language_code_bytes = 2;
 
@@ -29,10 +32,10 @@ pub fn areAll(site: *const Site, request: types.Request, status: u16, response: 
     // The target of a redirect may send a client without the cookie back.
     const is_redirect = classification.isNonError(status) and
         !classification.isSuccessful(status) and status != 304;
-    if (is_redirect) return false;
+    if (is_redirect or isForScript(status, response)) return false;
     var lines = response.values("set-cookie");
     while (lines.next()) |line| {
-        if (!isOptional(site, request, parse(line))) return false;
+        if (isDeletion(line) or !isOptional(site, request, parse(line))) return false;
     }
     return true;
 }
@@ -54,10 +57,26 @@ fn parse(set_cookie: []const u8) Cookie {
     return .split(char_scan.trim(std.mem.sliceTo(set_cookie, ';')));
 }
 
+/// Whether a response may confirm a script's request, such as one that saves a preference.
+fn isForScript(status: u16, response: Headers) bool {
+    const media_type = response.first("content-type") orelse "";
+    return status == 204 or std.ascii.startsWithIgnoreCase(media_type, "application/json");
+}
+
+/// Frameworks delete a cookie with an empty value, `Max-Age=0`, or both.
+fn isDeletion(set_cookie: []const u8) bool {
+    var attributes = std.mem.splitScalar(u8, set_cookie, ';');
+    while (attributes.next()) |attribute| {
+        if (std.ascii.eqlIgnoreCase(char_scan.trim(attribute), "max-age=0")) return true;
+    }
+    return parse(set_cookie).value.len == 0;
+}
+
 fn isOptional(site: *const Site, request: types.Request, cookie: Cookie) bool {
     if (cookie.name.len == 0 or isChosenByQuery(request.uri, cookie)) return false;
+    if (name_words.mayBeCredential(cookie.name)) return false;
     if (isKeyed(site, cookie)) {
-        return cookie.value.len <= keyed_value_bytes_max and !isChanged(request.headers, cookie);
+        return !mayIdentifyClient(cookie.value) and !isChanged(request.headers, cookie);
     }
     if (wildcard.matchesAny(site.origin.required_cookies, .exact, cookie.name)) return false;
     return site.cookies.areAllIn(cookie.name);
@@ -68,6 +87,12 @@ fn isKeyed(site: *const Site, cookie: Cookie) bool {
         if (keyed.name.matches(.exact, cookie.name)) return true;
     }
     return false;
+}
+
+fn mayIdentifyClient(value: []const u8) bool {
+    var digit_count: usize = 0;
+    for (value) |byte| digit_count += @intFromBool(std.ascii.isDigit(byte));
+    return value.len > keyed_value_bytes_max or digit_count > keyed_value_digits_max;
 }
 
 /// Whether the URL is like `/?lang=de`, which a visitor opens in order to get the cookie.
