@@ -138,6 +138,7 @@ async def test_consent_cookie_does_not_reach_the_origin(
         ("wordpress", b"/blog/wp-includes/a.css"),
         ("ghost", b"/blog/assets/built/a.css"),
         ("mediawiki", b"/w/skins/a.css"),
+        ("django", b"/static/admin/css/a.css"),
         ("nextjs", b"/shop/_next/static/a.css"),
     ],
 )
@@ -148,6 +149,38 @@ async def test_logged_in_user_gets_cached_files_in_a_subdirectory(
     async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
         await edge.get(path)
         assert b"; hit" in (await edge.get(path, b"Cookie: session=1")).cache_status
+
+
+@pytest.mark.parametrize(
+    ("recipe", "path"),
+    [
+        ("wordpress", b"/api/me/wp-includes/a"),
+        ("wordpress", b"/api/me/wp-content/themes/a.json"),
+        ("nextjs", b"/api/me/_next/static/a"),
+        ("nextjs", b"/api/me/_next/static/a.js"),
+        ("ghost", b"/tag/public/"),
+    ],
+)
+async def test_directory_name_of_static_files_does_not_share_account_data(
+    origin: ScriptedOrigin, recipe: str, path: bytes
+) -> None:
+    @origin.on(path)
+    async def _(request: OriginRequest) -> None:
+        lines = (b"Content-Type: application/json", b"Cache-Control: max-age=60")
+        await request.respond(request.get(b"cookie") or b"anonymous", *lines)
+
+    async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
+        await edge.get(path, b"Cookie: session=1")
+        assert (await edge.get(path)).body == b"anonymous"
+
+
+async def test_api_response_does_not_get_the_ttl_of_build_assets(origin: ScriptedOrigin) -> None:
+    path = b"/api/me/_next/static/a"
+    origin.gives(path, b"{}", b"Content-Type: application/json")
+    async with run_edge(origin.url, rules=read_site('recipe = "nextjs"')) as edge:
+        for _ in range(2):
+            await edge.get(path)
+    assert origin.counts[path] == 2
 
 
 async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrigin) -> None:
