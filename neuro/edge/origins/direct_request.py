@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
 
 _READ_BYTES: Final = 65_536
+_HEADERS_TOO_LARGE: Final = "the response headers are too large"
 
 
 class DirectResponse:
@@ -30,6 +31,11 @@ class DirectResponse:
         self.is_complete = False
         self._lines: list[tuple[bytes, bytes]] = []
         self._parser = httptools.HttpResponseParser(self)
+
+    @property
+    def pending_line_count(self) -> int:
+        """The lines so far of headers that are incomplete, or of trailers."""
+        return len(self._lines)
 
     def feed(self, data: bytes) -> None:
         """Parse the next bytes. Raises OSError."""
@@ -112,9 +118,11 @@ async def _read_response(
             break
         read_bytes += len(data)
         response.feed(data)
+        if response.pending_line_count > origin.response_header_count_max:
+            raise OSError(_HEADERS_TOO_LARGE)
     if not response.status:
         raise OSError("the response has no complete headers")
     has_too_many = len(response.headers) > origin.response_header_count_max
     if has_too_many or len(response.headers.to_bytes()) > origin.response_head_bytes_max:
-        raise OSError("the response headers are too large")
+        raise OSError(_HEADERS_TOO_LARGE)
     return response

@@ -104,7 +104,7 @@ async def _test_application(settings: SiteSettings, rules: SiteRules, parser: Pa
     suggested = front_page.suggest_recipe()
     if (status := front_page.response.status) != HTTPStatus.OK:
         reason = f"the origin responded to the front page with status {status}"
-        return _report_untested(suggested or GENERAL_RECIPE, error=reason)
+        return _report_untested(_choose_untested_recipe(suggested, status), error=reason)
     if not front_page.is_html:
         return _report_untested(suggested, "The front page is not HTML, so no page was tested.")
     listing = await fetcher.list_pages(front_page)
@@ -116,6 +116,12 @@ async def _test_application(settings: SiteSettings, rules: SiteRules, parser: Pa
         Trial, rules.config, make_policy(settings, rules), int(time.time())
     )
     return await asyncio.to_thread(_judge, own, suggested, pages, listing)
+
+
+def _choose_untested_recipe(suggested: str, status: int) -> str:
+    name = suggested or GENERAL_RECIPE
+    # The origin may admit only some addresses, whose pages a content recipe would share.
+    return "" if status == HTTPStatus.FORBIDDEN and RECIPES[name].purges else name
 
 
 def _report_untested(recipe: str = "", summary: str = "", *, error: str = "") -> SiteTest:

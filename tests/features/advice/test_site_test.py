@@ -146,6 +146,19 @@ async def test_the_offered_rule_caches_the_pages(line: str) -> None:
     assert list_cached(fixed) == list(PATHS)
 
 
+async def test_site_that_rejects_unknown_addresses_gets_no_recipe() -> None:
+    with start_page_origin(lambda _: ["page"]) as origin:
+        origin.responses[b"/"] = lambda sent: sent.respond(b"denied", status=b"403 Forbidden")
+        test = await check_origin(origin.url)
+    assert test["recipe"] == "" and "403" in test["error"]
+
+
+async def test_endless_headers_end_the_test_at_the_limit() -> None:
+    with start_page_origin(lambda _: ["page"]) as origin:
+        origin.responses[b"/"] = b"HTTP/1.1 200 OK\r\n" + b"A: b\r\n" * (PAGE_BYTES_MAX // 4)
+        assert "headers are too large" in (await check_origin(origin.url))["error"]
+
+
 PERSONAL: dict[str, Any] = {
     "constant token": lambda _: FORM.format("csrf_token", TOKEN),
     "unnamed token": lambda _: FORM.format("x", secrets.token_hex()),
