@@ -32,6 +32,7 @@ LEFT_OUT = {
         f"ctl config {verb}": "needs a cluster configuration; covered in tests/features/rollout"
         for verb in ("get", "push", "history", "diff", "rollback")
     },
+    "ctl site add": "needs an origin; tests/features/advice/test_site_test.py runs it",
     "ctl warm": "needs an origin; tests/features/learning/prefetch/test_warming.py runs it",
     "ctl predict model train": "needs old logs",
     "ctl predict model activate": "needs a trained model",
