@@ -27,6 +27,7 @@ from tests.support.program import PROGRAM
 from tests.support.repository import ROOT
 from tests.support.revisions import running_origin
 from tests.web import browser as web
+from tests.web import site_form
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -101,8 +102,7 @@ class Terminal:
 
 async def add_site(page: Page, host: str, origin: str, recipe: str = "") -> None:
     await page.get_by_role("link", name="Add a site").click()
-    await page.get_by_label("Hosts").fill(host)
-    await page.get_by_label("Origin", exact=True).fill(origin)
+    await site_form.enter_site(page, host, origin)
     if recipe:
         await page.get_by_role("radio", name=re.compile(f"^{recipe}")).check()
     await web.press(page, "Review and add")
