@@ -47,7 +47,6 @@ if TYPE_CHECKING:
         AsyncIterator,
         Callable,
         Collection,
-        Iterator,
         Mapping,
         Sequence,
     )
@@ -265,15 +264,9 @@ class EdgeService(Service):
 
     async def probe_origin(self, settings: OriginSettings) -> str:
         """Connect to an origin as a fetch would. Return the error, or an empty string."""
-        with self.open_pool(settings) as pool:
-            return await pool.probe()
-
-    @contextlib.contextmanager
-    def open_pool(self, settings: OriginSettings) -> Iterator[OriginPool]:
-        """Provide a temporary connection pool, for an origin that no site has to use."""
         pool = OriginPool(settings, self.upstreams)
         try:
-            yield pool
+            return await pool.probe()
         finally:
             pool.close()
             del self.upstreams.pools[pool.origin.number]

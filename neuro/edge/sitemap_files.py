@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 REDIRECTS_MAX: Final = 5
 """RFC 9309 section 2.3.1.2."""
-_US_PER_S: Final = 1_000_000
 _HEADERS: Final = Headers(
     ((b"User-Agent", OWN_AGENT), (b"Accept", b"*/*"), (b"Accept-Encoding", b"gzip"))
 )
@@ -85,7 +84,7 @@ class FileLoader:
             if result is None:
                 reason = "is denied or redirected by the site's rules"
                 raise FileUnusable("missing", url, reason)
-            self.origin_s += result.first_byte_us / _US_PER_S
+            self.origin_s += result.first_byte_s
             if result.status == HTTPStatus.NOT_MODIFIED and headers is not _HEADERS:
                 return None
             response = Headers.from_bytes(result.header_lines)
