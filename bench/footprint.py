@@ -187,7 +187,7 @@ def run_load(
             f"({', '.join(f'{kind} {size:.0f}' for kind, size in memory.items())});",
             f"{run.requests / run.seconds:.0f} requests/s, {run.errors} errors;",
             f"{gpt['urls']} URLs in {gpt['table_bytes'] >> 20} MiB;",
-            f"GPT-2 scored {gpt['model_share']:.0%} of views, recall {gpt['recall']:.1%};",
+            f"GPT-2 scored {gpt['model_share']:.0%} of clicks, recall {gpt['recall']:.1%};",
             f"PPO decisions: {', '.join(f'{name} {number}' for name, number in ppo.items())}",
             flush=True,
         )
