@@ -91,7 +91,9 @@ async def see_missing_data(page: Page) -> None:
 async def compare_views(page: Page, node: ServedNode, blog: Blog) -> None:
     cached = find_measure(page, "blog.test", "Pages cached")
     await expect(cached.first).to_have_text(f"{len(PUBLIC)} of {len(blog.texts)}")
-    await page.get_by_text(f"{len(WITH_FORM)} of {len(blog.texts)} pages cannot be").wait_for()
+    await page.get_by_text(
+        f"could not cache {len(WITH_FORM)} of {len(blog.texts)} pages"
+    ).wait_for()
     hits = [is_hit(node, path) for path in [*blog.texts] * 2 + PUBLIC[:1]]
     assert sum(hits[: len(blog.texts)]) == len(PUBLIC)
     assert len(hits) - sum(hits) == blog.client_request_count
@@ -120,7 +122,7 @@ async def see_change(page: Page, node: ServedNode, blog: Blog) -> None:
     blog.texts |= dict.fromkeys(PUBLIC[1:3], "new")
     editor = BROWSER | {"Host": "blog.test", "Cookie": "session=1"}
     await asyncio.to_thread(request, node.edge, "POST", "/admin/", b"", editor)
-    await expect(change).to_have_text([re.compile(r"^\d+\ss ago"), re.compile("^2 pages;")])
+    await expect(change).to_have_text([re.compile(r"^\d+\ss ago"), re.compile("^2 pages: /")])
 
 
 async def see_uncached_pages(page: Page) -> None:

@@ -1753,7 +1753,7 @@ export interface SiteTest {
 
 /** Why some of the tested pages will not be cached, or should not be. */
 export interface SiteTestFinding {
-  /** `private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. `personal`, `changing` and `no-sitemap` concern pages that would be cached */
+  /** `private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. `personal`, `changing` and `no-sitemap` concern pages that would be cached. `no-listing` means that only the front page was tested */
   cause: string;
   text: string;
   paths: string[];

@@ -6,7 +6,7 @@ import { findNextStep, listMeasures, type SiteFacts } from "./site_summary.ts";
 const site = { name: "blog", hosts: ["blog.test"], origins: ["http://origin"], recipe: "website", has_checks: true } as Site;
 const status = { origins: [], members: [] } as unknown as Status;
 const advice: AdviceList = { advice: [], warnings: [], gaps: [] };
-const healthy = { state: "running", sitemap: "found", sitemap_pages: 20, pages: 20, cached: 20, due: 0, skipped: [], skipped_count: 0, changes: [], probed_at: 90 };
+const healthy = { state: "running", sitemap: "found", sitemap_pages: 20, pages: 20, cached: 20, due: 0, skipped: [], skipped_count: 0, changes: [], probed_at: 90, probe_interval_s: 10 };
 
 function makeFacts(changes: Partial<SiteChecks> = {}): SiteFacts {
   const report = { sites: [{ site: "blog", views: 84, without_wait: 44, checks: { ...healthy, ...changes } }], gaps: [] } as unknown as PageViewReport;
@@ -39,7 +39,7 @@ test("a site without a recipe or checks says so", () => {
 test("an outage goes before uncached pages, of which the most common reason is shown", () => {
   const skipped = [{ url: "/a", reason: "rare" }, { url: "/b", reason: "common" }, { url: "/c", reason: "common" }];
   const uncached = { cached: 17, skipped, skipped_count: 3 };
-  assert.match(findNextStep(makeFacts(uncached)).text, /^3 of 20 pages .*common/);
+  assert.match(findNextStep(makeFacts(uncached)).text, /could not cache 3 of 20 pages.*common/);
   assert.equal(findNextStep(makeFacts({ ...uncached, state: "paused" })).label, "Failing");
 });
 
@@ -53,4 +53,11 @@ test("the last change is named by its first page", () => {
   assert.match(describe("http://blog.test/a/", 3), /^3 pages: \/a\/, …; origin checked/);
   assert.match(describe("http://blog.test/", 0), /^the front page; origin checked/);
   assert.match(describe("", 0), /^origin checked/);
+});
+
+test("one form on a small site is no problem, but rare probes are", () => {
+  const form = { pages: 8, cached: 7, skipped: [{ url: "/contact/", reason: "cookie" }], skipped_count: 1 };
+  assert.equal(findNextStep(makeFacts(form)).label, "Nothing to fix");
+  assert.equal(findNextStep(makeFacts({ ...form, pages: 1, cached: 0 })).label, "To fix");
+  assert.match(findNextStep(makeFacts({ probe_interval_s: 220 })).text, /checked only every/);
 });

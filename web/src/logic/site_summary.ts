@@ -1,7 +1,7 @@
 // Whether a site is cached and current, and the one thing that its operator should fix first.
 
 import type { AdviceList, PageViewReport, Site, SiteChange, SiteChecks, SitePageViews, Status } from "./api_types.ts";
-import { age, capitalize, count, NONE, percent, plural } from "./format.ts";
+import { age, capitalize, count, duration, NONE, percent, plural } from "./format.ts";
 import { describeCertificate, describeHealth } from "./site_health.ts";
 import { ratio } from "./time_series.ts";
 
@@ -11,6 +11,8 @@ const REPORTED_SITES_MAX = 100;
 const UNCACHED_SHARE_MAX = 0.1;
 const WAITING_SHARE_MAX = 0.5;
 const VIEWS_MIN = 20;
+/** Changes are promised to appear within about a minute. */
+const PROBE_INTERVAL_S_MAX = 60;
 const LOADING = "loading…";
 const SITEMAP_PROBLEMS = {
   missing: "no sitemap was found",
@@ -58,7 +60,7 @@ function explainAbsence(report: PageViewReport | null, otherwise: string): strin
 
 function describeCached({ cached, pages, sitemap, sitemap_pages, skipped_count }: SiteChecks): [string, string] {
   if (sitemap === "pending") return [NONE, "reading the sitemap…"];
-  const source = sitemap_pages > 0 ? "listed or visited pages" : "visited pages; no sitemap";
+  const source = sitemap_pages > 0 ? "listed or popular pages" : "popular pages; no sitemap";
   const otherCount = pages - cached - skipped_count;
   return [`${count(cached)} of ${count(pages)}`, otherCount > 0 ? `${count(otherCount)} not fetched yet` : source];
 }
@@ -129,16 +131,20 @@ function findProblem({ site, status }: SiteFacts, { advice }: AdviceList, row: S
   ].find(Boolean) || "";
 }
 
-function describeUncached({ skipped, skipped_count, pages }: SiteChecks): string {
+function describeUncached({ skipped, skipped_count, pages, cached }: SiteChecks): string {
+  if (skipped_count === 1 && cached > 1) return ""; // A small site's contact form.
   if (skipped_count <= UNCACHED_SHARE_MAX * pages || skipped.length === 0) return "";
   const countSame = (reason: string) => skipped.filter((page) => page.reason === reason).length;
   const [example] = [...skipped].sort((a, b) => countSame(b.reason) - countSame(a.reason));
-  return `${count(skipped_count)} of ${plural(pages, "page")} are not kept in the cache. For example, \`${example!.url}\`: ${example!.reason}.`;
+  return `The background checks could not cache ${count(skipped_count)} of ${plural(pages, "page")}. For example, \`${example!.url}\`: ${example!.reason}.`;
 }
 
-function describeCheckProblem({ state, sitemap, sitemap_detail }: SiteChecks): string {
+function describeCheckProblem({ state, probe_interval_s, sitemap, sitemap_detail }: SiteChecks): string {
   if (state === "cache_full") return "The cache is full, so pages are not fetched before their first visitor. Raise `node.cache_size`.";
   if (state === "out_of_budget") return "The background checks have used up their origin time, so they are delayed. Raise `site.checks.origin_percent`.";
+  if (probe_interval_s > PROBE_INTERVAL_S_MAX) {
+    return `The origin has responded slowly, so it is checked only every ${duration(probe_interval_s)}, and a change can take that long to appear. If this lasts, raise \`site.checks.origin_percent\`.`;
+  }
   if (sitemap === "found" || sitemap === "pending") return "";
   return `Some pages are not cached before their first visitor, because ${SITEMAP_PROBLEMS[sitemap]}. ${sitemap_detail}`;
 }
