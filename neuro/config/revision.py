@@ -17,7 +17,7 @@ import zlib
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgpack
 
@@ -365,23 +365,32 @@ def _list_files(path: Path) -> list[Path]:
 # is unreachable.
 
 
-def pack_saved_revision(number: int, packed: bytes) -> bytes:
-    """Encode the file in which a node saves the active configuration revision for its next start.
+class SavedRevision(NamedTuple):
+    """The active revision, as a node saves it for its next start."""
 
-    The file holds the revision `number`, a newline, and `packed`, the serialized revision.
+    number: int
+    changed_ms: int
+    """Orders revisions across logs. It is 0 if the node had no peers, so that the revision never
+    replaces that of a cluster which the node joins.
     """
-    return b"%d\n%b" % (number, packed)
+    packed: bytes
+    """The serialized revision."""
+
+    def to_bytes(self) -> bytes:
+        """Encode the file: a line with the two numbers, and then `packed`."""
+        return b"%d %d\n%b" % self
 
 
-def read_saved_revision(data_dir: Path) -> tuple[int, bytes] | None:
-    """Return the number and bytes of the revision saved on disk, or None if it is unreadable."""
+def read_saved_revision(data_dir: Path) -> SavedRevision | None:
+    """Return the revision that is saved on disk, or None if it is unreadable."""
     try:
-        number, _, packed = (
+        line, _, packed = (
             (data_dir / DIRECTORY_NAME / SAVED_FILE_NAME).read_bytes().partition(b"\n")
         )
-        return int(number), packed
+        number, changed_ms = map(int, line.split())
     except (OSError, ValueError):
         return None
+    return SavedRevision(number, changed_ms, packed)
 
 
 def load_saved_revision(data_dir: Path) -> SharedText | None:
@@ -391,7 +400,7 @@ def load_saved_revision(data_dir: Path) -> SharedText | None:
     """
     if (saved := read_saved_revision(data_dir)) is None:
         return None
-    number, packed = saved
+    number, _, packed = saved
     try:
         revision = Revision.from_bytes(packed)
     except ConfigError:

@@ -20,7 +20,7 @@ from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.doctor_checks import check_certificates, check_https
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
-from neuro.config.revision import DIRECTORY_NAME, SAVED_FILE_NAME, Revision, pack_saved_revision
+from neuro.config.revision import DIRECTORY_NAME, SAVED_FILE_NAME, Revision, SavedRevision
 from neuro.config.sites.recipes import RECIPES
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import served
@@ -276,7 +276,7 @@ def test_config_init_does_not_warn_about_the_saved_revision(
 ) -> None:
     site = '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:9"]\nrecipe = "website"\n'
     (saved := tmp_path / DIRECTORY_NAME / SAVED_FILE_NAME).parent.mkdir()
-    saved.write_bytes(pack_saved_revision(1, Revision(site).to_bytes()))
+    saved.write_bytes(SavedRevision(1, 0, Revision(site).to_bytes()).to_bytes())
     args = ("--data", str(tmp_path), "--origin", "http://127.0.0.1:9", *free_ports())
     main(["config", "show", *args])
     assert "saved revision" in capsys.readouterr().err

@@ -21,7 +21,7 @@ import msgpack
 from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
-from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.engine.cache.purge_rule import Purge, PurgePosition, Selector, SelectorKind
 from neuro.features.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.kvstore.log import snapshot_format, wal_format
 from neuro.kvstore.replica.feature_versions import FIRST_VERSION
@@ -51,6 +51,7 @@ def make_object_messages() -> list[bytes]:
         object_table.pack_cancel(b"3"),
         object_table.pack_add_holder(b"k", b"1", 3),
         object_table.pack_drop_holder(b"k", b"1", 1, is_evicted=True),
+        object_table.pack_write_back(b"k", record._replace(version=b"4", holders=(1,))),
     ]
 
 
@@ -183,7 +184,7 @@ def write_files(directory: Path) -> dict[str, bytes]:
     """Return the samples that contain a random marker or a timestamp."""
     state = run_commands(make_commands())[0]
     log = LocalPurgeLog(directory / "purges")
-    log.append([LoggedPurge(PURGE, 3)], (b"i" * 16, 1))
+    log.append([LoggedPurge(PURGE, 3)], PurgePosition(b"i" * 16, 1, b"d" * 16))
     log.close()
     return {
         "snapshot": b"".join(

@@ -73,7 +73,7 @@ def test_purges_of_the_last_release_are_known(tmp_path: Path) -> None:
     (tmp_path / "purges").write_bytes(FORMER["purges"])
     log = LocalPurgeLog(tmp_path / "purges")
     assert [(known.purge, known.generation) for known in log.replay(0)] == [(former.PURGE, 3)]
-    assert log.position_in(b"i" * 16) == 1
+    assert log.shared_position == (b"i" * 16, 1, b"d" * 16)
     log.close()
 
 

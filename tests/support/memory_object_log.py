@@ -14,6 +14,7 @@ from typing import Any, cast
 from neuro.cluster.backends.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from neuro.cluster.coordination.object_log import ObjectLog
+from neuro.cluster.coordination.rewind_alert import RewindAlert
 from neuro.cluster.metadata import Op
 from neuro.cluster.metadata.object_table import ObjectTable
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
@@ -29,7 +30,10 @@ class SharedLog:
         """The nodes that run a cache, including those that are down."""
         self.live: dict[int, NodeLog] = {}
         """The nodes that hold a lease."""
-        self.identity = b"first"
+        self.left: set[int] = set()
+        """The former members that have left at their shutdown."""
+        self.load_count = 1
+        """When this changes, each node loads a new table."""
         self.commands: list[bytes] = []
         self.table = ObjectTable()
         """The result of all commands."""
@@ -42,12 +46,14 @@ class SharedLog:
             if not log.is_lagging:
                 log.apply_commands()
 
-    def replace(self, *messages: bytes) -> None:
-        """Start a log with another identity, as a restore from a backup does."""
-        self.identity += b"+"
-        self.commands = []
+    def rewind(self, command_count: int) -> None:
+        """Keep only the first commands, as a restore from a backup does. 0 wipes the log."""
+        self.load_count += 1
+        del self.commands[command_count:]
         self.table = ObjectTable()
-        self.commit(*messages)
+        for command in self.commands:
+            self.table.apply(command)
+        self.commit()
 
 
 class NodeLog:
@@ -56,7 +62,7 @@ class NodeLog:
     def __init__(self, shared: SharedLog, node: int) -> None:
         self.node = node
         self.content_address = f"node-{node}"
-        self.identity = b""
+        self.rewind_alert = RewindAlert()
         self.machine = SimpleNamespace(objects=ObjectTable())
         self.objects = ObjectLog(cast("Any", self), ControlPlaneSettings())
         self.is_lagging = False
@@ -67,6 +73,7 @@ class NodeLog:
         self.before_commit: Callable[[], Awaitable[object]] | None = None
         """Runs once, when the next proposal has been sent."""
         self._shared = shared
+        self._load_count = 0
         self._applied_count = 0
         self._listeners: list[Callable[[], None]] = []
         self._is_current = asyncio.Event()
@@ -75,6 +82,10 @@ class NodeLog:
     @property
     def cache_nodes(self) -> set[int]:
         return set(self._shared.members)
+
+    @property
+    def left_nodes(self) -> set[int]:
+        return self._shared.left - self._shared.members
 
     def nodes(self) -> list[SimpleNamespace]:
         return [
@@ -103,8 +114,8 @@ class NodeLog:
         self.before_commit = count_down
 
     def apply_commands(self) -> None:
-        if self.identity != self._shared.identity:
-            self.identity = self._shared.identity
+        if self._load_count != self._shared.load_count:
+            self._load_count = self._shared.load_count
             self.machine = SimpleNamespace(objects=ObjectTable())
             self._applied_count = 0
         for command in self._shared.commands[self._applied_count :]:

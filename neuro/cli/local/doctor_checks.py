@@ -67,6 +67,8 @@ _FIXES: Final = {
     "remove that setting; `neurocache ctl status` shows the cause",
     "system_table_full": "the log event `system table quota reached` names the entries; for "
     "certificates, remove unused host names",
+    "log_rewound": "start the nodes that are down, because they may have newer state, and check "
+    "`neurocache ctl config history`; the warning ends after an hour, or with a restart",
     "uploads_moved": "remove or rebuild this node, or run `neurocache ctl drain --undo`",
     "uploads_underreplicated": "start the nodes that are down, or wait until the others have "
     "restored the copies; do not remove or rebuild a node before that",

@@ -90,6 +90,12 @@ class RaftLog(Service):
         left = self._records.list_forgotten(self.machine).intersection(configuration.learners)
         return (self.machine.registry.nodes.keys() & configuration.members()) - left
 
+    @property
+    def left_nodes(self) -> Collection[int]:
+        """IDs of the learners that have left at their shutdown."""
+        learners = self._replica.configuration().learners
+        return self._records.list_left(self.machine).intersection(learners)
+
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""
         watcher = Watcher(self._leader_changes, MEMBERSHIP_POLL_S)

@@ -68,6 +68,11 @@ class ReplicatedLog(Protocol):
         """IDs of the members that run a cache, including those that are down."""
         ...
 
+    @property
+    def left_nodes(self) -> Collection[int]:
+        """IDs of the nodes that have left at their shutdown, and that no operator has removed."""
+        ...
+
     async def wait_removal(self) -> None:
         """Wait until this node is known to have been permanently removed from the cluster."""
         ...

@@ -6,5 +6,5 @@ individual services, and `command_batcher` combines their concurrent commands.
 
 Some information bypasses the log, through `member_calls`: `purge_confirmations` finds out which
 nodes have applied a purge, and `health_gossip` spreads their reports. `upload_moves` moves the
-uploads of a node that leaves.
+uploads of a node that leaves. `rewind_alert` reports that the log has lost changes.
 """

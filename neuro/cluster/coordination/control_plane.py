@@ -20,6 +20,7 @@ from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.coordination.object_log import ObjectLog
 from neuro.cluster.coordination.purge_log import ClusterPurgeLog
+from neuro.cluster.coordination.rewind_alert import RewindAlert
 from neuro.cluster.metadata import Op, commands, member_reports, owners
 from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
@@ -72,6 +73,7 @@ class ClusterControlPlane(Service):
         self.objects = ObjectLog(log, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
         self.system = ClusterTable(log, propose_ms=self._settings.propose_ms)
+        self.rewind_alert = RewindAlert()
         self._records = MemberRecords()
         self._reports: dict[int, MemberReport] | None = None
         self._on_nodes: Signal[[]] = Signal()

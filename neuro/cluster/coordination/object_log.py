@@ -35,14 +35,14 @@ class ObjectLog(Service):
         return self._log.machine.objects
 
     @property
-    def identity(self) -> bytes:
-        """ID of the log. Sequence numbers are comparable only under the same ID."""
-        return self._log.identity
-
-    @property
     def cache_nodes(self) -> Collection[int]:
         """IDs of the nodes that can hold a copy, including this one and those that are down."""
         return {self.node, *self._log.cache_nodes}
+
+    @property
+    def left_nodes(self) -> Collection[int]:
+        """IDs of the nodes that have left at their shutdown, and may return with their copies."""
+        return self._log.left_nodes
 
     def list_problems(self) -> list[str]:
         """Describe what endangers the uploads, according to `health_checks`."""

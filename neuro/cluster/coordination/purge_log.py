@@ -10,11 +10,10 @@ import asyncio
 import contextlib
 import logging
 from dataclasses import replace
-from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.backends.callback_list import Signal
-from neuro.cluster.backends.replicated_log import CommandRejected
+from neuro.cluster.backends.replicated_log import NO_IDENTITY, CommandRejected
 from neuro.cluster.coordination.command_batcher import CommandBatcher
 from neuro.cluster.coordination.purge_confirmations import PurgeConfirmations
 from neuro.cluster.metadata import Op
@@ -24,7 +23,7 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeUncertain,
     Replay,
 )
-from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, SelectorKind
+from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, PurgePosition, SelectorKind
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.service import Service, cancel_tasks, run_tasks
@@ -67,8 +66,7 @@ class ClusterPurgeLog(Service):
         self.is_current = False
         self.has_left = False
         self.has_uncommitted = False
-        self._log_identity = log.identity
-        self._identity = log.identity  # Differs from the log's after a rewind.
+        self._identity = log.identity
         self._seen_sequence = 0
         self._seen_table = log.machine.purges
         self._on_purges: Signal[[]] = Signal()
@@ -159,16 +157,23 @@ class ClusterPurgeLog(Service):
                 is_complete = False
         return Replay(tuple(found), is_complete)
 
-    def resume_at(self, position: int) -> None:
-        """Continue at the position that an earlier process has recorded for this `identity`.
+    def locate(self, sequence: int) -> PurgePosition:
+        """Return the position of the purge with this number in the local replica."""
+        digest = self._log.machine.purges.digest(sequence)
+        if digest is None:
+            return PurgePosition(self._identity, sequence)
+        return PurgePosition(self._identity, sequence, digest)
 
-        A log that ends before that position has lost purges, and gets a new identity. Until the
-        replica is current, this check is left to `_become_current`.
-        """
-        if self.is_current and position > self.last_sequence:
-            self._reset_positions()
-        else:
-            self.mark_applied(position)
+    def has_lost(self, position: PurgePosition) -> bool:
+        """Whether the log is known to lack a position, because it was restored or replaced."""
+        if position.identity == NO_IDENTITY:
+            return False
+        if position.identity != self._identity:
+            # The identity is provisional until the replica has received anything from the cluster.
+            return self.is_current or self.last_sequence > 0
+        if position.sequence > self.last_sequence:
+            return self.is_current
+        return self._log.machine.purges.digest(position.sequence) not in (None, position.digest)
 
     def set_uncommitted(self, *, has_uncommitted: bool) -> None:
         """Record whether this node has applied a purge that the log lacks."""
@@ -205,34 +210,19 @@ class ClusterPurgeLog(Service):
 
     def on_applied(self) -> None:
         """Notify waiters and listeners after the local replica has applied commands."""
-        old_identity = self._identity
         old_table = self._seen_table
         table = self._log.machine.purges  # A snapshot replaces the table.
         self._seen_table = table
-        if self._log.identity != self._log_identity:
-            self._set_identity(self._log.identity)
-        elif table is not old_table and not table.continues(old_table):
-            self._reset_positions()
-        if self._identity != old_identity or table.last_sequence != self._seen_sequence:
-            self._seen_sequence = table.last_sequence
-            self._on_purges()
+        is_continued = table is old_table or table.continues(old_table)
+        if self._log.identity != self._identity or not is_continued:
+            self._identity = self._log.identity
+            self.position = 0  # The numbers now belong to other purges.
+        elif table.last_sequence == self._seen_sequence:
+            return
+        self._seen_sequence = table.last_sequence
+        self._on_purges()
 
     # ------------------------------------------------------------- helpers
-
-    def _set_identity(self, identity: bytes) -> None:
-        """Switch to a different log, in which the old position is meaningless."""
-        self._log_identity = identity
-        self._identity = identity
-        self.position = 0
-
-    def _reset_positions(self) -> None:
-        """Change the log ID to force a full replay after the log has lost purges.
-
-        After a restore from backup, sequence numbers are reused for different purges.
-        """
-        _log.warning("purge log rewound, replaying all purges")
-        self._identity = blake2b(self._identity, digest_size=len(self._identity)).digest()
-        self.position = 0
 
     async def _become_current(self) -> None:
         await self._log.wait_current()
@@ -241,7 +231,7 @@ class ClusterPurgeLog(Service):
             await self._member.wait_for_lease()  # Until then, purges do not wait for this node.
         self.on_applied()  # Makes the identity final before `is_current` is set.
         if self.position > self.last_sequence:
-            self._reset_positions()
+            self.position = 0
         self.is_current = True
         self._on_purges()
 

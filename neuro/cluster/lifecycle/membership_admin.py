@@ -67,7 +67,7 @@ class MembershipAdmin:
         return {"token": token.to_text(), "expires_at": token.expires_at_s}
 
     async def forget(self, node: int, *, by: str) -> NodeList:
-        """Stop counting a node that is down as a member, until it returns.
+        """Stop counting a node that is down as a member and as a holder, until it returns.
 
         Raises:
             ClusterChangeRejected: The node is running or is a Raft voter, or the write failed.
@@ -77,7 +77,7 @@ class MembershipAdmin:
             text = "this node has no cluster: send the request to another member"
             raise ClusterChangeRejected(text, reason="no_store")
         plane = control.plane
-        if node not in plane.cache_nodes:
+        if node not in plane.cache_nodes and node not in plane.objects.left_nodes:
             raise ClusterChangeRejected(f"node {node} is not a member", reason="change_invalid")
         if control.status is not None and control.status.list_roles().get(node) != "learner":
             text = f"node {node} is a voter: remove it with `neurocache ctl members remove {node}`"

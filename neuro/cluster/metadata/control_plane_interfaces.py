@@ -19,7 +19,7 @@ from neuro.errors import NeuroCacheError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.cache.purge_rule import Purge, PurgePosition
 
 KEY_HASH_BYTES: Final = 16
 _HASH_CONTEXT: Final = b"nc-cache-key"
@@ -204,8 +204,12 @@ class SharedPurgeLog(Protocol):
         """Return the next few hundred locally known purges with a sequence number above `after`."""
         ...
 
-    def resume_at(self, position: int) -> None:
-        """Continue at a recorded position. If the log has lost it, `identity` changes instead."""
+    def locate(self, sequence: int) -> PurgePosition:
+        """Return the position of the purge with this number in the local replica."""
+        ...
+
+    def has_lost(self, position: PurgePosition) -> bool:
+        """Whether the log is known to lack a position, because it was restored or replaced."""
         ...
 
     @property

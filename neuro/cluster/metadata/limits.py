@@ -30,6 +30,11 @@ DECISION_BYTES_MAX: Final = 8 << 20
 """Outcomes of object writes that are retained: more than the cluster decides while one is retried.
 A node that missed more checks all of its copies.
 """
+TOMBSTONE_COUNT_MAX: Final = 65_536
+TOMBSTONE_BYTES_MAX: Final = 8 << 20
+"""Keys whose last replaced or deleted version is remembered, and their total length. Once one is
+forgotten, no copy that is older than that version can be written back.
+"""
 PATTERNS_BATCH_BYTES_MAX: Final = 64 << 10
 PATTERNS_COUNT_MAX: Final = 4_096
 PATTERNS_BYTES_MAX: Final = 8 << 20

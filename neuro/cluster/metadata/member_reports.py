@@ -55,6 +55,8 @@ class MemberRecord(_JsonFields):
     """Whether the node has left, so that its absence is not a fault. Set by the node when it shuts
     down, or by an operator. It has no effect on a Raft voter.
     """
+    may_return: bool = False
+    """Whether the node itself has set `is_forgotten`, so that its disk may still have uploads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +114,11 @@ class MemberRecords:
         records = self.read(machine.system)
         forgotten = {node for node, record in records.items() if record.is_forgotten}
         return forgotten.difference(machine.registry.leases)
+
+    def list_left(self, machine: MetadataStateMachine) -> set[int]:
+        """Return those of `list_forgotten` that may return."""
+        records = self.read(machine.system)
+        return {node for node in self.list_forgotten(machine) if records[node].may_return}
 
     def _decode_all(self, table: SystemValues) -> dict[int, MemberRecord]:
         records = {}

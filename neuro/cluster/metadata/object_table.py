@@ -2,13 +2,17 @@
 
 The log orders the writes of a key, and this table evaluates their preconditions. Bodies never
 enter it. An OBJECTS command is a sequence of MessagePack arrays, which the `pack_*` functions
-create. Every write has a random version ID, and the table remembers the outcomes of the recent
+create. Every write has a unique version ID, and the table remembers the outcomes of the recent
 ones. A repeated message therefore has no effect, and nodes can follow the changes.
+
+Version IDs sort by time, independently of the log. A node can therefore write back a copy that a
+restored or new log lacks: the table accepts it if it is newer than all that it knows of the key.
+For that, a *tombstone* has the newest version of a key that was replaced or deleted.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from enum import IntEnum
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -29,6 +33,7 @@ class _Section(IntEnum):
     HEAD = 1
     DECISIONS = 2
     RECORDS = 3
+    TOMBSTONES = 4
 
 
 class _Kind(IntEnum):
@@ -38,6 +43,7 @@ class _Kind(IntEnum):
     DROP_HOLDER = 4
     IMPORTED = 5
     LEAVING = 6
+    WRITE_BACK = 7
 
 
 class WriteOutcome(IntEnum):
@@ -100,6 +106,11 @@ def pack_write(
     return _pack([_Kind.WRITE, key, version, record, conditions, now_s])
 
 
+def pack_write_back(key: bytes, record: ObjectRecord) -> bytes:
+    """Encode a copy that the table lacks. The sender is the only holder in `record`."""
+    return _pack([_Kind.WRITE_BACK, key, record])
+
+
 def pack_cancel(version: bytes) -> bytes:
     """Encode a message after which the write of this version has an outcome in any case."""
     return _pack([_Kind.CANCEL, version])
@@ -133,14 +144,17 @@ class ObjectTable:
         self._decisions: deque[Decision] = deque()
         self._by_version: dict[bytes, Decision] = {}
         self._decision_bytes = 0
+        self._tombstones: OrderedDict[bytes, bytes] = OrderedDict()  # Oldest change first.
+        self._tombstone_bytes = 0
+        self._forgotten = b""  # The newest version among the discarded tombstones.
         self.key_bytes = 0
         self.last_sequence = 0
         self.imported: set[int] = set()
-        """The nodes whose copies are valid only if they have a record."""
+        """The nodes that have added the objects that they had before they followed this log."""
         self.leaving: frozenset[int] = frozenset()
         """The nodes whose copies are still readable, but must be replaced by other nodes."""
         self.loss_count = 0
-        """Counts the copies that were lost, for local observers. Not replicated."""
+        """Counts the events that leave too few copies, for local observers. Not replicated."""
 
     def __len__(self) -> int:
         return len(self._records)
@@ -154,6 +168,21 @@ class ObjectTable:
         """Return the record of a key, which may have expired."""
         packed = self._records.get(key)
         return None if packed is None else ObjectRecord(*msgpack.unpackb(packed, use_list=False))
+
+    def find_newest_version(self, key: bytes) -> bytes:
+        """Return a version that is at least as new as every write of a key so far."""
+        return max(self._find_known_version(key), self._forgotten)
+
+    def lacks(self, key: bytes, version: bytes, node: int) -> bool:
+        """Whether a node's copy is from a later write than any that this table has seen."""
+        if node not in self.imported:  # The forgotten writes have not replaced its copies.
+            return version > self._find_known_version(key)
+        return version > self.find_newest_version(key)
+
+    def _find_known_version(self, key: bytes) -> bytes:
+        tombstone = self._tombstones.get(key, b"")
+        record = self.get(key)
+        return tombstone if record is None else max(tombstone, record.version)
 
     def list_keys(self) -> list[bytes]:
         """Return the keys of all records."""
@@ -183,7 +212,10 @@ class ObjectTable:
             match _unpack(message):
                 case (_Kind.WRITE, bytes(key), bytes(version), record, (one, other), int(now_s)):
                     conditions = Preconditions(_read_tags(one), _read_tags(other))
-                    self._write(key, version, _read_record(record), conditions, now_s)
+                    written = None if record is None else _read_record(record)
+                    self._write(key, version, written, conditions, now_s)
+                case (_Kind.WRITE_BACK, bytes(key), record):
+                    self._write_back(key, _read_record(record))
                 case (_Kind.CANCEL, bytes(version)):
                     if version not in self._by_version:
                         self._decide(version, b"", WriteOutcome.CANCELED)
@@ -213,20 +245,31 @@ class ObjectTable:
             return
         old = self.get(key)
         etag = old.etag if old is not None and old.expires_at > now_s else None
-        is_full = (
-            len(self) >= limits.OBJECT_COUNT_MAX
-            or self.key_bytes + len(key) > limits.OBJECT_KEY_BYTES_MAX
-        )
         if not conditions.hold(etag):
             self._decide(version, b"", WriteOutcome.PRECONDITION_FAILED)
         elif record is None:
-            self._put(key, None)
+            self._replace(key, None)
+            self._add_tombstone(key, version)
             self._decide(version, key, WriteOutcome.DELETED if etag else WriteOutcome.NOT_FOUND)
-        elif old is None and is_full:
+        elif not self._fits(key):
             self._decide(version, b"", WriteOutcome.TABLE_FULL)
         else:
-            self._put(key, record)
+            self._replace(key, record)
             self._decide(version, key, WriteOutcome.REPLACED if etag else WriteOutcome.CREATED)
+
+    def _write_back(self, key: bytes, record: ObjectRecord) -> None:
+        node = record.holders[0]
+        if not self.lacks(key, record.version, node):
+            self._add_holder(key, record.version, node)
+        elif self._fits(key):
+            self._replace(key, record)
+            self._decide(b"", key, WriteOutcome.REPLACED)
+            self.loss_count += 1
+
+    def _fits(self, key: bytes) -> bool:
+        has_entry = len(self) < limits.OBJECT_COUNT_MAX
+        has_bytes = self.key_bytes + len(key) <= limits.OBJECT_KEY_BYTES_MAX
+        return key in self._records or (has_entry and has_bytes)
 
     def _add_holder(self, key: bytes, version: bytes, node: int) -> None:
         record = self.get(key)
@@ -245,9 +288,29 @@ class ObjectTable:
             self.loss_count += 1
         if holders:
             self._put(key, record._replace(holders=holders, copies=copies))
-        else:
-            self._put(key, None)
-            self._decide(b"", key, WriteOutcome.DELETED)
+            return
+        if is_evicted:  # A version that was only lost may return with a node that has a copy.
+            self._add_tombstone(key, version)
+        self._put(key, None)
+        self._decide(b"", key, WriteOutcome.DELETED)
+
+    def _replace(self, key: bytes, record: ObjectRecord | None) -> None:
+        """End the current version of a key, so that it is never written back."""
+        if (old := self.get(key)) is not None:
+            self._add_tombstone(key, old.version)
+        self._put(key, record)
+
+    def _add_tombstone(self, key: bytes, version: bytes) -> None:
+        if key not in self._tombstones:
+            self._tombstone_bytes += len(key)
+        self._tombstones[key] = max(version, self._tombstones.pop(key, b""))
+        while (
+            len(self._tombstones) > limits.TOMBSTONE_COUNT_MAX
+            or self._tombstone_bytes > limits.TOMBSTONE_BYTES_MAX
+        ):
+            oldest_key, oldest_version = self._tombstones.popitem(last=False)
+            self._tombstone_bytes -= len(oldest_key)
+            self._forgotten = max(self._forgotten, oldest_version)
 
     def _put(self, key: bytes, record: ObjectRecord | None) -> None:
         if self._records.pop(key, None) is not None:
@@ -280,12 +343,12 @@ class ObjectTable:
         """Capture the table, and return chunks for `load`, which another thread may read."""
         if not self.is_used:
             return iter(())
-        head = _pack(
-            [_Section.HEAD, [self.last_sequence, sorted(self.imported), *sorted(self.leaving)]]
-        )
+        fields = [self.last_sequence, self._forgotten, sorted(self.imported), sorted(self.leaving)]
+        head = _pack([_Section.HEAD, fields])
         decisions = _pack_chunks(_Section.DECISIONS, list(self._decisions))
         records = _pack_chunks(_Section.RECORDS, self._records.copy().items())
-        return chain([head], decisions, records)
+        tombstones = _pack_chunks(_Section.TOMBSTONES, list(self._tombstones.items()))
+        return chain([head], decisions, records, tombstones)
 
     def load(self, chunk: bytes) -> None:
         """Add the next chunk of a snapshot to a table that was empty.
@@ -296,15 +359,20 @@ class ObjectTable:
         section, items = msgpack.unpackb(chunk, use_list=False)
         match _Section(section):
             case _Section.HEAD:
-                self.last_sequence = int(items[0])
-                self.imported = set(items[1])
-                self.leaving = frozenset(items[2:])
+                last_sequence, forgotten, imported, leaving = items
+                self.last_sequence = int(last_sequence)
+                self._forgotten = bytes(forgotten)
+                self.imported = set(imported)
+                self.leaving = frozenset(leaving)
             case _Section.DECISIONS:
                 for decision in items:
                     self._remember(Decision(*decision))
             case _Section.RECORDS:
                 self._records.update(items)
                 self.key_bytes += sum(len(key) for key, _ in items)
+            case _Section.TOMBSTONES:
+                for key, version in items:
+                    self._add_tombstone(key, version)
 
 
 def _pack_chunks(section: _Section, items: Iterable[Sequence[object]]) -> Iterator[bytes]:
@@ -339,10 +407,8 @@ def _read_tags(tags: object) -> tuple[bytes, ...] | None:
     raise ValueError("malformed command: invalid precondition")
 
 
-def _read_record(values: object) -> ObjectRecord | None:
+def _read_record(values: object) -> ObjectRecord:
     match values:
-        case None:
-            return None
         case (bytes(version), bytes(etag), int(size), int(expires_at), int(copies), tuple(nodes)):
             if nodes and all(isinstance(node, int) for node in nodes):
                 return ObjectRecord(version, etag, size, expires_at, copies, nodes)

@@ -35,6 +35,11 @@ class ClusterTable(SystemTable):
         self._replica = log.machine.system
         self._logged_full: list[owners.Owner] = []
 
+    @property
+    def log_identity(self) -> bytes:
+        """ID of the log that has the table."""
+        return self._log.identity
+
     def get(self, name: str) -> bytes:
         return self.find(name)[1]
 

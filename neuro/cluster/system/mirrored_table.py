@@ -8,7 +8,8 @@ them back to files.
 
 A node uploads each file that the log lacks, unless it considers the entry obsolete. A deletion
 therefore lasts only if all nodes agree. An entry that exceeds its owner's quota stays in its file,
-and is uploaded when there is space.
+and is uploaded when there is space. If the log has an older value than a file, because it was
+restored or replaced, the node uses the file and uploads it.
 """
 
 from __future__ import annotations
@@ -47,6 +48,8 @@ class MirroredTable(SystemTable, Service):
     Args:
         company: Set once there are other nodes. None assumes that there are.
         is_obsolete: Whether this node has no more use for an entry, given its name and value.
+        is_newer: Whether the first of two values of a named entry has replaced the second.
+        on_write_back: Called when a file replaces an older value in the log.
     """
 
     def __init__(
@@ -55,11 +58,16 @@ class MirroredTable(SystemTable, Service):
         cluster: ClusterTable,
         company: asyncio.Event | None,
         is_obsolete: Callable[[str, bytes], bool] = lambda _name, _value: False,
+        *,
+        is_newer: Callable[[str, bytes, bytes], bool] = lambda _name, _one, _other: False,
+        on_write_back: Callable[[], None] = lambda: None,
     ) -> None:
         super().__init__()
         self._local = local
         self._cluster = cluster
         self._is_obsolete = is_obsolete
+        self._is_newer = is_newer
+        self._on_write_back = on_write_back
         self._company = company or asyncio.Event()
         if company is None:
             self._company.set()
@@ -83,7 +91,7 @@ class MirroredTable(SystemTable, Service):
         if not self._is_joined.is_set():
             return self._local.get(name)
         value = self._cluster.get(name)
-        if not value and _is_copied(name):
+        if _is_copied(name) and (not value or self._has_newer_file(name)):
             return self._local.get(name)
         return value
 
@@ -91,8 +99,8 @@ class MirroredTable(SystemTable, Service):
         local = self._local.items(prefix)
         if not self._is_joined.is_set():
             return local
-        copies = {name: value for name, value in local.items() if _is_copied(name)}
-        return copies | self._cluster.items(prefix)
+        copies = {name: self.get(name) for name in local if _is_copied(name)}
+        return self._cluster.items(prefix) | copies
 
     async def put(self, name: str, value: bytes | None) -> None:
         if value is None:
@@ -139,6 +147,11 @@ class MirroredTable(SystemTable, Service):
     @property
     def _is_standalone(self) -> bool:
         return not self._company.is_set()
+
+    def _has_newer_file(self, name: str) -> bool:
+        own = self._local.get(name)
+        shared = self._cluster.get(name)
+        return bool(own) and own != shared and self._is_newer(name, own, shared)
 
     async def _get_backend(self) -> SystemTable:
         """Return the table that writes currently go to.
@@ -225,6 +238,8 @@ class MirroredTable(SystemTable, Service):
             value = self._cluster.get(name)
             if not value:
                 await self._upload(name)
+            elif self._has_newer_file(name):
+                await self._write_back(name)
             elif is_writable and value != self._local.get(name):
                 is_writable = await self._save(name, value)
             if self._cluster.get(name) == self._local.get(name):
@@ -249,6 +264,16 @@ class MirroredTable(SystemTable, Service):
                 return
         self._left_out.add(name)
         self._pending.discard(name)
+
+    async def _write_back(self, name: str) -> None:
+        """Replace an older value in the log by the file, unless another node changes it first."""
+        self._on_write_back()
+        revision, _ = self._cluster.find(name)
+        try:
+            await self._cluster.swap(name, self._local.get(name), revision)
+        except CommandRejected:  # The quota is used up.
+            self._left_out.add(name)
+            self._pending.discard(name)
 
     async def _save(self, name: str, value: bytes | None) -> bool:
         """Write or delete a local file, and return whether that worked."""

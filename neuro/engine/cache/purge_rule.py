@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgpack
@@ -32,6 +32,16 @@ _REPLACEMENT_ACTOR: Final = "page replaced on node "
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _RULE: Final = struct.Struct("=5I")
 _GENERATION_HALF: Final = 1 << 31
+
+
+class PurgePosition(NamedTuple):
+    """A position in a cluster's purge log. The default is that of a node that has followed none."""
+
+    identity: bytes = bytes(16)
+    """ID of the log."""
+    sequence: int = 0
+    digest: bytes = bytes(16)
+    """Hash of the purge with this number, because a restored log reuses its numbers."""
 
 
 class PurgeInvalid(NeuroCacheError):

@@ -59,7 +59,10 @@ class ObjectFeature(Feature):
         cluster = None
         if control is not None and peers is not None:
             log, copies = control.plane.objects, settings.config.copies
-            replica = ObjectReplica(store, edge.engine, log, is_alone=peers.is_alone, copies=copies)
+            alert = control.plane.rewind_alert
+            replica = ObjectReplica(
+                store, edge.engine, log, alert, is_alone=peers.is_alone, copies=copies
+            )
             cluster = ObjectCluster(store, replica, log, peers, edge.clock, settings)
             self._repair = ObjectRepair(store, cluster, log, peers)
             log.health_checks.append(self._check_health)

@@ -343,11 +343,12 @@ class ObjectApi:
         self, exchange: ClientExchange, upload: Upload, conditions: Preconditions
     ) -> None:
         key, etag = exchange.request.key, upload.etag
-        now_s, version = self._clock.wall_s(), make_version()
+        cluster = await self._find_cluster()
+        now_s = self._clock.wall_s()
+        version = make_version() if cluster is None else cluster.make_version(key)
         headers = self._build_headers(exchange, etag, version, now_s)
         lifetime = _find_lifetime_s(headers, now_s)
         expires = TIME_NEVER if lifetime is None else min(now_s + lifetime, TIME_MAX_S)
-        cluster = await self._find_cluster()
         fill_key = key if cluster is None else make_staged_key(key, version)
         head = make_head(headers, now_s, expires)
         fill = await self._store.begin_async(fill_key, head, upload.length)

@@ -203,6 +203,10 @@ class ObjectCluster(Service):
 
     # ------------------------------------------------------------- writing
 
+    def make_version(self, key: bytes) -> bytes:
+        """Return the version ID for the next write of a key."""
+        return make_version(after=self._log.table.find_newest_version(key))
+
     async def would_fail(self, key: bytes, conditions: Preconditions) -> bool:
         """Whether the preconditions of a write fail now, so that its body need not be received."""
 
@@ -254,7 +258,7 @@ class ObjectCluster(Service):
 
     async def delete(self, key: bytes, conditions: Preconditions) -> Written:
         """Delete an object. Raises `ObjectUnavailable` like `put`."""
-        decision = await self._decide(key, make_version(), None, conditions)
+        decision = await self._decide(key, self.make_version(key), None, conditions)
         if not decision.key:
             return Written(decision.outcome)
         confirmed = {

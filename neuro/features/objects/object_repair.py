@@ -6,6 +6,9 @@ that was evicted is not restored, or a full cache could never evict an object.
 
 The copies of a leaving node do not count. When such a node starts again, perhaps with an empty
 disk, it first corrects its entries, and then removes that mark.
+
+A node that has left at its shutdown may return with its disk. It stays a holder until the running
+nodes have all copies of the object, or until an operator removes it.
 """
 
 from __future__ import annotations
@@ -50,7 +53,9 @@ class _Situation(NamedTuple):
     live: frozenset[int]
     lost: frozenset[int]
     leaving: frozenset[int]
+    left: Collection[int]
     loss_count: int
+    gap_count: int
 
 
 @dataclass(slots=True)
@@ -95,9 +100,13 @@ class ObjectRepair:
         own = self._log.node
         due_s = 0.0
         await self._log.wait_current()
-        has_returned = own in self._log.table.leaving
+        table = self._log.table
+        has_returned = own in table.leaving
         while True:
             await sleep_until_tick(POLL_S)
+            if own in self._log.table.leaving - table.leaving:
+                has_returned = True  # A restored log has brought back an old mark.
+            table = self._log.table
             self._record_leases()
             situation = self._observe()
             is_due = time.monotonic() >= due_s or situation != self._compared_with
@@ -121,7 +130,13 @@ class ObjectRepair:
         live = self._list_live()
         lost = self._find_lost(members, live)
         return _Situation(
-            members, live.intersection(members), lost, table.leaving, table.loss_count
+            members=members,
+            live=live.intersection(members),
+            lost=lost,
+            leaving=table.leaving,
+            left=self._log.left_nodes,
+            loss_count=table.loss_count,
+            gap_count=self._replica.gap_count,
         )
 
     def _find_lost(self, nodes: Iterable[int], live: Collection[int]) -> frozenset[int]:
@@ -170,15 +185,18 @@ class ObjectRepair:
         records = self._read_records(keys)
         holders = {node for record in records.values() for node in record.holders}
         lost = self._find_lost(holders, situation.live)
-        removed = lost.difference(self._log.cache_nodes)
+        absent = lost.difference(self._log.cache_nodes)
+        removed = absent.difference(self._log.left_nodes)
         staying = situation.live - situation.leaving
         uncounted = lost | situation.leaving
         findings = _Findings()
         for key, record in records.items():
-            findings.corrections += self._correct_holders(
-                key, record, removed, has_evicted=has_evicted
-            )
             live_count = len(situation.live.intersection(record.holders))
+            needs_holders = live_count < record.copies and self._cluster.find_record(key)
+            dropped = removed if needs_holders else absent
+            findings.corrections += self._correct_holders(
+                key, record, dropped, has_evicted=has_evicted
+            )
             is_underreplicated = live_count < min(record.copies, len(situation.members))
             missing = _count_missing(record, staying, uncounted) if live_count else 0
             if not is_underreplicated and not missing:
@@ -206,9 +224,9 @@ class ObjectRepair:
         return self._store.stats()["evictions"]
 
     def _correct_holders(
-        self, key: bytes, record: ObjectRecord, removed: Collection[int], *, has_evicted: bool
+        self, key: bytes, record: ObjectRecord, dropped: Collection[int], *, has_evicted: bool
     ) -> Iterator[bytes]:
-        """Yield the messages that correct this node's entry, and drop nodes that have left."""
+        """Yield the messages that correct this node's entry, and remove those in `dropped`."""
         own = self._log.node
         version = record.version
         is_expired = self._cluster.find_record(key) is None
@@ -218,8 +236,8 @@ class ObjectRepair:
         elif own in record.holders and not has_copy:
             yield pack_drop_holder(key, version, own, is_evicted=has_evicted or is_expired)
         for node in record.holders:
-            if node in removed:
-                yield pack_drop_holder(key, version, node, is_evicted=False)
+            if node in dropped:
+                yield pack_drop_holder(key, version, node, is_evicted=is_expired)
 
     def _is_chosen(self, key: bytes, candidates: Iterable[int], count: int) -> bool:
         return self._log.node in rank_nodes(key, list(candidates))[:count]

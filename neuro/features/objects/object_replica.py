@@ -4,11 +4,13 @@ A new version is first *staged*: it is stored under a key that no client can req
 a restart. When the node applies the write, it deletes the old copy, and moves the staged one to the
 object's key. The engine can therefore serve whatever that key has, without consulting the table.
 
-That does not hold for the copies that a starting node finds on its disk, or after a node has missed
-more writes than the table retains. Until all copies have been compared with the table, the engine
-passes every read to Python, which compares the one copy.
+That does not hold for the copies that a starting node finds on its disk, or after the table was
+reloaded. Until all copies have been compared with the table, the engine passes every read to
+Python, which compares the one copy.
 
-A node without peers does not use the table. It imports its objects once, when it gets a peer.
+A copy is deleted only if the table has seen a later write of its key. Otherwise the log was
+restored or replaced, and the node writes the copy's record back. A node without peers does not use
+the table, and imports its objects in the same way when it gets a peer.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.cluster.metadata import object_table
-from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions
+from neuro.cluster.metadata.object_table import ObjectRecord
 from neuro.engine.abi_constants import Control
 from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_rules
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from neuro.cluster.coordination.object_log import ObjectLog
+    from neuro.cluster.coordination.rewind_alert import RewindAlert
     from neuro.cluster.metadata.object_table import ObjectTable
     from neuro.engine.storage import ObjectStore
     from neuro.native import Engine, Fill, Object
@@ -73,7 +76,7 @@ class ObjectReplica(Service):
     """The local copies of a cluster's objects. Enter it before the first request is served.
 
     Args:
-        copies: How many nodes hold an object that this node imports.
+        copies: How many nodes hold an object that this node writes back.
     """
 
     def __init__(
@@ -81,6 +84,7 @@ class ObjectReplica(Service):
         store: ObjectStore,
         engine: Engine,
         log: ObjectLog,
+        alert: RewindAlert,
         *,
         is_alone: Callable[[], bool],
         copies: int,
@@ -88,6 +92,7 @@ class ObjectReplica(Service):
         self._store = store
         self._control = engine.control
         self._log = log
+        self._alert = alert
         self._is_alone = is_alone
         self._copies = copies
         self._staged: dict[bytes, _Staged] = {}  # By version.
@@ -95,10 +100,11 @@ class ObjectReplica(Service):
         self._log_changes, self._write_changes = Changes(), Changes()
         self._abandoned: set[bytes] = set()
         self._staged_bytes_max = store.arena_bytes // STAGED_SHARE_DIVISOR
-        self._identity = b""
-        self._gap_count = 0
+        self._table = log.table  # The one to which `position` refers.
         self._changed = asyncio.Event()
         self._needs_check = asyncio.Event()
+        self.gap_count = 0
+        """How often the node could not follow the table write by write."""
         self.position = 0
         """The sequence number of the last decision that has been applied to the cache."""
         self.is_current = False
@@ -132,7 +138,8 @@ class ObjectReplica(Service):
         """Compare all copies with the table whenever that is necessary, until canceled."""
         await self._log.wait_current()
         if not self.is_current:
-            self.position, self._identity = self._log.table.last_sequence, self._log.identity
+            self._table = self._log.table
+            self.position = self._table.last_sequence
             self.is_current = True
             self._notify()
         watcher = Watcher(self._log_changes, RETRY_S)
@@ -141,11 +148,11 @@ class ObjectReplica(Service):
             await watcher.wait(is_busy=is_scanning)
         self._publish_standalone()
         while True:
-            gap_count = self._gap_count
+            gap_count = self.gap_count
             self._needs_check.clear()
             if not await self._check_copies():
                 await asyncio.sleep(RETRY_S)
-            elif gap_count == self._gap_count:
+            elif gap_count == self.gap_count:
                 self.is_checked = True
                 self._publish_position()
                 self._notify()
@@ -201,7 +208,8 @@ class ObjectReplica(Service):
 
     def publish(self, key: bytes, version: bytes, fill: Fill) -> bool:
         """End a complete fill under an object's key. Returns False if its version is outdated."""
-        if not (self.is_imported and self._is_current(key, version)):
+        is_current = self.is_imported and self._is_current(key, version)
+        if not is_current or self._has_newer_copy(key):
             fill.abort()
             return False
         fill.publish().release()
@@ -279,6 +287,15 @@ class ObjectReplica(Service):
         record = self._log.table.get(key)
         return record is not None and record.version == version
 
+    def _has_newer_copy(self, key: bytes) -> bool:
+        """Whether this node has a copy whose write the table lacks."""
+        stored = self._store.slab.acquire(key, False)
+        if stored is None:
+            return False
+        version = read_version(stored)
+        stored.release()
+        return version is not None and self._log.table.lacks(key, version, self._log.node)
+
     def _track(self, key: bytes, version: bytes, pinned: Object) -> None:
         if (previous := self._staged.get(version)) is not None:
             previous.pinned.release()
@@ -305,22 +322,26 @@ class ObjectReplica(Service):
     def _follow(self) -> None:
         self._log_changes.notify()
         self._publish_standalone()
-        table, identity = self._log.table, self._log.identity
-        is_new = table.last_sequence != self.position or identity != self._identity
+        table = self._log.table
+        is_new = table is not self._table or table.last_sequence != self.position
         if self.is_current and is_new:
-            self._apply_decisions(table, identity)
+            self._apply_decisions(table)
         self._notify()
 
-    def _apply_decisions(self, table: ObjectTable, identity: bytes) -> None:
-        decisions = table.list_decisions(self.position) if identity == self._identity else None
-        self.position, self._identity = table.last_sequence, identity
+    def _apply_decisions(self, table: ObjectTable) -> None:
+        # A reloaded table may be from a restored log, which reuses the sequence numbers.
+        decisions = table.list_decisions(self.position) if table is self._table else None
+        self._table = table
+        self.position = table.last_sequence
         if decisions is None:
-            self._gap_count += 1
+            self.gap_count += 1
             self.is_checked = False
             self._needs_check.set()
         for decision in decisions or ():
             if decision.key:
                 self._delete_if_outdated(decision.key)
+                if self._has_newer_copy(decision.key):
+                    self._needs_check.set()
             self._settle(decision.version)
         self._publish_position()
 
@@ -328,7 +349,7 @@ class ObjectReplica(Service):
         if (stored := self._store.slab.acquire(key, False)) is not None:
             version = read_version(stored)
             stored.release()
-            if not self._is_current(key, version):
+            if not self._is_current(key, version) and not self._has_newer_copy(key):
                 self._store.delete(key)
 
     def _restore_staged(self, staged_key: bytes) -> None:
@@ -348,36 +369,36 @@ class ObjectReplica(Service):
         self._changed = asyncio.Event()
 
     async def _check_copies(self) -> bool:
-        """Delete the copies that are not current. Returns False if the import has failed."""
+        """Write newer copies back, and delete outdated ones. Returns False if a commit failed."""
         keys = await finish_in_thread(partial(_list_object_keys, self._store))
         for key in keys:
             if key.startswith(_STAGED_PREFIX):
                 self._restore_staged(key)
         keys = [key for key in keys if not key.startswith(_STAGED_PREFIX)]
-        steps = [keys[at : at + KEYS_PER_STEP] for at in range(0, len(keys), KEYS_PER_STEP)]
-        if not self.is_imported:
-            for step in steps:
-                if not await self._log.try_commit(filter(None, map(self._pack_import, step))):
-                    return False
-            if not await self._log.try_commit([object_table.pack_imported(self._log.node)]):
+        for at in range(0, len(keys), KEYS_PER_STEP):
+            step = keys[at : at + KEYS_PER_STEP]
+            messages = [self._pack_write_back(key) for key in step if self._has_newer_copy(key)]
+            if messages and self.is_imported:
+                self._alert.report("uploads")
+            if not await self._log.try_commit(filter(None, messages)):
                 return False
-        for step in steps:
             for key in step:
                 self._delete_if_outdated(key)
             await asyncio.sleep(0)
-        return True
+        if self.is_imported:
+            return True
+        return await self._log.try_commit([object_table.pack_imported(self._log.node)])
 
-    def _pack_import(self, key: bytes) -> bytes | None:
+    def _pack_write_back(self, key: bytes) -> bytes | None:
         stored = self._store.slab.acquire(key, False)
-        if stored is None:
+        if stored is None:  # The engine has evicted it meanwhile.
             return None
         try:
-            version, size = read_version(stored), stored.body_length or 0
-            if version is None:
-                return None
+            version = read_version(stored) or b""
+            size = stored.body_length or 0
             holders = (self._log.node,)
             record = ObjectRecord(version, stored.etag, size, stored.expires, self._copies, holders)
-            return object_table.pack_write(key, version, record, Preconditions(None, [b"*"]), 0)
+            return object_table.pack_write_back(key, record)
         finally:
             stored.release()
 

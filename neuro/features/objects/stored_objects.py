@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import secrets
+import time
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.entry_meta import EntryMeta
@@ -17,6 +18,10 @@ if TYPE_CHECKING:
 
 VERSION_HEADER: Final = b"NeuroCache-Version"
 """Stored with each object. Unlike the ETag, it differs between two uploads of the same body."""
+_TIME_DIGITS: Final = 14
+"""A version ID begins with the Unix time in microseconds, in this many hexadecimal digits."""
+_RANDOM_BYTES: Final = 5
+_NS_PER_US: Final = 1_000
 _ETAG_START: Final = b'"sha256-'
 
 
@@ -26,9 +31,12 @@ class ObjectUnavailable(NeuroCacheError):
     code = "object_unavailable"
 
 
-def make_version() -> bytes:
-    """Return a new, random version ID."""
-    return secrets.token_hex(12).encode("ascii")
+def make_version(after: bytes = b"") -> bytes:
+    """Return a unique version ID. It sorts by time, and above `after` even if clocks differ."""
+    now_us = time.time_ns() // _NS_PER_US
+    after_us = int(after[:_TIME_DIGITS] or b"0", 16)
+    suffix = secrets.token_hex(_RANDOM_BYTES).encode("ascii")
+    return b"%0*x%b" % (_TIME_DIGITS, max(now_us, after_us + 1), suffix)
 
 
 def read_version(stored: Object) -> bytes | None:

@@ -9,8 +9,10 @@ Without a quorum this can take long, which costs origin requests but never serve
 
 A node skips the purges of pages that a check has replaced in its own cache.
 
-If the log has another identity than the recorded one, it was wiped or restored. The purges that it
-has lost could have matched anything, so the entire cache is purged.
+If the log lacks the node's position, it was wiped or restored. The purges that it has lost could
+have matched anything, so the entire cache is purged. A restored log keeps its identity, and a node
+that has applied none of the lost purges cannot notice the loss. The others therefore commit that
+purge of everything to the log.
 
 A node that has never had a peer writes purges only to its local journal, which halves their disk
 writes. One purge of everything per start represents them in the replicated log. A node that joins
@@ -24,9 +26,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, make_replacement_actor
+from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
+from neuro.engine.cache.purge_rule import (
+    Purge,
+    PurgePosition,
+    Selector,
+    SelectorKind,
+    make_replacement_actor,
+)
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
@@ -34,6 +44,7 @@ from neuro.util.tasks import sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
 
+    from neuro.cluster.coordination.rewind_alert import RewindAlert
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
     from neuro.features.purge.log import LocalPurgeLog, PurgeJob
 
@@ -52,8 +63,8 @@ class PurgeTarget(Protocol):
 
     def hide(self) -> None: ...
     def show(self) -> None: ...
-    def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob: ...
-    async def record_position(self, shared: tuple[bytes, int]) -> None: ...
+    def enqueue(self, purge: Purge, shared: PurgePosition | None = None) -> PurgeJob: ...
+    async def record_position(self, shared: PurgePosition) -> None: ...
     async def wait_for_recovery_scan(self) -> None: ...
 
 
@@ -66,6 +77,7 @@ class ClusterPurges(Service):
         local: LocalPurgeLog,
         shared: SharedPurgeLog,
         has_had_peers: Callable[[], bool],
+        alert: RewindAlert,
         *,
         node: int,
         may_have_missed: bool,
@@ -78,8 +90,9 @@ class ClusterPurges(Service):
         self._purger = purger
         self._local = local
         self._shared = shared
-        self._position = 0
-        self._identity = b""
+        self._alert = alert
+        self._applied = local.shared_position
+        self._reported_loss: PurgePosition | None = None
         self._jobs: dict[int, PurgeJob] = {}
         self._has_updates = asyncio.Event()
         self._moved = asyncio.Condition()
@@ -92,11 +105,11 @@ class ClusterPurges(Service):
     @property
     def position(self) -> int:
         """Sequence number up to which all cluster purges are durably in effect on this node."""
-        return self._position
+        return self._find_sequence(self._applied)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         """Apply the cluster's purges. Those still pending at the end follow the next start."""
-        self._load_position()
+        self._shared.mark_applied(self.position)
         if self.is_catching_up:
             self._purger.hide()
         unsubscribe = self._shared.watch_purges(self._has_updates.set)
@@ -116,15 +129,22 @@ class ClusterPurges(Service):
             Its sequence number, and its local job if that is still known.
 
         Raises:
-            PurgeRejected, PurgeUncertain: There is no quorum.
+            PurgeRejected, PurgeUncertain: There is no quorum, or the log has lost the purge.
             OSError: The local disk write failed. Other nodes still apply the purge.
         """
         sequence = await self._shared.append(purge)
+        position = self._shared.locate(sequence)
+
+        def is_decided() -> bool:
+            return self.position >= sequence or self._is_stuck or self._shared.has_lost(position)
+
         async with self._moved:
             self._failure = None  # Clear an earlier failure, so that the disk is retried.
             self._has_updates.set()
-            await self._moved.wait_for(lambda: self._position >= sequence or self._is_stuck)
-        if self._position < sequence and self._failure is not None:
+            await self._moved.wait_for(is_decided)
+        if self._shared.has_lost(position):
+            raise PurgeUncertain("the cluster's log was restored or replaced: send the purge again")
+        if self.position < sequence and self._failure is not None:
             raise self._failure
         return sequence, self._jobs.get(sequence)
 
@@ -143,7 +163,13 @@ class ClusterPurges(Service):
 
     @property
     def _recorded_position(self) -> int:
-        return self._local.position_in(self._identity)
+        return self._find_sequence(self._local.shared_position)
+
+    def _find_sequence(self, position: PurgePosition) -> int:
+        """Return the sequence number of a position, or 0 if the current log does not have it."""
+        if position.identity != self._shared.identity or self._shared.has_lost(position):
+            return 0
+        return position.sequence
 
     @property
     def _is_stuck(self) -> bool:
@@ -171,19 +197,22 @@ class ClusterPurges(Service):
                 await self._report_failure(error)
                 await self._wait_before_retry()
                 continue
+            except (PurgeRejected, PurgeUncertain):
+                await self._wait_before_retry()
+                continue
             if self._shared.has_left:
                 await self._hide_forever()
             if self.is_catching_up and is_current:
                 self.is_catching_up = False
                 self._purger.show()
-                _log.info("purge catch-up finished", extra={"position": self._position})
+                _log.info("purge catch-up finished", extra={"position": self.position})
 
     async def _apply_known_purges(self, *, is_current: bool) -> None:
         """Apply at least the purges that the local replica has now."""
         target = self._shared.last_sequence
         while True:
             has_applied = await self._apply_next(is_current=is_current)
-            if not has_applied or self._position >= target:
+            if not has_applied or self.position >= target:
                 return
             # Until the scan ends, every purge is a rule, and each batch encodes all rules.
             await self._purger.wait_for_recovery_scan()
@@ -212,53 +241,70 @@ class ClusterPurges(Service):
             self._purger.hide()
             await asyncio.sleep(RETRY_S)
 
-    def _load_position(self) -> None:
-        """Load this node's position when the log's identity becomes known or changes."""
-        while self._identity != self._shared.identity:
-            self._identity = self._shared.identity
-            self._position = self._recorded_position
-            self._jobs.clear()
-            self._shared.resume_at(self._position)  # This may change the identity again.
-
     async def _apply_next(self, *, is_current: bool) -> bool:
         """Apply the next batch of purges, and return whether there was one."""
-        self._load_position()
-        replay = self._shared.replay(self._position)
-        purges = replay.purges
-        recorded = self._local.shared_identity
-        # The identity is provisional until the replica has received anything from the cluster.
-        is_replaced = recorded not in (None, self._identity) and (is_current or bool(purges))
-        if is_replaced or not replay.is_complete:
-            # The purges that the log no longer has could have matched anything.
-            reason = "the log was replaced" if is_replaced else "the log no longer has them"
-            _log.warning("cluster purges missed, entire cache purged", extra={"reason": reason})
-            last = max(self._shared.last_sequence, self._position)
-            purges = (Purge(last, 0, False, "missed purges", _EVERYTHING),)
+        self._shared.mark_applied(self.position)
+        purges = await self._read_next()
         is_alone = not self.has_had_peers()
         if not purges:
-            position = 0 if is_alone else self._position
-            if is_current and (recorded is None or position > self._recorded_position):
-                await self._purger.record_position((self._identity, position))
+            if is_current:
+                await self._record_position(0 if is_alone else self.position)
             return False
+        last = self._shared.locate(purges[-1].sequence)
         skipped = {self._replacement_actor}
         if is_alone:
             skipped.add(self._placeholder.actor)
         await self._apply([purge for purge in purges if purge.actor not in skipped])
         if purges[-1].actor == self._replacement_actor and not is_alone:
-            await self._purger.record_position((self._identity, purges[-1].sequence))
+            await self._purger.record_position(last)
         async with self._moved:
             self._failure = None
-            self._position = purges[-1].sequence
-            if self._shared.identity == self._identity:  # It may have changed during the write.
-                self._shared.mark_applied(self._position)
+            self._applied = last
+            self._reported_loss = None
+            self._shared.mark_applied(self.position)  # The log may have changed meanwhile.
             self._moved.notify_all()
         while len(self._jobs) > JOBS_KEPT:
             del self._jobs[next(iter(self._jobs))]
         return True
 
+    async def _read_next(self) -> Sequence[Purge]:
+        """Return the next purges, or one of everything in place of those that the log lacks."""
+        if self._shared.has_lost(self._applied):
+            await self._report_loss()
+            reason = "the log was replaced"
+        elif (replay := self._shared.replay(self.position)).is_complete:
+            return replay.purges
+        else:
+            reason = "the log no longer has them"
+        _log.warning("cluster purges missed, entire cache purged", extra={"reason": reason})
+        return [Purge(self._shared.last_sequence, 0, False, "missed purges", _EVERYTHING)]
+
+    async def _report_loss(self) -> None:
+        """Raise the alert, and after a restore have all nodes purge everything.
+
+        Raises:
+            PurgeRejected, PurgeUncertain: There is no quorum.
+        """
+        if self._applied == self._reported_loss:  # Only the write to the local disk has failed.
+            return
+        self._alert.report("purges")
+        self._jobs.clear()
+        if self._applied.identity == self._shared.identity:
+            await self._shared.append(Purge(0, int(time.time()), False, "lost purges", _EVERYTHING))
+        self._reported_loss = self._applied
+
+    async def _record_position(self, sequence: int) -> None:
+        """Record a position that no purge has recorded, if it is the first or a later one."""
+        position = self._shared.locate(sequence)
+        if self._local.shared_position == PurgePosition():
+            self._applied = self._shared.locate(self.position)
+            await self._purger.record_position(position)
+        elif sequence > self._recorded_position:
+            await self._purger.record_position(position)
+
     async def _apply(self, purges: Sequence[Purge]) -> None:
-        identity = self._identity
-        jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]
+        locate = self._shared.locate
+        jobs = [self._purger.enqueue(purge, locate(purge.sequence)) for purge in purges]
         for purge, job in zip(purges, jobs, strict=True):
             self._jobs[purge.sequence] = job
         await asyncio.gather(*(asyncio.shield(job.in_effect) for job in jobs))

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
         Iterator,
     )
 
+    from neuro.cluster.coordination.rewind_alert import LostState
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.edge.service import EdgeService
@@ -89,6 +90,7 @@ class PurgeFeature(Feature):
         self._shared = self.purger.use_cluster_log(
             log,
             lambda: control.has_had_peers,
+            control.plane.rewind_alert,
             node=config.node.id,
             may_have_missed=control.has_peers,
         )
@@ -159,7 +161,20 @@ class PurgeFeature(Feature):
             yield PurgeStats, stats
 
     def list_alerts(self, _status: object) -> list[Alert]:
-        return make_alerts("", self.rejections.list_alerts())
+        alerts = make_alerts("", self.rejections.list_alerts())
+        if lost := ", ".join(self._list_lost()):
+            text = (
+                f"the cluster's log was restored or replaced, and lacked {lost} that this node "
+                "had; the newest state is kept"
+            )
+            alerts += make_alerts("cluster", [("warning", text, "neurocache doctor")])
+        return alerts
+
+    def find_warnings(self) -> list[str]:
+        return ["log_rewound"] if self._list_lost() else []
+
+    def _list_lost(self) -> list[LostState]:
+        return [] if self._control is None else self._control.plane.rewind_alert.list_lost()
 
     def find_unready_reasons(self) -> list[str]:
         return ["purges_failing"] if self._has_cache and self.purger.is_disk_failing else []

@@ -13,7 +13,7 @@ import struct
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, Selector, SelectorKind
+from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, PurgePosition, Selector, SelectorKind
 from neuro.engine.storage import PurgeJournal, PurgeRecord
 from neuro.errors import SlabFull
 
@@ -27,7 +27,7 @@ RETAINED_MAX: Final = 16_384
 """Purges retained for replay at the next start. Beyond this, the arena is synced to drop them."""
 _GENERATION: Final = struct.Struct("<I")  # The generation, which precedes the purge message.
 _SEQUENCE: Final = struct.Struct("<Q")
-_POSITION: Final = struct.Struct("<16sQ")
+_POSITION: Final = struct.Struct("<16sQ16s")
 _PURGE, _LAST, _SHARED = 1, 2, 3
 PURGE_LOG_NAME: Final = "purges"
 """Name of the purge log inside the data directory."""
@@ -45,11 +45,11 @@ class LoggedPurge:
 
 @dataclass(slots=True)
 class PurgeJob:
-    """A purge in progress. `shared` is the cluster log's identity and sequence number, if any."""
+    """A purge in progress. `shared` is its position in the cluster's log, if any."""
 
     entry: LoggedPurge
     in_effect: asyncio.Future[LoggedPurge]
-    shared: tuple[bytes, int] | None
+    shared: PurgePosition | None
     swept: asyncio.Future[tuple[int, int, list[bytes]]] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -68,7 +68,7 @@ class LocalPurgeLog:
         self._journal = PurgeJournal.open(path)
         self._records: dict[int, PurgeRecord] = {}
         self._last = self._applied = 0
-        self._shared = (bytes(16), 0)
+        self._shared = PurgePosition()
         is_damaged = self._journal.is_damaged
         for record in self._journal.records:
             try:
@@ -94,27 +94,18 @@ class LocalPurgeLog:
         return len(self._records) > RETAINED_MAX or self._journal.needs_compaction
 
     @property
-    def shared_identity(self) -> bytes | None:
-        """ID of the cluster's log that this node last followed, or None if none is recorded."""
-        return self._shared[0] if any(self._shared[0]) else None
-
-    def position_in(self, identity: bytes) -> int:
-        """Return the sequence number of the last purge copied here from the cluster's replicated
-        log.
-
-        `identity` is the unique ID of that log. Returns 0 if the recorded position is for another
-        log.
-        """
-        return self._shared[1] if self._shared[0] == identity else 0
+    def shared_position(self) -> PurgePosition:
+        """The position in the cluster's log up to which purges have been copied here."""
+        return self._shared
 
     def append(
-        self, purges: Sequence[LoggedPurge], shared: tuple[bytes, int] | None = None
+        self, purges: Sequence[LoggedPurge], shared: PurgePosition | None = None
     ) -> list[LoggedPurge]:
         """Durably append purges, and return them with their new local sequence numbers.
 
         Args:
-            shared: For purges replicated from the cluster, the ID of the cluster's log and the last
-                purge's sequence number in it. It is saved for resuming after a restart.
+            shared: For purges replicated from the cluster, the position of the last one. It is
+                saved for resuming after a restart.
         """
         self.repair()
         numbered = [
@@ -143,7 +134,7 @@ class LocalPurgeLog:
         Raises:
             OSError: The disk write failed.
         """
-        self.append((), (bytes(16), 0))
+        self.append((), PurgePosition())
 
     def purge_all(self, reason: str) -> None:
         """Durably log a purge of the entire cache, with `reason` recorded as its requester.
@@ -198,8 +189,7 @@ class LocalPurgeLog:
         elif record.kind == _LAST:
             self._last = max(self._last, *_SEQUENCE.unpack(record.payload))
         elif record.kind == _SHARED:
-            identity, position = _POSITION.unpack(record.payload)
-            self._shared = (identity, position)
+            self._shared = PurgePosition(*_POSITION.unpack(record.payload))
         else:
             raise PurgeInvalid(f"unknown record kind {record.kind} in the purge log")
 
@@ -210,7 +200,7 @@ class LocalPurgeLog:
             OSError: The purge cannot be written.
         """
         _log.error("purge log corrupt, entire cache purged")
-        self._shared = (bytes(16), 0)  # The lost records may be from the cluster log.
+        self._shared = PurgePosition()  # The lost records may be from the cluster log.
         # The file that replaces the corrupt one must already contain the purge.
         payload = _payload(_make_full_purge(self._last + 1, "damaged log"))
         self._load_record(self._journal.make_record(_PURGE, payload))

@@ -46,7 +46,9 @@ from neuro.util.tasks import finish_in_thread
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
 
+    from neuro.cluster.coordination.rewind_alert import RewindAlert
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
+    from neuro.engine.cache.purge_rule import PurgePosition
     from neuro.engine.storage import ObjectStore
     from neuro.features.purge.history import PurgeHistory
     from neuro.features.purge.log import LocalPurgeLog
@@ -174,6 +176,7 @@ class Purger(Service):
         self,
         log: SharedPurgeLog,
         has_had_peers: Callable[[], bool],
+        alert: RewindAlert,
         *,
         node: int,
         may_have_missed: bool,
@@ -183,7 +186,7 @@ class Purger(Service):
         With `may_have_missed`, cached objects are hidden until purge catch-up has finished.
         """
         self._shared = ClusterPurges(
-            self, self._log, log, has_had_peers, node=node, may_have_missed=may_have_missed
+            self, self._log, log, has_had_peers, alert, node=node, may_have_missed=may_have_missed
         )
         return self._shared
 
@@ -260,10 +263,10 @@ class Purger(Service):
         job = self.enqueue(purge)
         return (await asyncio.shield(job.in_effect)).purge.sequence, job
 
-    def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob:
+    def enqueue(self, purge: Purge, shared: PurgePosition | None = None) -> PurgeJob:
         """Queue a purge on this node, and return the job that tracks it.
 
-        `shared` is the cluster log's identity and sequence number, for a replicated purge.
+        `shared` is the position of a replicated purge in the cluster's log.
         """
         # A soft purge expires objects at its timestamp, which clock skew may put in the future.
         purge = replace(purge, at_s=min(purge.at_s, self._clock.wall_s()))
@@ -275,8 +278,8 @@ class Purger(Service):
         self._wakes_logger.set()
         return job
 
-    async def record_position(self, shared: tuple[bytes, int]) -> None:
-        """Durably record the cluster log's identity and sequence number, without a purge.
+    async def record_position(self, shared: PurgePosition) -> None:
+        """Durably record a position in the cluster's log, without a purge.
 
         Raises:
             OSError: The disk write failed.
@@ -377,7 +380,7 @@ class Purger(Service):
             self._acknowledge(jobs, logged, found)
 
     def _commit(
-        self, entries: Sequence[LoggedPurge], shared: tuple[bytes, int] | None
+        self, entries: Sequence[LoggedPurge], shared: PurgePosition | None
     ) -> tuple[list[LoggedPurge], Swept | None]:
         """Log purges, and apply those of URLs. Blocks.
 
@@ -536,14 +539,14 @@ def _names_only_urls(purge: Purge) -> bool:
     return all(selector.kind is SelectorKind.URL for selector in purge.selectors)
 
 
-def _write_audit_log(purge: Purge, shared: tuple[bytes, int] | None) -> None:
+def _write_audit_log(purge: Purge, shared: PurgePosition | None) -> None:
     if purge.actor == INVALIDATION_ACTOR:
         return  # The access log has the request.
     first = purge.selectors[0]
     _audit.info(
         "purge",
         extra={
-            "sequence": shared[1] if shared is not None else purge.sequence,
+            "sequence": shared.sequence if shared is not None else purge.sequence,
             "by": purge.actor,
             "soft": purge.is_soft,
             "count": len(purge.selectors),

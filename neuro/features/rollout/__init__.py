@@ -10,6 +10,7 @@ is aborted.
    `origin_connectivity_check` validate the revision.
 4. `canary_cache_isolation` and `canary_response_counts` isolate and measure the canary.
 5. `report_exchange` carries each node's results to the node that needs them.
+6. `revision_recovery` writes a node's saved revision back if the log has lost it.
 
 `feature` connects these to a node, and `status` has the schemas.
 """

@@ -30,6 +30,7 @@ from neuro.features.rollout.dry_run import RecentRequests, replay
 from neuro.features.rollout.file_importer import FileImporter
 from neuro.features.rollout.origin_connectivity_check import check_new_origins
 from neuro.features.rollout.report_exchange import ReportExchange
+from neuro.features.rollout.revision_recovery import RevisionRecovery
 from neuro.features.rollout.revision_store import RevisionStore, write_files
 from neuro.features.rollout.state_machine import Counts, Report
 from neuro.util.atomic_files import replace_file
@@ -113,6 +114,9 @@ class Reconciler:
         self._changed = asyncio.Event()
         self.importer = FileImporter(
             parts.reloader, self.revision_store, parts.has_peers, self._changed.set
+        )
+        self._recovery = RevisionRecovery(
+            self.revision_store, parts.reloader, parts.plane.rewind_alert
         )
         self._pending_purges = canary_cache_isolation.PendingPurgeList(
             self._directory, parts.purger
@@ -200,6 +204,8 @@ class Reconciler:
         watches.callback(table.watch(owners.REVISIONS, lambda _: changed_event.set()))
         watches.callback(self._parts.plane.watch_epoch(lambda _: changed_event.set()))
         try:
+            saved = await asyncio.to_thread(revisions.read_saved_revision, self._data_dir)
+            self._recovery.set_saved(saved)
             await table.wait_current()
             while True:
                 changed_event.clear()
@@ -225,6 +231,9 @@ class Reconciler:
                 candidate=state.next, candidate_error="restarted during the canary phase"
             )
         await self._end_canary(state)
+        if self._recovery.is_needed(state):
+            await self._recover(version, state)
+            return False
         local = self._reloader.loaded.local
         if not await self.importer.evaluate(state) and local is self._reloader.loaded.local:
             await self._apply_stable(state)
@@ -246,6 +255,15 @@ class Reconciler:
             return False
         is_busy = state.next or self.apply_error or self._dropped or self._canary_run
         return not is_busy and self.importer.is_settled.is_set()
+
+    async def _recover(self, version: int, state: State) -> None:
+        """Take one step toward a log that has this node's saved revision."""
+        self._count(state)
+        self._publish_report()
+        try:
+            await self._recovery.step(version, state, self._now_s() - self._step[1])
+        except NeuroCacheError as error:
+            _log.debug("revision sync deferred", extra={"reason": error.message})
 
     def _publish_report(self) -> None:
         silent_s = self._now_s() - self._parts.plane.purges.synced_at_s
@@ -269,6 +287,9 @@ class Reconciler:
     async def _apply_stable(self, state: State) -> None:
         entry, shared = state.find(state.stable), self._shared
         if entry is None or self._canary_run is not None:
+            return
+        if self._recovery.is_ahead(state):
+            self._report = replace(self._report, apply_error=self._recovery.error)
             return
         is_applied = shared and (shared.number, shared.digest) == (entry.number, entry.digest)
         if is_applied and self._reloader.loaded.file_state is not FileState.AHEAD:
@@ -294,7 +315,7 @@ class Reconciler:
             self._pending_purges.schedule_purge()
             if entry.node == self._node:
                 self._dropped = entry.number, self._now_s(), hosts
-        await self._save(new, packed)
+        await self._save(entry, new, packed)
 
     async def _record_invalidated_hosts(self, new: SharedText) -> list[str]:
         """Add the hosts whose objects a rollback invalidates to the pending purge list; return
@@ -328,17 +349,17 @@ class Reconciler:
             )
             self._dropped = None
 
-    async def _save(self, shared: SharedText, packed: bytes) -> None:
+    async def _save(self, entry: Entry, shared: SharedText, packed: bytes) -> None:
         """Save the applied revision to disk for the next start."""
         self._report = replace(self._report, apply_error="")
         _log.info("revision applied", extra={"revision": shared.number})
-        file, data = (
-            self._directory / revisions.SAVED_FILE_NAME,
-            revisions.pack_saved_revision(shared.number, packed),
-        )
+        changed_ms = entry.changed_ms if self._parts.has_peers() else 0
+        saved = revisions.SavedRevision(entry.number, changed_ms, packed)
+        self._recovery.set_saved(saved)
+        file = self._directory / revisions.SAVED_FILE_NAME
         try:
             await asyncio.to_thread(self._directory.mkdir, mode=0o700, exist_ok=True)
-            await asyncio.to_thread(replace_file, file, data)
+            await asyncio.to_thread(replace_file, file, saved.to_bytes())
         except OSError as error:
             _log.error(
                 "saving revision to disk failed",
@@ -431,11 +452,11 @@ class Reconciler:
             else None
         )
         self._parts.settings_factory.set_marker(None)
-        if packed is not None and candidate is not None:
+        if entry is not None and packed is not None and candidate is not None:
             await self._reloader.apply_cluster_config(candidate)
             self._canary_run = None
             self._pending_purges.clear()
-            await self._save(candidate, packed)
+            await self._save(entry, candidate, packed)
             return
         await self._reloader.apply_cluster_config(canary_run.stable)
         self._canary_run = None

@@ -14,7 +14,6 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.system.table import is_cluster_traffic_private
 from neuro.config import site_edits
 from neuro.config.diff import diff_revisions
 from neuro.config.file_import import FileState
@@ -30,7 +29,7 @@ from neuro.config.revision import (
 from neuro.errors import ConfigError, NeuroCacheError, RevisionRejected
 from neuro.features.rollout import state_machine
 from neuro.features.rollout.reconciler import Reconciler, ReconcilerDependencies
-from neuro.features.rollout.revision_store import pack_revision
+from neuro.features.rollout.revision_store import check_secrets, pack_revision
 from neuro.features.rollout.state_machine import Entry, State
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import run_tasks
@@ -55,7 +54,6 @@ does not serve an outdated configuration.
 CURRENT_WAIT_S: Final = scale_deadline(5.0)
 EDIT_WAIT_S: Final = 300.0
 """How long a site edit waits for other rollouts. The timeouts of clients must be longer."""
-RETRY_INTERVAL_S: Final = 1.0
 _log = logging.getLogger("neuro.server")
 
 
@@ -72,8 +70,7 @@ async def run_reconciler(
     commands = RevisionCommands(parts)
     if commands.reconciler.revision_store.read()[1].stable:  # For example, from a restored backup.
         await parts.reloader.set_revision_missing(is_missing=True)
-    tasks = run_tasks(commands.reconciler.run, commands.restore_saved_revision)
-    async with commands.reconciler.reports, tasks:
+    async with commands.reconciler.reports, run_tasks(commands.reconciler.run):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(START_WAIT_S):
                 await _wait_for_start(parts, commands.reconciler, is_first_worker=is_first_worker)
@@ -86,7 +83,9 @@ async def _wait_for_start(
     loaded = parts.reloader.loaded
     saved = await asyncio.to_thread(read_saved_revision, loaded.config.node.data_dir)
     # The previous worker may have applied a revision while this one was loading.
-    is_outdated = saved is not None and (loaded.shared is None or loaded.shared.number != saved[0])
+    is_outdated = saved is not None and (
+        loaded.shared is None or loaded.shared.number != saved.number
+    )
     # A member with a replaced disk looks like the first node of a new cluster.
     may_have_revision = saved is not None or not reconciler.importer.record.has_peers
     may_be_behind = is_first_worker and parts.has_peers() and may_have_revision
@@ -111,29 +110,6 @@ class RevisionCommands:
         self._revision_store = self.reconciler.revision_store
         self._node = parts.reloader.loaded.config.node.id
         self._edit_lock = asyncio.Lock()
-
-    async def restore_saved_revision(self) -> None:
-        """Submit the revision that is saved on this node if the cluster has lost its log."""
-        while self.reconciler.importer.has_unusable_revision:  # A reload may make it usable.
-            await asyncio.sleep(RETRY_INTERVAL_S)
-        if (shared := self._parts.reloader.loaded.shared) is None:
-            return
-        await self._parts.plane.system.wait_current()
-        while not self._revision_store.read()[1].stable:
-            version, state = self._revision_store.read()
-            try:
-                if not state.next:
-                    saved = await asyncio.to_thread(self._read_saved)
-                    entry, packed = await self._pack(saved)
-                    entry = replace(entry, number=shared.number, note="initial revision")
-                    await self._begin(version, state, entry, packed)
-                    return
-            except ConfigError as error:
-                _log.error("creating initial revision failed", extra={"reason": error.message})
-                return
-            except NeuroCacheError as error:
-                _log.debug("initial revision deferred", extra={"reason": error.message})
-            await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def describe(self) -> Revisions:
         """Return the rollout state, the revision history and each node's active revision."""
@@ -354,21 +330,11 @@ class RevisionCommands:
         data_dir = self._parts.reloader.loaded.config.node.data_dir
         if (saved := read_saved_revision(data_dir)) is None:
             raise make_config_error("cannot read the saved revision")
-        return Revision.from_bytes(saved[1])
+        return Revision.from_bytes(saved.packed)
 
     async def _pack(self, revision: Revision, edited: State | None = None) -> tuple[Entry, bytes]:
         """Serialize a revision, which may be an edit of the active revision of `edited`."""
-        referenced = await asyncio.to_thread(find_referenced_files, revision.text)
-        secret = [
-            name
-            for name, is_secret in referenced.items()
-            if is_secret and revision.files_under(name)
-        ]
-        if secret and not is_cluster_traffic_private(self._parts.reloader.loaded.config):
-            raise make_config_error(
-                f"`{secret[0]}` contains a secret, but cluster traffic is not encrypted: issue "
-                "certificates for the nodes with `neurocache ctl ca`"
-            )
+        await check_secrets(revision, self._parts.reloader.loaded.config)
         if edited is None:
             return await pack_revision(revision, self._node)
         return await self._revision_store.pack_edit(

@@ -20,8 +20,8 @@ import msgpack
 from neuro.cluster.backends.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.metadata import owners
 from neuro.cluster.metadata.limits import SYSTEM_VALUE_BYTES_MAX
-from neuro.cluster.system.table import join_parts, split_parts
-from neuro.config.revision import Revision, hash_bytes, make_config_error
+from neuro.cluster.system.table import is_cluster_traffic_private, join_parts, split_parts
+from neuro.config.revision import Revision, find_referenced_files, hash_bytes, make_config_error
 from neuro.config.shared_sections import digest_settings
 from neuro.features.rollout import state_machine
 from neuro.features.rollout.state_machine import (
@@ -37,8 +37,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.cluster.system.cluster_table import ClusterTable
+    from neuro.config import Config
     from neuro.config.revision import SharedText
 
+_NS_PER_MS: Final = 1_000_000
+_NO_SPACE: Final = "no space for the revision in the cluster's system table"
 _STATE: Final = "config/state"
 _PARTS: Final = "config/part/"
 _PARTS_IN_FLIGHT_MAX: Final = 8
@@ -57,6 +60,11 @@ class RevisionStore:
     def __init__(self, table: ClusterTable) -> None:
         self._table = table
         self._decoded = "", Revision("")
+
+    @property
+    def log_id(self) -> str:
+        """The `Entry.log_id` of new revisions."""
+        return self._table.log_identity.hex()
 
     def read(self) -> tuple[int, State]:
         """Return the version to pass to `swap`, and the rollout state from the local replica."""
@@ -79,18 +87,30 @@ class RevisionStore:
         Raises:
             ConfigError: The quota of the revisions is used up.
         """
-        begun = state_machine.begin(state, entry)
+        begun = state_machine.begin(state, replace(entry, log_id=self.log_id))
         try:
             if not await self.swap(version, begun):
                 return 0
             await self.write_packed(begun.next, packed)
         except CommandRejected as error:
-            text = "no space for the revision in the cluster's system table"
             version, state = self.read()
             if state.next == begun.next:
-                await self.swap(version, state_machine.end(state, text))
-            raise make_config_error(text) from error
+                await self.swap(version, state_machine.end(state, _NO_SPACE))
+            raise make_config_error(_NO_SPACE) from error
         return begun.next
+
+    async def archive(self, version: int, state: State, entry: Entry, packed: bytes) -> None:
+        """Add a revision to the history without a rollout, unless the state has changed.
+
+        Raises:
+            ConfigError: The quota of the revisions is used up.
+        """
+        added = state_machine.add_entry(state, entry)
+        try:
+            if await self.swap(version, added):
+                await self.write_packed(added.entries[-1].number, packed)
+        except CommandRejected as error:
+            raise make_config_error(_NO_SPACE) from error
 
     def read_packed(self, entry: Entry) -> bytes | None:
         """Return a revision's packed data, or None until all of it has been replicated here."""
@@ -164,6 +184,17 @@ class RevisionStore:
             unsubscribe()
 
 
+async def check_secrets(revision: Revision, config: Config) -> None:
+    """Raise `ConfigError` if a revision has a secret that would be replicated in plaintext."""
+    referenced = await asyncio.to_thread(find_referenced_files, revision.text)
+    for name, is_secret in referenced.items():
+        if is_secret and revision.files_under(name) and not is_cluster_traffic_private(config):
+            raise make_config_error(
+                f"`{name}` contains a secret, but cluster traffic is not encrypted: issue "
+                "certificates for the nodes with `neurocache ctl ca`"
+            )
+
+
 async def pack_revision(revision: Revision, node: int) -> tuple[Entry, bytes]:
     """Return the history entry and the data with which `node` submits a revision.
 
@@ -185,6 +216,7 @@ async def _make_entry(revision: Revision, node: int, packed: bytes) -> Entry:
         digest=hash_bytes(packed),
         size_bytes=len(packed),
         at_s=int(time.time()),
+        changed_ms=time.time_ns() // _NS_PER_MS,
         node=node,
         settings_digest=await asyncio.to_thread(digest_settings, revision.text),
     )

@@ -109,6 +109,13 @@ class Entry:
     """Whether the text was derived from the previous revision, and so is not from a file."""
     patched: int = 0
     """The revision whose stored data precedes this one's, which is then only a patch; or 0."""
+    changed_ms: int = 0
+    """Orders revisions independently of the log: the Unix time of the push or edit, but at least 1
+    more than for the revision that it replaces. An import has only that minimum, because a node
+    that starts with a file may not know of later changes.
+    """
+    log_id: str = ""
+    """ID of the log in which the revision was made."""
 
 
 class FormerFile(NamedTuple):
@@ -166,19 +173,26 @@ class Report:
 def begin(state: State, entry: Entry) -> State:
     """Return the state in which the rollout of the new configuration revision `entry` has begun.
 
-    The revision is numbered and added to the history, and its first step is validation by all
-    nodes. The oldest entries are dropped if the history exceeds its count or size limit.
+    Its first step is validation by all nodes.
     """
+    stable = state.find(state.stable)
+    previous_ms = stable.changed_ms if stable else 0
+    state = add_entry(state, replace(entry, changed_ms=max(entry.changed_ms, previous_ms + 1)))
+    return replace(state, next=state.entries[-1].number, step=CHECK)
+
+
+def add_entry(state: State, entry: Entry) -> State:
+    """Number a revision and add it to the history, whose oldest entries are dropped at a limit."""
     last = state.entries[-1].number if state.entries else 0
     entry = replace(entry, number=max(entry.number, last + 1))
     stable = state.find(state.stable)
-    needed = (entry.number, state.stable, stable.before if stable else 0)
+    needed = (entry.number, state.next, state.stable, stable.before if stable else 0)
     kept = [*state.entries, entry]
     for old in [each for each in kept if each.number not in needed]:
         if len(kept) > KEPT_COUNT_MAX or sum(each.size_bytes for each in kept) > KEPT_BYTES_MAX:
             kept.remove(old)
             state = _remember_file(state, old)
-    return replace(state, entries=tuple(kept), next=entry.number, step=CHECK)
+    return replace(state, entries=tuple(kept))
 
 
 def _remember_file(state: State, entry: Entry) -> State:

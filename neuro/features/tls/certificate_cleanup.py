@@ -30,6 +30,21 @@ def encode_host(host: str) -> str:
     return host.replace("*", "_")
 
 
+def is_newer_certificate(name: str, one: bytes, other: bytes) -> bool:
+    """Whether two values of an entry are certificates, of which `one` was issued later."""
+    if get_owner(name) is not CERTIFICATES:
+        return False
+    from cryptography import x509  # noqa: PLC0415  (a file rarely differs from the log)
+
+    try:
+        one_s = x509.load_pem_x509_certificate(one).not_valid_before_utc.timestamp()
+        other_s = x509.load_pem_x509_certificate(other).not_valid_before_utc.timestamp()
+    except ValueError:
+        return False
+    # One that is not valid yet must not displace the certificate that was ordered to replace it.
+    return other_s < one_s <= time.time()
+
+
 class CertificateCleanup:
     """Finds and deletes the ACME entries for which this node has no more use."""
 

@@ -19,7 +19,7 @@ from neuro.config.sections.https import ACME, select_acme_names
 from neuro.edge.feature import Feature
 from neuro.errors import StartError
 from neuro.features.tls.acme_challenges import ChallengeResponses, DnsChallenges
-from neuro.features.tls.certificate_cleanup import CertificateCleanup
+from neuro.features.tls.certificate_cleanup import CertificateCleanup, is_newer_certificate
 from neuro.features.tls.certificate_store import (
     CertificateStore,
     PreparedCertificates,
@@ -138,8 +138,15 @@ class TlsFeature(Feature):
         if not is_cluster_traffic_private(self._config):
             await enter(run_tasks(partial(_warn_about_plaintext, company)))
             company = asyncio.Event()  # Never set, so each node keeps its secrets locally.
-        is_obsolete = self._cleanup.is_obsolete
-        return await enter(MirroredTable(self._own, control.plane.system, company, is_obsolete))
+        table = MirroredTable(
+            self._own,
+            control.plane.system,
+            company,
+            self._cleanup.is_obsolete,
+            is_newer=is_newer_certificate,
+            on_write_back=partial(control.plane.rewind_alert.report, "certificates"),
+        )
+        return await enter(table)
 
     async def finish_start(self, *, is_first_worker: bool) -> None:  # noqa: ARG002
         """Start ACME, and wait up to `CLUSTER_WAIT_S` if this node has no valid certificates."""

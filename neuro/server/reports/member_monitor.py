@@ -166,7 +166,7 @@ class MemberMonitor(Service):
         return self._leaves_on_shutdown and self._list_roles()[self._node] in ("learner", "node")
 
     async def _report_leaving(self, plane: ClusterControlPlane) -> None:
-        record = replace(self._record, is_forgotten=True)
+        record = replace(self._record, is_forgotten=True, may_return=True)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S):
                 while True:

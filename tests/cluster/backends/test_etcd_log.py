@@ -250,11 +250,11 @@ async def test_a_backup_that_is_restored_is_noticed_and_its_purges_are_replayed(
     # revision lower than the last one seen.
     for _ in range(100):
         purges.mark_applied(await purges.append(purge_of(b"b")))
-    before = purges.identity
+    before = purges.locate(purges.position)
     group.server.kill()
     group.server.restore(tmp_path / "backup")
     await asyncio.to_thread(group.server.start)
-    await wait_for(lambda: purges.identity != before)
+    await wait_for(lambda: purges.has_lost(before))
     assert purges.position == 0
     assert [purge.selectors[0].text for purge in purges.replay(0).purges] == [b"a"]
     assert await purges.append(purge_of(b"c")) == 2
@@ -270,7 +270,7 @@ async def test_a_restore_is_noticed_after_etcd_has_reused_the_revisions(
     group.server.save(tmp_path / "backup")
     await asyncio.to_thread(group.server.start)
     purges.mark_applied(await purges.append(purge_of(b"lost")))
-    before = purges.identity
+    before = purges.locate(purges.position)
     await exit_service(group.logs[1])
     group.server.kill()
     group.server.restore(tmp_path / "backup")
@@ -280,7 +280,7 @@ async def test_a_restore_is_noticed_after_etcd_has_reused_the_revisions(
         await other.purges.append(purge_of(b"new"))
     assert 1 not in (await other.purges.wait_applied(1, 0.2)).applied
     await enter_service(group.logs[1])
-    await wait_for(lambda: purges.identity != before)
+    await wait_for(lambda: purges.has_lost(before))
     assert purges.position == 0
 
 

@@ -146,7 +146,7 @@ async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     entry = {"number": 2, "digest": "d", "size_bytes": 3, "at_s": 4, "node": 5, "note": "n"}
     entry |= {"canary_s": 6, "before": 1, "purges_cache": True, "settings_digest": "f"}
     entry |= {"is_import": True, "was_active": True, "decision": "v"}
-    entry |= {"is_edit": True, "patched": 1}
+    entry |= {"is_edit": True, "patched": 1, "changed_ms": 7, "log_id": "l"}
     stored = msgpack.packb(
         {"entries": [entry], "stable": 1, "next": 2, "step": "canary", "canary_node": 3}
         | {"former_files": [[1, "f", True]]}

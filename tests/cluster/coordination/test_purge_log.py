@@ -201,19 +201,17 @@ async def test_snapshot_that_continues_the_log_keeps_the_position(
 
 
 @pytest.mark.parametrize("names", ["a", "ax", "axy"])
-async def test_snapshot_that_lacks_a_purge_gives_the_log_a_new_identity(
+async def test_snapshot_that_lacks_a_purge_has_lost_its_position(
     cluster: PurgeCluster, names: str
 ) -> None:
     (only,) = await cluster.start(1)
     cluster.commit(*map(make_purge, "ab"))
     only.purges.mark_applied(2)
+    kept, lost = map(only.purges.locate, (1, 2))
     seen = watch_last_sequence(only)
     install_snapshot(only, names)
-    identity = only.purges.identity
-    assert identity != IDENTITY
-    assert (len(identity), only.purges.position, seen) == (len(IDENTITY), 0, [len(names)])
-    only.purges.on_applied()
-    assert only.purges.identity == identity
+    assert (only.purges.position, seen) == (0, [len(names)])
+    assert (only.purges.has_lost(kept), only.purges.has_lost(lost)) == (False, True)
 
 
 # -- Start and removal.
@@ -249,36 +247,23 @@ async def test_node_without_peers_is_current_without_a_lease(cluster: PurgeClust
         assert only.purges.is_current
 
 
-@pytest.mark.parametrize("is_current", [False, True])
-@pytest.mark.parametrize(("position", "is_rewound"), [(0, False), (1, False), (2, True)])
-async def test_log_that_ends_before_the_recorded_position_gets_a_new_identity(
-    cluster: PurgeCluster, position: int, is_rewound: bool, is_current: bool
+@pytest.mark.parametrize(("names", "is_lost"), [("", True), ("a", False)])
+async def test_replica_that_ends_before_a_position_has_lost_it_only_once_it_is_current(
+    cluster: PurgeCluster, names: str, is_lost: bool
 ) -> None:
+    (earlier,) = await cluster.start(1)
     cluster.commit(make_purge("a"))
+    position = earlier.purges.locate(1)
+    cluster.messages.clear()
     only = cluster.add(1)
     async with only.purges:
         only.receive()
-        if is_current:
-            only.connect()
-            await settle()
-        only.purges.resume_at(position)
+        only.purges.mark_applied(1)
+        assert not only.purges.has_lost(position)
+        cluster.commit(*map(make_purge, names))
         only.connect()
         await settle()
-    assert (only.purges.identity != IDENTITY) is is_rewound
-    assert only.purges.position == (0 if is_rewound else position)
-
-
-async def test_replica_that_is_still_loading_does_not_count_as_rewound(
-    cluster: PurgeCluster,
-) -> None:
-    only = cluster.add(1)
-    async with only.purges:
-        only.receive()
-        only.purges.resume_at(1)
-        cluster.commit(make_purge("a"))
-        only.connect()
-        await settle()
-    assert (only.purges.identity, only.purges.position) == (IDENTITY, 1)
+    assert (only.purges.has_lost(position), only.purges.position) == (is_lost, len(names))
 
 
 async def test_listeners_are_notified_of_the_removal(cluster: PurgeCluster) -> None:

@@ -178,6 +178,44 @@ def test_only_the_loss_of_a_listed_copy_is_counted() -> None:
     assert table.find_decision(b"") is None
 
 
+def write_back(version: bytes, node: int = 3) -> bytes:
+    return object_table.pack_write_back(KEY, ObjectRecord(version, b"", 1, 100, 2, (node,)))
+
+
+@pytest.mark.parametrize(
+    ("history", "is_accepted"),
+    [
+        ([], True),
+        ([put(b"4")], True),
+        ([put(b"6")], False),
+        ([put(b"5"), put(b"4")], False),  # Concurrent writes are committed in any order.
+        ([put(b"5"), delete(b"4")], False),
+        ([delete(b"4")], True),
+        ([delete(b"6")], False),
+    ],
+)
+def test_copy_is_written_back_only_if_it_is_newer_than_all_writes_of_its_key(
+    history: list[bytes], is_accepted: bool
+) -> None:
+    table = ObjectTable()
+    for chunk in make_table(*history).freeze():
+        table.load(chunk)
+    table.apply(write_back(b"5") + write_back(b"5", node=4))
+    assert (table.get(KEY) == (b"5", b"", 1, 100, 2, (3, 4))) is is_accepted
+
+
+@pytest.mark.parametrize("limit", ["TOMBSTONE_COUNT_MAX", "TOMBSTONE_BYTES_MAX"])
+def test_forgotten_tombstone_rejects_older_copies_except_those_of_a_new_node(
+    monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(limits, limit, 0)
+    table = ObjectTable()
+    for chunk in make_table(object_table.pack_imported(1), delete(b"5")).freeze():
+        table.load(chunk)
+    assert [table.lacks(b"other", version, 1) for version in (b"4", b"6")] == [False, True]
+    assert table.lacks(b"other", b"4", 2)
+
+
 def test_bytes_of_all_keys_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "OBJECT_KEY_BYTES_MAX", 4)
     keys = [b"aa", b"aa", b"bbb", b"cc"]

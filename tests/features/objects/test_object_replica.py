@@ -11,7 +11,6 @@ from neuro.cluster.metadata import limits
 from neuro.cluster.metadata.object_table import (
     Preconditions,
     pack_cancel,
-    pack_imported,
     pack_write,
 )
 from neuro.engine.abi_constants import Control
@@ -152,12 +151,16 @@ async def test_hits_stay_disabled_if_another_gap_occurs_during_the_comparison(
     assert node.list_bodies() == []
 
 
-async def test_log_with_another_identity_is_not_mistaken_for_the_old_one(
+async def test_reloaded_table_at_the_same_position_is_not_mistaken_for_the_old_one(
     cluster: MemoryCluster,
 ) -> None:
+    backup = len(cluster.log.commands)
     await cluster[1].upload(b"old")
-    imported = [pack_imported(node) for node in cluster.nodes]
-    cluster.log.replace(*imported, pack_cancel(b"version"))  # It has the same position.
+    cluster[2].log.disconnect()
+    await cluster.stop(1)
+    cluster.log.rewind(backup)
+    await cluster[3].delete()
+    cluster[2].log.reconnect()
     assert cluster.list_hits() == {}
     await asyncio.sleep(MOMENT_S)
     assert cluster.list_bodies() == {}

@@ -13,6 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from neuro.cluster.coordination.rewind_alert import RewindAlert
 from neuro.engine.abi_constants import Control
 from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.purge_rule import Purge, Selector, parse_selector
@@ -182,7 +183,8 @@ class Node:
         control = None
         if self._cluster is not None:
             self.member = self._cluster.add(self.id)
-            self.plane = SimpleNamespace(purges=await enter_service(self.member.purges))
+            purges = await enter_service(self.member.purges)
+            self.plane = SimpleNamespace(purges=purges, rewind_alert=RewindAlert())
             control = self
         self.feature = self._make_feature(control)
         for service in (*self.feature.request_services, self.feature):

@@ -100,7 +100,7 @@ async def test_replaced_page_is_purged_except_on_its_keeper(nodes: Nodes, keeper
     members[0].feature.replace_copies(url("a").text, members[keeper].id)
     await asyncio.sleep(4 * INTERVAL_S)
     with members[keeper].open_synced_log() as log:
-        assert log.position_in(members[keeper].member.purges.identity) == 1
+        assert log.shared_position == members[keeper].member.purges.locate(1)
     await members[keeper].restart()
     assert [each.list_served() == "abcd" for each in members] == [n == keeper for n in range(3)]
     assert [each.feature.get_position() for each in members] == [1, 1, 1]

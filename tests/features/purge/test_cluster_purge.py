@@ -9,13 +9,13 @@ from dataclasses import replace
 import pytest
 
 from neuro.cluster.backends.replicated_log import LogUnavailable
-from neuro.cluster.coordination import purge_log
+from neuro.cluster.coordination import purge_log, rewind_alert
 from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeProgress,
     PurgeRejected,
     PurgeUncertain,
 )
-from neuro.engine.cache.purge_rule import Purge, SelectorKind
+from neuro.engine.cache.purge_rule import Purge, PurgePosition, SelectorKind
 from neuro.features.purge import cluster_purge
 from neuro.features.purge.cluster_purge import APPLIED_WAIT_S, FIRST_PEER_POLL_S, RETRY_S
 from neuro.features.purge.feature import CATCH_UP_WAIT_S
@@ -45,7 +45,8 @@ async def start_pair(nodes: Nodes) -> list[Node]:
 def read_position(node: Node, identity: bytes = IDENTITY) -> int:
     """Return the position in the cluster's log that would survive a power failure."""
     with node.open_synced_log() as log:
-        return log.position_in(identity)
+        assert log.shared_position.identity == identity
+        return log.shared_position.sequence
 
 
 def read_metrics(node: Node) -> object:
@@ -387,6 +388,90 @@ async def test_log_that_was_restored_from_an_older_backup_purges_everything(
     assert second.list_served() == "acd"
 
 
+async def test_restore_is_noticed_after_a_downtime_in_which_the_numbers_were_reused(
+    nodes: Nodes,
+) -> None:
+    first, second = await start_pair(nodes)
+    await first.purge(url("a"))
+    await first.stop()
+    await second.stop()
+    nodes.cluster.messages.clear()
+    nodes.cluster.commit(make_purge("b"))
+    await second.start()
+    assert (second.list_served(), second.feature.find_warnings()) == ("", ["log_rewound"])
+    second.store()
+    await second.restart()
+    assert (second.list_served(), second.feature.find_warnings()) == ("abcd", [])
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+async def test_node_that_missed_a_lost_purge_purges_everything_when_another_notices_the_loss(
+    nodes: Nodes, order: tuple[int, int]
+) -> None:
+    pair = await start_pair(nodes)
+    await pair[1].stop()
+    await pair[0].purge(url("a"))
+    await pair[0].stop()
+    nodes.cluster.messages.clear()
+    for index in order:
+        await pair[index].start()
+    assert [node.list_served() for node in pair] == ["", ""]
+
+
+async def test_loss_is_committed_once_although_the_log_and_the_disk_fail(nodes: Nodes) -> None:
+    first, second = await start_pair(nodes)
+    await first.purge(url("a"))
+    await second.stop()
+    await first.stop()
+    nodes.cluster.messages.clear()
+    await first.start(is_connected=False)
+    first.member.propose_error = LogUnavailable("no quorum")
+    first.disk.fail()
+    first.member.connect()
+    await asyncio.sleep(20 * RETRY_S)
+    first.member.propose_error = None
+    await asyncio.sleep(20 * RETRY_S)
+    first.disk.error = None
+    await asyncio.sleep(20 * RETRY_S)
+    assert (len(nodes.cluster.messages), read_position(first)) == (1, 1)
+
+
+async def test_alert_about_a_replaced_log_ends_by_itself(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rewind_alert, "DURATION_S", RETRY_S)
+    first, _ = await start_pair(nodes)
+    assert first.feature.list_alerts(None) == []
+    replace_log(nodes)
+    await settle()
+    (alert,) = first.feature.list_alerts(None)
+    assert "lacked purges" in alert["text"]
+    await asyncio.sleep(RETRY_S)
+    assert (first.feature.list_alerts(None), first.feature.find_warnings()) == ([], [])
+
+
+async def test_position_in_a_replaced_log_acknowledges_no_purge(nodes: Nodes) -> None:
+    first, _ = await start_pair(nodes)
+    await first.purge(url("a"))
+    release = first.disk.hold()
+    replace_log(nodes)
+    purging = await first.begin_purge(url("b"))
+    await asyncio.sleep(3 * APPLIED_WAIT_S)
+    assert not purging.done()
+    release.set()
+    assert (await purging).progress == PurgeProgress((1, 2), (), ())
+
+
+async def test_purge_that_the_log_loses_before_it_is_applied_is_uncertain(nodes: Nodes) -> None:
+    first, _ = await start_pair(nodes)
+    release = first.disk.hold()
+    purging = await first.begin_purge(url("a"))
+    replace_log(nodes)
+    release.set()
+    with pytest.raises(PurgeUncertain):
+        await purging
+
+
 async def test_running_node_applies_the_reused_numbers_of_another_log(nodes: Nodes) -> None:
     first, second = await start_pair(nodes)
     await first.purge(url("a"))
@@ -417,11 +502,11 @@ async def test_node_records_no_log_before_its_replica_is_current(nodes: Nodes) -
     node.member.receive()
     await settle()
     with node.open_synced_log() as log:
-        assert log.shared_identity is None
+        assert log.shared_position == PurgePosition()
     node.member.connect()
     await settle()
     with node.open_synced_log() as log:
-        assert log.shared_identity == IDENTITY
+        assert log.shared_position.identity == IDENTITY
 
 
 # -- A node that has never had a peer.

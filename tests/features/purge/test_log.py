@@ -9,7 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, SelectorKind, parse_selector
+from neuro.engine.cache.purge_rule import (
+    Purge,
+    PurgeInvalid,
+    PurgePosition,
+    SelectorKind,
+    parse_selector,
+)
 from neuro.engine.storage import purge_journal
 from neuro.engine.storage.purge_journal import PAYLOAD_BYTES_MAX, PurgeJournal, PurgeRecord
 from neuro.errors import InvalidArgument, SlabFull
@@ -126,7 +132,7 @@ def test_a_new_file_takes_the_place_of_one_that_the_disk_rejected(
         raise OSError(28, "No space left on device")
 
     log = LocalPurgeLog(tmp_path / "purges")
-    log.append([entry(1)], (b"i" * 16, 7))
+    log.append([entry(1)], PurgePosition(b"i" * 16, 7))
     with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", refuse)
         patch.setattr(os, "fsync", refuse)
@@ -138,7 +144,7 @@ def test_a_new_file_takes_the_place_of_one_that_the_disk_rejected(
     log.close()
     again = LocalPurgeLog(tmp_path / "purges")
     assert (times(again), again.applied_sequence) == ([1, 3], 0)
-    assert again.position_in(b"i" * 16) == 7
+    assert again.shared_position == PurgePosition(b"i" * 16, 7)
     again.close()
 
 

@@ -293,7 +293,7 @@ def test_lost_log_with_an_unusable_saved_revision_drops_no_rule(cluster: Cluster
     submit(cluster, name="b.test", remove=True)
     assert read_versions(cluster) == {"edited"}
 
-    (data / "config/revision").write_bytes(b"1\ncorrupt")
+    (data / "config/revision").write_bytes(b"1 0\ncorrupt")
     restart_without_log()
     assert push_file(cluster, file) == exit_codes.OK
     assert read_versions(cluster) == {"1"}
@@ -344,7 +344,7 @@ def test_member_serves_neither_an_aborted_file_nor_without_its_revision(cluster:
     assert push_file(cluster, file) == exit_codes.FAILED
     assert "has not become active" in post(cluster, "reload")[1]["errors"][0]
     cluster.kill(1, 2, 3)
-    (cluster.make_directory(2) / "data/config/revision").write_bytes(b"1\ncorrupt")
+    (cluster.make_directory(2) / "data/config/revision").write_bytes(b"1 0\ncorrupt")
     cluster.spawn(2)
     assert_unavailable(cluster, 2)
     cluster.spawn(1)

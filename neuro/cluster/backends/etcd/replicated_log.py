@@ -122,6 +122,11 @@ class EtcdLog(Service):
         known = {*self.machine.registry.nodes, *self._records.read(self.machine.system)}
         return known - self._records.list_forgotten(self.machine)
 
+    @property
+    def left_nodes(self) -> Collection[int]:
+        """IDs of the nodes that have left at their shutdown."""
+        return self._records.list_left(self.machine)
+
     async def wait_removal(self) -> None:
         """Wait forever, because the etcd backend does not record removals."""
         await asyncio.Event().wait()
