@@ -207,7 +207,7 @@ class SitePlan:
         must_replace = self._must_replace(page, fetched, reason)
         match fetched.outcome:
             case Outcome.UNCHANGED:
-                self._record_unchanged(page)
+                self._record_unchanged(page, reason)
                 if page.is_outdated and reason == Reason.NAMED:
                     # A sitemap can show an edit before the page does.
                     self._late_checks.append((now_s + LATE_S, page.key))
@@ -233,9 +233,11 @@ class SitePlan:
         was_cached = page.state == State.CACHED or bool(fetched.previous_born_s)
         return reason is not None and lacks_copy and (was_cached or reason == Reason.OPENED)
 
-    def _record_unchanged(self, page: Page) -> None:
+    def _record_unchanged(self, page: Page, reason: Reason | None) -> None:
         page.changes_in_a_row = 0
-        page.had_new_assets = False
+        # A sweep can follow a probe within the same second, which `?ver=TIME` does not show.
+        if reason != Reason.SWEEP:
+            page.had_new_assets = False
         self.sweeps.record_result(page, is_changed=False)
 
     def _record_changed(self, page: Page, fetched: Fetched, now_s: float) -> None:

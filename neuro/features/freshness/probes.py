@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -19,6 +20,8 @@ INCOME_SHARE: Final = 0.25
 """The share of the budget's income that decides the interval. A slow origin's probes may take twice
 as much, and beyond that they exceed `INTERVAL_S_MAX`.
 """
+COST_PROBES: Final = 3
+"""Consecutive probes that must be slow before the interval grows. One may meet a cold origin."""
 AFTER_HINT_S: Final = (0, 5, 15, 60)
 """The delays of the probes after a hint, because an edit can take effect late."""
 MISSED_MAX: Final = 3
@@ -34,12 +37,12 @@ class Probes:
         self.started_s = -inf
         self.succeeded_s = -inf
         self._is_running = False
-        self._cost_s = 0.0
+        self._costs_s = deque([0.0], maxlen=COST_PROBES)
 
     @property
     def interval_s(self) -> float:
         """The time between regular probes."""
-        affordable_s = self._cost_s / (INCOME_SHARE * self._budget.share)
+        affordable_s = min(self._costs_s) / (INCOME_SHARE * self._budget.share)
         return max(RECHECK_S, min(self._useful_s, affordable_s), affordable_s / 2)
 
     @property
@@ -86,6 +89,6 @@ class Probes:
         """Record a probe's result. `cost_s` is None if it has read more than a regular one."""
         self._is_running = False
         if cost_s is not None:
-            self._cost_s = cost_s
+            self._costs_s.append(cost_s)
         if has_succeeded:
             self.succeeded_s = now_s

@@ -51,6 +51,14 @@ def test_probe_interval_follows_the_cost(render_s: float, interval_s: float) -> 
     assert len(gaps) == len(site.checks) - 1 > 0
 
 
+def test_a_short_slowdown_does_not_delay_the_next_probe() -> None:
+    site = PlannedSite(10, render_s=0.01).warm()
+    site.render_s = 3
+    while not site.checks:
+        site.run(1)
+    assert site.plan.probes.interval_s == RECHECK_S
+
+
 def test_front_page_that_changes_by_itself_is_replaced_by_the_most_popular_page() -> None:
     site = PlannedSite(volatile={FRONT}).warm()
     site.view(site.keys[40])
