@@ -119,9 +119,10 @@ async def add_site(page: Page, cluster: Cluster) -> None:
 
 async def use_suggested_recipe(page: Page) -> None:
     generator = b'<meta name="generator" content="MediaWiki 1.39">'
+    headers = (b"Content-Type: text/html", b"Cache-Control: s-maxage=18000, max-age=0")
     with RecordingOrigin() as wiki:
         wiki.responses[b"/"] = lambda sent: sent.respond(b"", b"Location: /A", status=b"301 Moved")
-        wiki.default = lambda sent: sent.respond(generator, b"Content-Type: text/html")
+        wiki.default = lambda sent: sent.respond(generator, *headers)
         await page.get_by_label("Origin", exact=True).fill(wiki.url)
         await press(page, "Test origin")
         await page.get_by_label("Site test").wait_for()

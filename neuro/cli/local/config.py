@@ -135,6 +135,9 @@ def _test_sites(
     tests = run_site_tests(loaded.config, sites)
     for site, test in zip(sites, tests, strict=False):
         print(*format_site_test(site.title, test), sep="\n", file=sys.stderr)
+    for site in sites[len(tests) :]:
+        reason = f"one command tests at most {len(tests)} sites"
+        print(f"{site.title} was not tested: {reason}. Check its `recipe`.", file=sys.stderr)
     return [choose_recipe(test) for test in tests]
 
 

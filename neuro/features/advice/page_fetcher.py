@@ -148,6 +148,8 @@ class PageFetcher:
 
     async def list_pages(self, front_page: FetchedPage) -> Listing:
         """Return pages of the sitemap, or else the front page's links. A failure gives none."""
+        with contextlib.suppress(FetchFailed):
+            await self._find_tokens(front_page.response)  # Starts the worker before the timeout.
         with contextlib.suppress(TimeoutError, FileUnusable):
             async with asyncio.timeout(LISTING_TIMEOUT_S):
                 return await self._list_pages(front_page)

@@ -44,7 +44,8 @@ ACTIONS: Final = {
 }
 """What to do about a cause if no rule is offered."""
 UNSTABLE_WITH_COOKIE: Final = (
-    f"They cannot be shared while the origin also sets a cookie on them. {ACTIONS['set-cookie']}"
+    "They cannot be shared while the origin also sets a cookie on them, as it usually does for a "
+    "form. Otherwise, make the application set cookies only when needed."
 )
 TTL_RISK: Final = (
     "Requests with a session cookie bypass the cache. Confirm only if anonymous visitors get the "

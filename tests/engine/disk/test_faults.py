@@ -65,6 +65,8 @@ def origin() -> Iterator[RecordingOrigin]:
         headers = (b"Cache-Control: max-age=1", b'ETag: "1"')
         if requested.method == b"POST":
             requested.send(build_response(b"changed"))
+        elif requested.target == b"/":  # `doctor` tests the site.
+            requested.send(build_response(b"front page"))
         elif requested.target.decode() != EXPIRING:
             respond(requested)
         elif requested.get(b"if-none-match"):

@@ -21,7 +21,7 @@ export function RecipeChoice({ recipes, value, first, isRecommended, onChange }:
     <div className="recipes" role="radiogroup" aria-label="Recipe">
       {ordered.map(({ name, description }) => (
         <label key={name}>
-          <input type="radio" name="recipe" checked={name === value} onChange={() => onChange(name)} />
+          <input type="radio" name="recipe" checked={name === value} onChange={() => onChange(name)} onClick={() => name === value && onChange(name)} />
           <span><b>{name || "No recipe"}</b>{isRecommended && name === first && " (recommended)"} <span className="muted block">{description}</span></span>
         </label>
       ))}
