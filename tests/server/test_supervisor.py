@@ -25,11 +25,11 @@ from neuro.config import load_config
 from neuro.features.tls.internal_ca import issue_local
 from neuro.util.linux_process import call_libc, find_worker_pid, list_children
 from tests.support.node_process import DEADLINE_S, ServedNode, running_origin, served, wait_until
+from tests.support.paused_thread import pause_thread
 from tests.support.recording_origin import RecordingOrigin
 
 pytestmark = [pytest.mark.executes_nodes, pytest.mark.usefixtures("crashes_expected")]
 
-PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_ALL = 0x4206, 0x4207, 0x40000000
 SHORT_LIMITS = """
 from neuro.server.supervisor import supervisor
 supervisor.FROZEN_S = supervisor.RELEASE_S = 5.0
@@ -300,19 +300,18 @@ def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(
 @pytest.mark.real_deadlines
 def test_one_frozen_engine_thread_fails_the_health_checks(tmp_path: Path) -> None:
     with served(tmp_path, "--threads", "2", program=install(tmp_path, SHORT_LIMITS)) as node:
-        thread = find_engine_thread(node)
-        try:
-            call_libc("ptrace", PTRACE_SEIZE, thread, None, None)
-        except PermissionError:
-            pytest.skip("ptrace is not permitted")
-        os.kill(node.process.pid, signal.SIGSTOP)  # The worker must outlive the health checks.
-        call_libc("ptrace", PTRACE_INTERRUPT, thread, None, None)
-        os.waitpid(thread, WAIT_ALL)
-        threading.Thread(target=os.waitpid, args=(thread, WAIT_ALL), daemon=True).start()
-        wait_until(lambda: node.get("/healthz", admin=True)[0] == 503, "the node is unhealthy")
-        assert node.get_json("/readyz")[1]["reasons"] == ["engine_stalled"]
-        os.kill(node.process.pid, signal.SIGCONT)
-        wait_for_workers(node, 2)
+        with contextlib.ExitStack() as stack:
+            thread = find_engine_thread(node)
+            os.kill(node.process.pid, signal.SIGSTOP)  # The worker must outlive the health checks.
+            try:
+                stack.enter_context(pause_thread(thread))
+            except PermissionError:
+                os.kill(node.process.pid, signal.SIGCONT)
+                pytest.skip("ptrace is not permitted")
+            wait_until(lambda: node.get("/healthz", admin=True)[0] == 503, "the node is unhealthy")
+            assert node.get_json("/readyz")[1]["reasons"] == ["engine_stalled"]
+            os.kill(node.process.pid, signal.SIGCONT)
+            wait_for_workers(node, 2)
         assert "an engine thread stopped responding" in str(node.find("worker crashed"))
         assert node.get("/healthz", admin=True)[0] == 200
 

@@ -9,7 +9,9 @@ and `rounds` runs clients and checks their history.
 Other entry points:
 - `stress` has the workloads for the cache: faulty traffic, the disk, ranges, sharing and bursts.
 - `objects`, `join` and `zone` test the object API, node joins and DNS in network namespaces.
+- `operations` stops and pauses nodes, restores and wipes etcd, and checks that nothing is lost.
 - `scaling` removes, adds and rebuilds nodes while clients upload objects.
 
-The KV soak, `objects`, `scaling`, `sites` and `stress sharing` accept `--control-plane etcd`.
+The KV soak, `objects`, `operations`, `scaling`, `sites` and `stress sharing` accept
+`--control-plane etcd`.
 """

@@ -68,6 +68,9 @@ sharing) # test cache sharing among 5 failing nodes in network namespaces for SO
 objects) # check histories of PUT, DELETE and GET on 3 nodes under kills, pauses, partitions and lost disks for SOAK_MINUTES (10); needs root
     $python -m tests.soak.objects --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
     ;;
+operations) # stop, pause and cut off 3 nodes for SOAK_MINUTES (20), and check uploads, sites, purges and `ctl health --cluster`; SOAK_ARGS="--control-plane etcd" also restores and wipes etcd; needs root
+    $python -m tests.soak.operations --minutes ${SOAK_MINUTES:-20} ${SOAK_ARGS:-}
+    ;;
 scaling) # under traffic, scale 5 nodes to 3 and back and rebuild each, without losing an upload (3 minutes); SOAK_ARGS="--control-plane etcd" uses etcd
     $python -m tests.soak.scaling ${SOAK_ARGS:-}
     ;;

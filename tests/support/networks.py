@@ -93,6 +93,7 @@ class NamespaceNetwork(Network):
         self._blocked: set[tuple[int, int]] = set()
         self._lossy: dict[int, int] = {}
         self._without_servers: dict[int, int] = {}
+        self._without_cluster: set[int] = set()
 
     async def start(self, nodes: tuple[int, ...], *, is_udp: bool) -> None:
         if os.geteuid() != 0:
@@ -157,6 +158,11 @@ class NamespaceNetwork(Network):
         self._without_servers[node] = port
         self._filter(node)
 
+    def block_outgoing_cluster_traffic(self, node: int) -> None:
+        """Keep a member from connecting to the cluster ports of the others."""
+        self._without_cluster.add(node)
+        self._filter(node)
+
     @property
     def clients_address(self) -> str:
         """Where clients and an origin are: never cut off."""
@@ -164,7 +170,8 @@ class NamespaceNetwork(Network):
 
     def heal(self) -> None:
         touched = {hearer for hearer, _ in self._blocked} | set(self._lossy)
-        touched |= self._without_servers.keys()
+        touched |= self._without_servers.keys() | self._without_cluster
+        self._without_cluster.clear()
         self._without_servers.clear()
         self._blocked.clear()
         self._lossy.clear()
@@ -178,6 +185,8 @@ class NamespaceNetwork(Network):
             rules.append(f"ip saddr {self.clients_address} tcp sport {port} drop")
         elif node in self._without_servers:
             rules.append("tcp dport >= 32768 drop")  # The ephemeral ports.
+        if node in self._without_cluster:
+            rules.append(f"tcp sport {RAFT_PORT} drop")
         if percent := self._lossy.get(node, 0):
             rules.append(
                 f"ip saddr != {self.clients_address} numgen random mod 100 < {percent} drop"
