@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.settings import EdgeSettings, SiteSettings
+    from neuro.telemetry.alerts import Problem
     from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
     from neuro.util.service import Commit
@@ -130,6 +131,10 @@ class Feature(Service):
 
     def find_lag_warnings(self) -> Iterable[str]:
         """Return the reason codes if it lags behind the cluster. Other members see them too."""
+        return ()
+
+    def find_problems(self) -> Iterable[Problem]:
+        """Return its reasons why the cluster is not healthy. They also become alerts."""
         return ()
 
     def find_warnings(self) -> Iterable[str]:

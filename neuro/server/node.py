@@ -32,6 +32,7 @@ from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.handover_changes import HandoverChanges
 from neuro.server.reload import Reloader
 from neuro.server.reports.capacity_monitor import CapacityMonitor
+from neuro.server.reports.health import list_problems
 from neuro.server.reports.member_monitor import DnsStates, MemberMonitor
 from neuro.server.reports.node_status import describe_status, read_metrics
 from neuro.server.reports.readiness import ClusterServices, NodeReadiness
@@ -168,6 +169,8 @@ class Node(Service):
             members = await self._start_features(control, preloaded)
             preloaded.clear()  # Later reloads replace this data.
             self.services = await self._start_monitors(control, members, capacity, listener)
+            if control is not None:
+                control.kv_api.extensions.find_problems = self._describe_problems
             await self._changes.repeat_drain(self.services.cluster.membership)
             admin = self._admin.serve(
                 listener, self.services, tokens.for_purges, lambda: self._admin_names
@@ -367,6 +370,9 @@ class Node(Service):
         await self._service_stack.enter_async_context(self.services.monitors.sampler)
         if (shared := self.services.cluster.shared) is not None:
             await self._service_stack.enter_async_context(shared)
+
+    def _describe_problems(self) -> list[str]:
+        return [problem.text for problem in list_problems(self.services)]
 
     def _make_identity(self, admin_port: int) -> Identity:
         return Identity(

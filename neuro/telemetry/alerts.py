@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -14,6 +14,18 @@ Row = tuple[Level, str, str]
 """The level, text and command of an alert."""
 _DAYS_MIN: Final = 2.0
 """Shorter remaining validity is shown in hours, because some certificates last only a day."""
+
+
+class Problem(NamedTuple):
+    """A reason why the cluster is not healthy. See `neuro.server.reports.health`."""
+
+    code: str
+    """The stable code in the warnings of `/readyz`."""
+    level: Level
+    text: str
+    command: str
+    node: int = 0
+    """The member whose state it describes, if any."""
 
 
 def make_alerts(page: str, rows: Iterable[Row]) -> list[Alert]:

@@ -137,6 +137,13 @@ groups:
         annotations:
           summary: "Node {{ $labels.member }} is behind the cluster and may miss purges or configuration changes"
           command: neurocache ctl status
+      - alert: NeuroCacheClusterDegraded
+        expr: max without (instance) (neurocache_cluster_problems) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster is not healthy, so `ctl health --cluster` fails"
+          command: neurocache ctl status
       - alert: NeuroCacheEtcdUnavailable
         expr: neurocache_etcd_following * neurocache_etcd_writable == 0
         for: 1m

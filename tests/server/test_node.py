@@ -155,7 +155,7 @@ def test_status_has_the_same_values_in_every_format(
     monkeypatch.setattr(admin_client, "fetch", functools.cache(admin_client.fetch))
     document = json.loads(show("json"))
     plain = show("plain")
-    assert plain.splitlines()[0] == ("degraded" if document["alerts"] else "healthy")
+    assert plain.splitlines()[0].startswith("degraded" if document["problems"] else "healthy")
     assert len(plain.splitlines()) < 12
     assert document["version"] == neuro.__version__
     assert f"1 at {node.admin}, version {neuro.__version__}," in plain

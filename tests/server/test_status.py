@@ -15,6 +15,7 @@ from neuro.engine.storage.object_head import SECONDS_MAX
 from neuro.engine.work_budget import LIMITS
 from neuro.features.tls.feature import TlsFeature
 from neuro.server.reports.alerts import evaluate_alerts
+from neuro.server.reports.health import list_member_problems
 from neuro.server.reports.node_status import _describe_origin, describe_cache
 from neuro.server.reports.object_search import ROWS_MAX, search_objects
 from neuro.server.reports.origin_health import WINDOW_SAMPLES, OriginHealth
@@ -126,15 +127,16 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
             {"name": "e.test", "has_certificate": True, "failures": 1, "reason": "busy"},
         ],
     }
+    members: Any = [
+        {"node": 1, "state": "draining", "reasons": ["draining"]},
+        {"node": 2, "state": "down", "last_seen_s": 60.0},
+        {"node": 3, "state": "lagging", "reasons": ["log_behind"], "down_sites": ["a.test"]},
+        {"node": 4, "state": "up"},
+    ]
     rows = evaluate_alerts(
         status(
             reasons=["draining", "something_new"],
-            members=[
-                {"node": 1, "state": "draining"},
-                {"node": 2, "state": "down", "last_seen_s": 60.0},
-                {"node": 3, "state": "lagging", "reasons": ["log_behind"]},
-                {"node": 4, "state": "up"},
-            ],
+            members=members,
             origins=[
                 make_origin("http://a") | {"health": "degraded"},
                 make_origin("http://b") | {"health": "failing"},
@@ -142,7 +144,6 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
             ],
             store=store(
                 reasons=["store_no_leader"],
-                alarms=[{"node": 3, "kind": "no_space"}],
                 members=[member(), member(node=3, version=1)],
                 disk={"sync_p99_s": 0.5},
             ),
@@ -155,6 +156,7 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
         ),
         [{"requests": 10.0, "errors": 1.0}, {"requests": 20.0, "errors": 2.0}],
         TlsFeature.list_alerts(Mock(), {"https": https}),
+        [problem for each in members for problem in list_member_problems(each)],
     )
     levels = [row["level"] for row in rows]
     assert levels == sorted(levels)
@@ -167,6 +169,12 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
         program, verb, *words = row["command"].split()
         assert (program, verb) == ("neurocache", "ctl")
         assert parse(["ctl", *words])
+
+
+def test_a_fault_that_only_other_members_notice_is_an_alert_on_the_node_itself() -> None:
+    own: Any = {"node": 1, "state": "lagging", "reasons": ["peer_port_unreachable"]}
+    (row,) = evaluate_alerts(status(members=[own]), [], [], list_member_problems(own))
+    assert row["text"] == "node 1 is lagging: peer_port_unreachable"
 
 
 def test_a_few_requests_prove_nothing() -> None:

@@ -269,7 +269,7 @@ def collect_all() -> list[Metric]:
         (SupervisorState, {"crashes": 0, "restart_error": None}),
         (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),
         (SiteFaultStats, {"down": 0}),
-        (MemberStats, {"members": evaluate_members(view)}),
+        (MemberStats, {"members": evaluate_members(view), "problem_count": 1}),
         (Policy, POLICY | parts),
         (NodePageViews, {"sites": [PAGE_VIEWS]}),
     ]

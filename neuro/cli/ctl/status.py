@@ -78,7 +78,7 @@ def check_health(
     """Check whether a node is ready for traffic; exit with code 5 if it is not.
 
     With `--endpoints` or `--cluster`, check that each member can serve a linearizable read instead.
-    `--cluster` also fails if uploads have too few copies, or a member cannot reach a peer.
+    `--cluster` also fails unless `ctl status` would report the cluster as healthy.
     """
     if all_members and _names_node(ctx):
         fail("`--cluster` cannot be combined with `--admin` or `--node`", "use `--endpoints`")
@@ -187,11 +187,9 @@ def _check_members(clients: list["BlockingClient"], output: str, *, is_strict: b
 
 
 def _print_summary(address: Address, document: "Status") -> None:
-    """Print the overall health, the members, the alerts and the node's own figures."""
+    """Print the overall health, the members, the alerts and the node's own counts."""
     members, alerts = document["members"], document["alerts"]
-    health = "degraded" if any(alert["level"] != "notice" for alert in alerts) else "healthy"
-    if not document["ready"]:
-        health = f"not ready ({', '.join(document['reasons'])})"
+    health = _describe_health(document)
     if len(members) > 1:
         up_count = sum(member["state"] not in ("down", "unknown") for member in members)
         print(f"{health}: {up_count} of {len(members)} members up\n")
@@ -210,6 +208,16 @@ def _print_summary(address: Address, document: "Status") -> None:
         print()
     for name, text in _describe_node(address, document).items():
         print(f"{name:<9}{text}")
+
+
+def _describe_health(document: "Status") -> str:
+    if not document["ready"]:
+        return f"not ready ({', '.join(document['reasons'])})"
+    if document["problems"]:
+        return "degraded"
+    if count := sum(alert["level"] != "notice" for alert in document["alerts"]):
+        return f"healthy, with {count} {'alert' if count == 1 else 'alerts'}"
+    return "healthy"
 
 
 def _format_member(member: "MemberHealth") -> dict[str, object]:

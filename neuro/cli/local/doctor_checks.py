@@ -28,7 +28,8 @@ from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.sites.bucket import read_credentials
 from neuro.config.value_types import directory_of
 from neuro.errors import AdminError, AdminTimeout, AdminUnreachable, ConfigError, StartError
-from neuro.server.reports.alerts import check_supervisor, describe_member
+from neuro.server.reports.alerts import check_supervisor
+from neuro.server.reports.health import describe_member
 from neuro.util.fd_limits import count_wanted_fds
 from neuro.util.listener import is_local_address
 from neuro.util.units import format_age, format_size_rounded
@@ -70,8 +71,6 @@ _FIXES: Final = {
     "uploads_moved": "remove or rebuild this node, or run `neurocache ctl drain --undo`",
     "uploads_underreplicated": "start the nodes that are down, or wait until the others have "
     "restored the copies; do not remove or rebuild a node before that",
-    "peer_unreachable": "`neurocache ctl status` names the node; check that no firewall blocks "
-    "its peer port (`--content-bind`)",
     "purges_replaying": "wait until the node has applied the purges that it missed while down",
     "purges_lagging": "check this node's disk and its connection to the leader or etcd; until it "
     "receives purges again, it revalidates cached objects",

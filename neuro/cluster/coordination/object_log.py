@@ -27,7 +27,6 @@ class ObjectLog(Service):
         self._batcher = CommandBatcher(log, Op.OBJECTS, settings)
         self.node = log.node
         self.wait_current = log.wait_current
-        self.health_checks: list[Callable[[], Iterable[str]]] = []
 
     @property
     def table(self) -> ObjectTable:
@@ -43,10 +42,6 @@ class ObjectLog(Service):
     def cache_nodes(self) -> Collection[int]:
         """IDs of the nodes that can hold a copy, including this one and those that are down."""
         return {self.node, *self._log.cache_nodes}
-
-    def list_problems(self) -> list[str]:
-        """Describe what endangers the uploads, according to `health_checks`."""
-        return [problem for check in self.health_checks for problem in check()]
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever the table may have changed, until the result is called."""

@@ -19,6 +19,7 @@ from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.backends.etcd.snapshots import EtcdMaintenance
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.lifecycle.kv_extensions import report_starting
 from neuro.cluster.metadata.limits import NODE_COUNT_MAX
 from neuro.cluster.pki.peer_tls_contexts import (
     CertificateWatch,
@@ -165,17 +166,12 @@ class EtcdControlPlane(Service):
         api = self.kv_api = EtcdKvProxy(
             client, config.cluster.name, config.node.id, bind=bind, tls=context, trust=trust
         )
-        api.extensions.find_problems = self._list_problems
+        api.extensions.find_problems = report_starting
         try:
             await stack.enter_async_context(api)
         except OSError as error:
             raise describe_bind_error(error, bind, "--client-bind") from error
         self.client_address = format_address(*api.address)
-
-    def _list_problems(self) -> list[str]:
-        absent = sorted({*self.plane.cache_nodes}.difference(self.list_members()))
-        down = [f"node {node} is down" for node in absent]
-        return [*self.find_faults(), *down, *self.plane.objects.list_problems()]
 
     async def _make_access(self, stack: contextlib.AsyncExitStack) -> EtcdAccess:
         config = self._config.etcd

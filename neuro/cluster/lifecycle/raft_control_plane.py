@@ -174,7 +174,6 @@ class RaftControlPlane(Service):
         trust = tls.trust if tls else None
         bind = config.client_bind
         extensions.guard_change = partial(guard_removals, plane)
-        extensions.find_problems = plane.objects.list_problems
         api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
         try:
             self.kv_api = await enter(api)

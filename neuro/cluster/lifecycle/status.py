@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from neuro.kvstore.driver.raft_driver import Driver
-    from neuro.kvstore.replica.interfaces import ReplicaStatus
+    from neuro.kvstore.replica.interfaces import Alarm, ReplicaStatus
     from neuro.kvstore.server.server import ClientApi
     from neuro.kvstore.state_machine import CommandResult, KvStateMachine
     from neuro.kvstore.transport import MemberTransport
@@ -61,6 +61,10 @@ class StoreStatus:
     def can_vote(self) -> bool:
         """False while a member that started with an empty or older disk stays out of elections."""
         return not self._driver.vote_gate.is_voteless
+
+    def list_alarms(self) -> tuple[Alarm, ...]:
+        """Return the active alarms of all members."""
+        return self._driver.alarms()
 
     def list_roles(self) -> dict[int, MemberRole]:
         """Return the role of every member, by ID."""

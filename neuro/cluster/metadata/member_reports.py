@@ -75,6 +75,8 @@ class MemberReport(_JsonFields):
     """Whether the node has origins and reaches none of them."""
     unresponsive: tuple[int, ...] = ()
     """Members that hold a lease, but whose cluster port the node cannot reach."""
+    unresponsive_peer_ports: tuple[int, ...] = ()
+    """The same for the peer port."""
     behind: tuple[int, ...] = ()
     """Members whose Raft log is far behind this leader's."""
     down_sites: tuple[str, ...] = ()

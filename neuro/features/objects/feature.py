@@ -18,7 +18,7 @@ from neuro.features.objects.object_api import ObjectApi
 from neuro.features.objects.object_cluster import ObjectCluster
 from neuro.features.objects.object_repair import ObjectRepair
 from neuro.features.objects.object_replica import ObjectReplica
-from neuro.telemetry.alerts import make_alerts
+from neuro.telemetry.alerts import Problem
 from neuro.telemetry.stat_declarations import Gauge
 from neuro.util.service import run_tasks
 
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from neuro.cluster.lifecycle.membership_admin import Control as ClusterControl
     from neuro.edge.service import EdgeService
     from neuro.engine.client_exchange import ClientExchange
-    from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
 
 LEAVE_WAIT_S: Final = 15.0
@@ -62,7 +61,6 @@ class ObjectFeature(Feature):
             replica = ObjectReplica(store, edge.engine, log, is_alone=peers.is_alone, copies=copies)
             cluster = ObjectCluster(store, replica, log, peers, edge.clock, settings)
             self._repair = ObjectRepair(store, cluster, log, peers)
-            log.health_checks.append(self._check_health)
         self._api = ObjectApi(
             store, settings, edge.clock, cluster, lambda: bool(edge.settings.sites)
         )
@@ -102,27 +100,17 @@ class ObjectFeature(Feature):
     def find_warnings(self) -> list[str]:
         log = None if self._control is None else self._control.plane.objects
         is_leaving = log is not None and log.node in log.table.leaving
-        return [*self._describe_problems(), *(["uploads_moved"] if is_leaving else [])]
+        return ["uploads_moved"] if is_leaving else []
 
-    def list_alerts(self, _status: object) -> list[Alert]:
-        texts = self._describe_problems().values()
-        return make_alerts("cluster", (("warning", text, "neurocache doctor") for text in texts))
-
-    def _describe_problems(self) -> dict[str, str]:
-        """Return the text of each problem by its code."""
-        problems: dict[str, str] = {}
-        if (cluster := self._api.cluster) is None:
-            return problems
+    def find_problems(self) -> Iterator[Problem]:
+        if self._api.cluster is None:
+            return
         if count := self._repair.underreplicated_count:
-            problems["uploads_underreplicated"] = f"uploads with too few copies: {count}"
-        if nodes := ", ".join(map(str, cluster.reachability.list_unreachable())):
-            problems["peer_unreachable"] = f"nodes whose peer port is unreachable: {nodes}"
-        return problems
-
-    def _check_health(self) -> Iterator[str]:
-        yield from self._describe_problems().values()
-        if not self._repair.is_count_current:
-            yield "the copies of the uploads are being counted; try again in a few seconds"
+            text = f"uploads with too few copies: {count}"
+            yield Problem("uploads_underreplicated", "warning", text, "neurocache doctor")
+        elif not self._repair.is_count_current:
+            text = "the copies of the uploads are being counted, which takes a few seconds"
+            yield Problem("uploads_uncounted", "notice", text, "neurocache ctl status")
 
     async def _handle(self, exchange: ClientExchange) -> None:
         request = exchange.request

@@ -6,6 +6,7 @@ from typing import Final
 from starlette.responses import PlainTextResponse, Response
 
 from neuro.edge.api.responses import ApiError, Json
+from neuro.server.reports.health import list_problems
 from neuro.server.reports.node_status import describe_status
 from neuro.server.reports.schemas import Status
 from neuro.server.reports.services import NodeServices
@@ -22,7 +23,7 @@ def check_health(services: NodeServices) -> PlainTextResponse:
 
 def check_readiness(services: NodeServices) -> Json[Readiness]:
     """Report whether the node should receive traffic."""
-    warnings = services.readiness.get_warnings(services.monitors.members.list_members())
+    warnings = services.readiness.get_warnings(list_problems(services))
     return _report_readiness(services.readiness.get_unready_reasons(), warnings)
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
-from neuro.telemetry.alerts import Level, Row, make_alerts, make_expiry_alert
+from neuro.server.reports.member_health import OBSERVED_REASONS
+from neuro.telemetry.alerts import Problem, Row, make_alerts, make_expiry_alert
 from neuro.util.units import format_age
 
 if TYPE_CHECKING:
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
 
     from neuro.server.reports.schemas import Status
     from neuro.telemetry.schemas.kv_stats import Store
-    from neuro.telemetry.schemas.member_health import MemberHealth
     from neuro.telemetry.schemas.node_stats import Origin
     from neuro.telemetry.schemas.status import Alert
 
@@ -85,6 +85,7 @@ def evaluate_alerts(
     status: Status,
     minutes: Sequence[Mapping[str, float]],
     of_features: Iterable[Alert] = (),
+    problems: Iterable[Problem] = (),
 ) -> list[Alert]:
     """Return the node's current alerts, errors first.
 
@@ -92,6 +93,7 @@ def evaluate_alerts(
         status: The document of `/api/v1/status`.
         minutes: History points of the last few minutes.
         of_features: The alerts that the features report themselves.
+        problems: Why the cluster is not healthy.
 
     Returns:
         Rows with `level` (`error`, `warning` or `notice`), `text`, `command` and `page`.
@@ -103,7 +105,7 @@ def evaluate_alerts(
         ("configuration", _check_reload(status)),
         ("", _check_failures(status)),
         ("cache?tab=objects", _check_cache(status)),
-        ("cluster", _check_members(status)),
+        ("cluster", _check_cluster(status, problems)),
         ("traffic?kind=5xx&range=hour", _check_error_rate(minutes)),
         ("traffic", _check_history(status)),
         ("", check_supervisor(status)),
@@ -124,10 +126,6 @@ def _check_sites(status: Status) -> Iterator[Row]:
             yield "error", f"site {site} is down (503): {reason}", "neurocache doctor"
         else:
             yield "warning", f"site {site} is at risk: {reason}", "neurocache doctor"
-    for member in status["members"]:
-        if str(member["node"]) != status["id"] and (sites := member.get("down_sites")):
-            text = f"sites down (503) on node {member['node']}: {', '.join(sites)}"
-            yield "error", f"{text}; that node's status has the fix", "neurocache ctl status"
 
 
 def _check_reload(status: Status) -> Iterator[Row]:
@@ -197,26 +195,14 @@ def check_supervisor(status: Status) -> Iterator[Row]:
         yield "warning", text, "neurocache ctl restart"
 
 
-def _check_members(status: Status) -> Iterator[Row]:
-    """Report the other members. This node's problems have more specific rules."""
-    for member in status["members"]:
-        if str(member["node"]) != status["id"] and member["state"] != "up":
-            level: Level = "error" if member["state"] in ("down", "no_origin") else "warning"
-            yield level, describe_member(member), "neurocache ctl status"
-
-
-def describe_member(member: MemberHealth) -> str:
-    """Describe the state of a member in one sentence, given its row in the status document."""
-    name, state = f"node {member['node']}", member["state"]
-    if state == "no_origin":
-        return f"{name} cannot reach the origin {', '.join(member['unreachable_origins'])}"
-    if state == "unknown":
-        return f"the state of {name} is unknown: this node has no current information about it"
-    if state == "lagging":
-        return f"{name} is lagging: {', '.join(member['reasons'])}"
-    if state == "down" and member["last_seen_s"] is not None:
-        return f"{name} is down: last seen {format_age(member['last_seen_s'])} ago"
-    return f"{name} is {state}"
+def _check_cluster(status: Status, problems: Iterable[Problem]) -> Iterator[Row]:
+    """Report the cluster's problems, except those of this node that have a more specific rule."""
+    own = int(status["id"])
+    reasons = (member["reasons"] for member in status["members"] if member["node"] == own)
+    needs_own = not OBSERVED_REASONS.isdisjoint(next(reasons, ()))
+    for problem in problems:
+        if problem.node != own or needs_own:
+            yield problem.level, problem.text, problem.command
 
 
 def _check_error_rate(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
@@ -270,9 +256,6 @@ def _check_kv_store(store: Store) -> Iterator[Row]:
     for reason in store["reasons"]:
         if reason in _STORE_REASONS:
             yield "error", _STORE_REASONS[reason], "neurocache ctl members list"
-    for alarm in store["alarms"]:
-        text = f"node {alarm['node']} has raised the alarm `{alarm['kind']}`"
-        yield "error", text, "neurocache ctl status"
     newest = max((member["version"] for member in store["members"]), default=0)
     old = [str(member["node"]) for member in store["members"] if 0 < member["version"] < newest]
     if old:

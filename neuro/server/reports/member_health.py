@@ -1,14 +1,13 @@
-"""The health of each cluster member, as one model for all status output.
+"""The state of each cluster member, which `neuro.server.reports.health` builds on.
 
-`ctl status`, `doctor`, `/readyz`, the metrics and the dashboard all show the result of
-`evaluate_members`. It is computed from what all nodes share (membership, leases and reports), so
-followers and nodes on etcd reach the same result as the Raft leader. This module does no I/O.
+It is computed from what all nodes share (membership, leases and reports), so followers and nodes on
+etcd reach the same result as the Raft leader. This module does no I/O.
 
 | State | Meaning |
 |---|---|
 | `down` | The member's lease has ended. |
 | `draining` | It is drained or shutting down. |
-| `lagging` | It is starting, or is behind on the log, purges or the configuration. |
+| `lagging` | It is not ready, is behind the cluster, or another member cannot reach it. |
 | `no_origin` | It reaches none of its origins, or not one that another member reaches. |
 | `up` | None of the above. |
 | `unknown` | This node has no current information, for example without a quorum. |
@@ -26,6 +25,10 @@ if TYPE_CHECKING:
 
     from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole, MemberState
 
+OBSERVED_REASONS: Final = frozenset(
+    ("purges_behind", "log_behind", "cluster_port_unreachable", "peer_port_unreachable")
+)
+"""The reasons that come from comparing members, and that none of a node's own checks reports."""
 _DRAIN_REASONS: Final = frozenset(("drained", "draining"))
 _NO_REPORT: Final = MemberReport()
 
@@ -60,6 +63,9 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
     sources = view.roles if view.is_current else (view.own,)
     reached = {url for node in sources for url in view.find_report(node).origins_up}
     unresponsive = {other for node in sources for other in view.find_report(node).unresponsive}
+    without_peer_port = {
+        other for node in sources for other in view.find_report(node).unresponsive_peer_ports
+    }
     rows: list[MemberHealth] = []
     for node, role in sorted(view.roles.items()):
         report, reasons, origins = view.find_report(node), list[str](), list[str]()
@@ -69,6 +75,8 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
             reasons = list(report.reasons)
             if view.is_current and node in unresponsive:
                 reasons.append("cluster_port_unreachable")
+            if view.is_current and node in without_peer_port:
+                reasons.append("peer_port_unreachable")
             if view.is_current and node in leader_report.behind:
                 reasons.append("log_behind")
             origins = [url for url in report.origins_down if report.has_no_origin or url in reached]
@@ -121,7 +129,9 @@ def _find_absence(view: ClusterView, node: int) -> MemberState | None:
         return None
     if not view.is_current:
         return "unknown"
-    return None if node in view.epochs else "down"
+    if node not in view.epochs:
+        return "down"
+    return "unknown" if view.find_report(node) is _NO_REPORT else None
 
 
 def _classify(reasons: Collection[str], *, has_origin_fault: bool) -> MemberState:

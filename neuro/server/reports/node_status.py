@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import neuro
 from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
 from neuro.server.reports.alerts import evaluate_alerts
+from neuro.server.reports.health import list_problems
 from neuro.telemetry.loop_lag import LoopLagStats
 from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.schemas.counters import (
@@ -58,6 +59,7 @@ def describe_status(services: NodeServices) -> Status:
     health = monitors.sampler.health
     origins = health.mark_unreachable(services.edge.upstream_stats())
     reasons = services.readiness.get_unready_reasons()
+    problems = list_problems(services)
     started = datetime.fromtimestamp(identity.started_wall_ms / 1_000, UTC)
     status: Status = {
         "schema_version": SCHEMA_VERSION,
@@ -67,6 +69,7 @@ def describe_status(services: NodeServices) -> Status:
         "uptime_s": (services.clock.monotonic_ms() - identity.started_monotonic_ms) / 1_000,
         "ready": not reasons,
         "reasons": reasons,
+        "problems": [problem.text for problem in problems],
         "members": monitors.members.list_members(),
         "report_pending": monitors.members.is_report_pending,
         "failures": monitors.failures.describe(),
@@ -95,7 +98,7 @@ def describe_status(services: NodeServices) -> Status:
     minutes = monitors.sampler.history.minutes(ALERT_WINDOW_MINUTES)
     _add_fields(status, (feature.describe_status() for feature in services.features))
     alerts = (alert for feature in services.features for alert in feature.list_alerts(status))
-    status["alerts"] = evaluate_alerts(status, minutes, alerts)
+    status["alerts"] = evaluate_alerts(status, minutes, alerts, problems)
     return status
 
 
@@ -138,7 +141,8 @@ def read_metrics(services: NodeServices) -> Iterator[Stats]:
     yield SamplingStats, edge.access.stats()
     yield SlabStats, services.store.slab.stats()
     yield UpstreamStats, {"origins": origins}
-    yield MemberStats, {"members": monitors.members.list_members()}
+    problem_count = len(list_problems(services))
+    yield MemberStats, {"members": monitors.members.list_members(), "problem_count": problem_count}
     yield StoreStats, control.status.stats() if control and control.status else None
     yield ControlPlane, control.describe() if control else None
     yield CertificateFiles, {"certificates": control.describe_certificates() if control else []}

@@ -17,14 +17,9 @@ if TYPE_CHECKING:
     from neuro.server.cache_sharing_service import SharedCache
     from neuro.server.reports.capacity_monitor import CapacityMonitor
     from neuro.server.site_availability import SiteAvailability
-    from neuro.telemetry.schemas.member_health import MemberHealth
+    from neuro.telemetry.alerts import Problem
 
 _log = logging.getLogger("neuro.server")
-_MEMBER_WARNINGS = {
-    "down": "member_down",
-    "lagging": "member_lagging",
-    "no_origin": "member_without_origin",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +110,7 @@ class NodeReadiness:
             reasons.append("drained")
         return [*reasons, "draining"] if self.is_draining else reasons
 
-    def get_warnings(self, members: Sequence[MemberHealth]) -> list[str]:
+    def get_warnings(self, problems: Sequence[Problem]) -> list[str]:
         """Return the codes of problems that do not make the node unready."""
         warnings = self._find_lag_warnings()
         warnings += [code for each in self._features for code in each.find_warnings()]
@@ -125,13 +120,13 @@ class NodeReadiness:
         if control and control.plane.system.list_full():
             warnings.append("system_table_full")
         warnings += [warning.code for warning in self._capacity.warnings]
-        for member in members:
-            if member["node"] != self._node_id:
-                warnings.append(_MEMBER_WARNINGS.get(member["state"], ""))
-                warnings.append("site_down" if member.get("down_sites") else "")
-            elif member["unreachable_origins"]:
+        # This node's own state is in its reasons and in the codes above, except for its origins.
+        for problem in problems:
+            if problem.node != self._node_id:
+                warnings.append(problem.code)
+            elif problem.code == "member_without_origin":
                 warnings.append("no_origin")
-        return [code for code in dict.fromkeys(warnings) if code]
+        return list(dict.fromkeys(warnings))
 
     def find_member_reasons(self) -> list[str]:
         """Return the codes of why this node is not ready or is behind the cluster."""

@@ -44,6 +44,7 @@ class Status(TypedDict):
     uptime_s: float
     ready: bool
     reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
+    problems: Annotated[list[str], "Why the cluster is not healthy; empty if it is"]
     members: Annotated[list[MemberHealth], "All members of the cluster, including this node"]
     report_pending: NotRequired[
         Annotated[bool, "Whether the cluster has yet to store this node's region and version"]

@@ -28,7 +28,7 @@ class MemberHealth(TypedDict):
     state: Annotated[
         MemberState,
         "`down`: its lease has ended. `draining`: "
-        "drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it "
+        "drained or shutting down. `lagging`: not ready, behind or unreachable. `no_origin`: it "
         "reaches no origin, or not one that another member reaches. `unknown`: the responding "
         "node has no current information",
         Gauge(
@@ -40,8 +40,8 @@ class MemberHealth(TypedDict):
     ]
     reasons: Annotated[
         list[str],
-        "Why it is draining or lagging: codes of `/readyz`, `purges_behind`, `log_behind` or "
-        "`cluster_port_unreachable`",
+        "Why it is draining or lagging: codes of `/readyz`, `purges_behind`, `log_behind`, "
+        "`cluster_port_unreachable` or `peer_port_unreachable`",
     ]
     unreachable_origins: Annotated[list[str], "The origins that cause `no_origin`, at most 32"]
     down_sites: NotRequired[Annotated[list[str], "Its sites that respond with 503, at most 8"]]
@@ -68,3 +68,6 @@ class MemberStats(TypedDict):
     """The health of all members, as seen by this node."""
 
     members: Annotated[list[MemberHealth], Nested(MemberHealth, by="member", key="node")]
+    problem_count: Annotated[
+        int, Gauge("cluster_problems", "Reasons why `ctl health --cluster` fails; 0 if healthy")
+    ]

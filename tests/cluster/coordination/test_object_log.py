@@ -47,8 +47,3 @@ async def test_messages_are_confirmed_only_once_they_are_applied(
     log.has_quorum = has_quorum
     assert await log.objects.try_commit(map(pack_imported, [1, 2])) == has_quorum
     assert log.objects.table.imported == ({1, 2} if has_quorum else set())
-
-
-async def test_problems_of_all_health_checks_are_listed(log: NodeLog) -> None:
-    log.objects.health_checks += [lambda: ["a", "b"], list, lambda: ["c"]]
-    assert log.objects.list_problems() == ["a", "b", "c"]

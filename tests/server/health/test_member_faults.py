@@ -253,6 +253,7 @@ def check_lost_quorum(cluster: Cluster, healthy: Observation) -> None:
         "NeuroCacheRaftMemberFailed",
         "NeuroCacheNoLeader",
         "NeuroCacheMemberLagging",
+        "NeuroCacheClusterDegraded",
         healthy=healthy,
         faulty=faulty,
     )

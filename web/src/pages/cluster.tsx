@@ -32,7 +32,7 @@ export function Cluster({ live: { status, now, objects_from_peers } }: PageProps
     <>
       <p className={done ? "notice good" : "hidden"} role="status">{done}</p>
       <Table
-        caption="Nodes" note={`${membersUp(members)} up${problems && ` (${problems})`}`}
+        caption="Nodes" note={`${status.problems.length ? "Degraded" : "Healthy"}: ${membersUp(members)} up${problems && ` (${problems})`}`}
         action={store && <button type="button" className="main" onClick={() => setAdding(true)}>Add a node</button>}
         columns={["Node", "State", "Role", "Region", "Version", "DNS", "Round trip", "Last seen", ...(can_operate ? ["Actions"] : [])]}
         textColumns={[1, 2, 3, 4, 5]} wideColumns={[2, 4, 5, 6, 7]} isProse empty=""
