@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from contextlib import AsyncExitStack
 
+    from neuro.cluster.coordination.member_calls import Calls
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.edge.feature import Feature, Features
-    from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
     from neuro.server.edge_settings import EdgeSettingsBuilder
     from neuro.server.reload import Reloader
@@ -45,7 +45,7 @@ class NodeParts:
     edge: EdgeService
     control: Control | None
     """None without a cluster."""
-    members: MemberQueries
+    calls: Calls
     features: Features
     """The features that have started so far."""
     preloaded: Mapping[type[Feature], Any]
@@ -67,13 +67,13 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
         node.config, node.edge, node.control, has_cache=not node.is_read_only
     ),
     FreshnessFeature: lambda node: FreshnessFeature(
-        node.edge, node.members, node.features[PurgeFeature], node=node.config.node.id
+        node.edge, node.calls, node.features[PurgeFeature], node=node.config.node.id
     ),
     PredictionFeature: lambda node: PredictionFeature(
         node.edge, node.features[FreshnessFeature], node.features[PurgeFeature]
     ),
     TrainingFeature: lambda node: TrainingFeature(
-        node.config, node.edge, node.control, node.members, node.features[PredictionFeature]
+        node.config, node.edge, node.control, node.calls, node.features[PredictionFeature]
     ),
     ExplainFeature: lambda node: ExplainFeature(
         node.edge,
@@ -90,7 +90,7 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
     ),
     AdviceFeature: lambda node: AdviceFeature(
         node.edge,
-        node.members,
+        node.calls,
         node.features[FreshnessFeature].parser,
         partial(make_edge_settings, name="site-test"),
     ),

@@ -83,7 +83,8 @@ class SharedCache(Service):
         )
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        async with run_tasks(self._peers.topology.run), self._wait, self._announcer, self._warmer:
+        tasks = run_tasks(self._peers.topology.run, self._peers.probe_suspects)
+        async with tasks, self._wait, self._announcer, self._warmer:
             yield
 
     def _get_problems(self) -> Sequence[str]:

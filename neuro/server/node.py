@@ -11,17 +11,16 @@ import contextlib
 import importlib
 import logging
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from neuro import native
+from neuro.cluster.coordination.member_calls import Calls
+from neuro.cluster.coordination.responsiveness import Link
 from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.config.file_snapshot import config_files
 from neuro.edge.feature import Feature, Features
-from neuro.edge.peers.member_queries import MemberQueries
-from neuro.edge.peers.node_requests import (
-    ACCESS_LOG_PATH,
-    REQUEST_HISTORY_PATH,
-)
+from neuro.edge.peers.access_log_relay import serve_log
 from neuro.edge.service import EdgeService
 from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import RestartFailed
@@ -37,7 +36,7 @@ from neuro.server.reports.node_status import describe_status, read_metrics
 from neuro.server.reports.readiness import ClusterServices, NodeReadiness
 from neuro.server.reports.services import Identity, Monitors, NodeServices
 from neuro.server.reports.stats_sampler import StatsSampler
-from neuro.server.request_history import RequestHistory
+from neuro.server.request_history import QUERY_HISTORY, RequestHistory
 from neuro.server.site_availability import SiteAvailability
 from neuro.server.startup_resources import (
     DataDirectory,
@@ -165,9 +164,10 @@ class Node(Service):
             capacity = await self._open_edge(tokens)
             listener = self._bind_admin()
             control = await self._join_cluster()
-            members = await self._start_features(control, preloaded)
+            calls = Calls(self._config.node.id) if control is None else control.plane.calls
+            await self._start_features(control, calls, preloaded)
             preloaded.clear()  # Later reloads replace this data.
-            self.services = await self._start_monitors(control, members, capacity, listener)
+            self.services = await self._start_monitors(control, calls, capacity, listener)
             await self._changes.repeat_drain(self.services.cluster.membership)
             admin = self._admin.serve(
                 listener, self.services, tokens.for_purges, lambda: self._admin_names
@@ -262,23 +262,23 @@ class Node(Service):
         control = _make_control(self._config, listener.address)
         await self._service_stack.enter_async_context(control)
         parts = replace(
-            listener.make_parts(control, control.plane),
+            listener.make_parts(control),
             find_public_url_problem=self._find_public_url_problem,
             get_unready_reasons=self._list_unready_reasons,
             read_reports=self._read_origin_reports,
         )
-        self._edge.enable_peer_sharing(parts)
+        peers = self._edge.enable_peer_sharing(parts)
+        peers.log_source = partial(serve_log, follow_log=self._access_log.follow)
         return control
 
     async def _start_features(
-        self, control: Control | None, preloaded: Mapping[type[Feature], object]
-    ) -> MemberQueries:
-        members = MemberQueries(self._config.node.id, self._edge.peers, self._list_nodes)
+        self, control: Control | None, calls: Calls, preloaded: Mapping[type[Feature], object]
+    ) -> None:
         parts = NodeParts(
             config=self._config,
             edge=self._edge,
             control=control,
-            members=members,
+            calls=calls,
             features=self._features,
             preloaded=preloaded,
             reloader=self._reloader,
@@ -288,20 +288,18 @@ class Node(Service):
             is_read_only=self._directory.is_read_only,
         )
         await start_features(FEATURES, parts, self._service_stack, self._request_stack)
-        return members
 
     async def _start_monitors(
         self,
         control: Control | None,
-        members: MemberQueries,
+        calls: Calls,
         capacity: CapacityMonitor,
         admin_listener: socket.socket,
     ) -> NodeServices:
         """Start the services that observe the node, and return all services."""
         edge, features, enter = self._edge, self._features, self._service_stack.enter_async_context
         history = await enter(RequestHistory(lambda: self._config, edge, features))
-        members.offer(ACCESS_LOG_PATH, self._access_log.follow)
-        members.offer(REQUEST_HISTORY_PATH, history.query)
+        self._service_stack.enter_context(calls.offer(QUERY_HISTORY, history.query))
         shared = None
         if control is not None:
             from neuro.server.cache_sharing_service import SharedCache  # noqa: PLC0415  (cluster only)
@@ -334,7 +332,7 @@ class Node(Service):
             store=edge.store,
             features=features,
             cluster=cluster,
-            members=members,
+            calls=calls,
             monitors=Monitors(
                 sampler=sampler,
                 capacity=capacity,
@@ -383,13 +381,15 @@ class Node(Service):
         """Return why DNS, peers and the health checks on the edge port should avoid this node."""
         if not self._edge.is_serving.is_set():
             return ["edge_not_listening"]
-        reasons, peers = self.services.readiness.get_unready_reasons(), self._edge.peers
-        reachable = {} if peers is None else peers.topology.get_peer_reachability()
-        is_cut_off = self.services.monitors.members.cannot_fetch(reachable)
+        reasons = self.services.readiness.get_unready_reasons()
+        is_cut_off = self.services.monitors.members.cannot_fetch(self._find_peer_reachability())
         return [*reasons, "no_origin"] if is_cut_off else reasons
 
-    def _list_nodes(self) -> list[int]:
-        return [row["node"] for row in self.services.monitors.members.list_members()]
+    def _find_peer_reachability(self) -> dict[int, bool]:
+        if (peers := self._edge.peers) is None:
+            return {}
+        unresponsive = peers.responsiveness.list_unresponsive(Link.PEER_PORT)
+        return {node: node not in unresponsive for node in peers.list_peers()}
 
     def _read_origin_reports(self, nodes: Iterable[int]) -> Mapping[int, MemberReport]:
         return self.services.monitors.members.read_origin_reports(nodes)

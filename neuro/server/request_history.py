@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import logging
 import sqlite3
 import struct
@@ -18,8 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.server.savings import SavingsCounter
-from neuro.telemetry.access_log_tail import TapInvalid
 from neuro.telemetry.access_records import (
     SYNTHETIC_REASONS,
     anonymize_client,
@@ -27,13 +26,13 @@ from neuro.telemetry.access_records import (
     read_texts,
 )
 from neuro.telemetry.miss_causes import list_causes
-from neuro.telemetry.request_history_store import MINUTE_S, HistoryStore, Sample, Selection
+from neuro.telemetry.request_history_store import MINUTE_S, HistoryStore, Sample, Selection, Tables
 from neuro.telemetry.schemas.counters import OUTCOMES
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
     from neuro.config import Config
     from neuro.edge.feature import Features
@@ -50,6 +49,20 @@ _MISS_OUTCOMES: Final = ("miss", "revalidated", "bypass")
 _OWN_REASONS: Final = ("speculation-rules", "prefetch-declined")
 """Responses of predictive delivery, which never reach an origin and need no fix."""
 _log = logging.getLogger("neuro.server")
+
+
+class HistoryReply(NamedTuple):
+    """A member's result for a `Selection`."""
+
+    tables: Tables
+    error: str | None
+    """Why the tables are incomplete."""
+
+
+QUERY_TIMEOUT_S: Final = scale_deadline(15)
+QUERY_HISTORY: Final[Procedure[Selection, HistoryReply]] = Procedure(
+    "query-history", Selection, HistoryReply, wait_s=QUERY_TIMEOUT_S, is_confidential=True
+)
 
 
 class _Counters(NamedTuple):
@@ -87,26 +100,12 @@ class RequestHistory(Service):
         self._thread.submit(self._store.close)
         self._thread.shutdown(wait=False)
 
-    async def query(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        """Yield an empty string, and then the result's tables and an error as a JSON array.
-
-        This is the form that `neuro.edge.peers.access_log_relay` carries between nodes.
-
-        Args:
-            parameters: `selection` is a `Selection` as a JSON array.
-
-        Raises:
-            TapInvalid: The selection is malformed, or needs the history and that is disabled.
-        """
-        try:
-            selection = Selection(*json.loads(parameters["selection"]))
-        except (KeyError, TypeError, ValueError, RecursionError) as error:
-            raise TapInvalid(f"invalid selection: {error}") from error
+    async def query(self, selection: Selection) -> HistoryReply:
+        """Return this node's result. Raises `CallFailed` if it needs the disabled history."""
         if not (self._is_enabled or selection.kind == "totals"):
-            raise TapInvalid("the request history is disabled by `log.history`")
-        yield ""
+            raise CallFailed("the request history is disabled by `log.history`")
         await self._flush(with_counts=selection.kind == "totals")
-        yield await asyncio.wrap_future(self._thread.submit(self._read, selection))
+        return await asyncio.wrap_future(self._thread.submit(self._read, selection))
 
     async def save_rates(self, rows: Sequence[Sequence[float]]) -> None:
         """Replace the stored request rates. A failure only sets `error`."""
@@ -160,13 +159,13 @@ class RequestHistory(Service):
                 _log.info("request history resumed")
             self.error = None
 
-    def _read(self, selection: Selection) -> str:
+    def _read(self, selection: Selection) -> HistoryReply:
         try:
             if selection.kind == "totals":
-                return json.dumps(self._store.query_totals(selection))
-            return json.dumps([self._store.query(selection), self.error])
+                return HistoryReply(*self._store.query_totals(selection))
+            return HistoryReply(self._store.query(selection), self.error)
         except (OSError, sqlite3.Error, TypeError, ValueError, OverflowError) as error:
-            return json.dumps([{}, f"cannot read the request history: {error}"])
+            return HistoryReply({}, f"cannot read the request history: {error}")
 
     def _write(
         self, now_s: int, counters: _Counters | None, samples: bytes, durations: bytes

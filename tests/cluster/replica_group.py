@@ -15,6 +15,8 @@ import msgpack
 
 from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import unwrap_result
+from neuro.cluster.coordination.member_calls import MemberCalls
+from neuro.cluster.coordination.responsiveness import Responsiveness
 from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.commands import Command, pack_system_value
@@ -43,6 +45,7 @@ class ReplicaGroup:
         self.commands: list[bytes] = []
         self.logs: dict[int, ListLog] = {}
         self.transports: dict[str, DirectTransport] = {}
+        self.responsiveness: dict[int, Responsiveness] = {}
         self.calls: list[Call] = []
         self.unreachable: set[int] = set()
 
@@ -56,6 +59,19 @@ class ReplicaGroup:
         transport = DirectTransport(self, node)
         self.transports[transport.advertised] = transport
         return cast("MemberTransport", transport)
+
+    def add_calls(self, node: int) -> MemberCalls:
+        """Add a member's log and transport, and return its calls."""
+        log = self.add_log(node)
+        responsiveness = self.responsiveness[node] = Responsiveness(lambda: log.cache_nodes)
+
+        def set_leases() -> None:
+            leases = log.machine.registry.leases
+            responsiveness.set_leases({each: lease.epoch for each, lease in leases.items()})
+
+        set_leases()
+        log.watch(set_leases)
+        return MemberCalls(log, self.add_transport(node), responsiveness)
 
     def commit(self, op: Op, node: int, epoch: int, body: bytes = b"") -> int:
         """Apply a command on all replicas that are not paused, and return its log index."""
@@ -171,6 +187,7 @@ class DirectTransport:
     def __init__(self, group: ReplicaGroup, node: int) -> None:
         self.advertised = f"cluster:{node}"
         self.call_handler: Callable[[int, Any], Awaitable[object]] | None = None
+        self.is_private = True
         self.reset_nodes: list[int] = []
         self._group = group
         self._node = node

@@ -36,7 +36,7 @@ ALLOWED_IMPORTERS = {
     "onnx": {"features/learning/gpt/pretraining.py"},
     "onnxruntime": set(),
     "prometheus_client": {"telemetry/metrics.py", "telemetry/metrics_docs_generator.py"},
-    "pydantic": {*ADMIN_API, "features/advice/report.py"},
+    "pydantic": ADMIN_API,
     "pydantic_core": {"server/admin", "edge/api"},
     "pyvips": {"features/images/worker.py"},
     "rich": {"cli"},

@@ -12,14 +12,10 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
 
+from neuro.cluster.coordination.member_calls import Calls
 from neuro.edge.feature import Features
-from neuro.edge.peers.member_queries import MemberQueries
-from neuro.edge.peers.node_requests import POPULAR_KEYS_PATH
 from neuro.edge.peers.service import PeerServiceParts
 from neuro.edge.service import EdgeService
-from neuro.engine.cache import Outcome
-from neuro.engine.client_exchange import ClientExchange
-from neuro.engine.http.headers import Headers
 from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
 from neuro.features.explain.feature import ExplainFeature
@@ -35,10 +31,6 @@ _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 """Where the purge log goes, so that thousands of tests do not wait for its fsync."""
 NODE_FEATURES = ("DnsFeature", "RolloutFeature", "TlsFeature", "TrainingFeature")
 """These need a node's whole configuration."""
-
-
-async def _send_no_keys(exchange: ClientExchange) -> None:
-    exchange.send_bytes(200, Headers(), b"", outcome=Outcome.BYPASS)
 
 
 def _assign_none(**_: bool) -> Iterator[None]:
@@ -61,7 +53,7 @@ class AssembledEdge(EdgeService):
         self._node = 1 if peers is None else peers.node
         super().__init__(settings, store, self.features, clock=clock or SystemClock(), **options)
         if peers is not None:
-            self.enable_peer_sharing(peers).handlers[POPULAR_KEYS_PATH] = _send_no_keys
+            self.enable_peer_sharing(peers)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with (
@@ -80,7 +72,7 @@ class AssembledEdge(EdgeService):
                 ),
                 edge=self,
                 control=None,
-                members=MemberQueries(node, self.peers, list),
+                calls=Calls(node) if self.peers is None else self.peers.calls,
                 features=self.features,
                 is_read_only=False,
             )

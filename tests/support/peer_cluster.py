@@ -24,6 +24,7 @@ from neuro.edge.peers.service import PeerServiceParts
 from neuro.edge.peers.settings import SharingRules
 from neuro.edge.peers.topology import PeerRoute
 from neuro.engine.cache.rendezvous_hash import rank_nodes
+from tests.support.memory_calls import CallNetwork
 
 SITE_KEY = b"http://site.test"
 HOLDING_COUNT = 4_194_304  # NC_DIRECTORY_COUNTER_COUNT
@@ -186,6 +187,7 @@ class PeerCluster:
     def __init__(self) -> None:
         self.members: dict[int, Member] = {}
         self.addresses = Addresses(self.members)
+        self.network = CallNetwork(lambda: self.addresses)
 
     def __getitem__(self, node: int) -> Member:
         return self.members[node]
@@ -216,9 +218,12 @@ async def run_cluster(
     async with contextlib.AsyncExitStack() as stack:
         for node in range(1, count + 1):
             control = FakeControlPlane(FakeMetadata(node, cluster.addresses))
+            port = cluster.network.add(node)
             parts = PeerServiceParts(
                 node,
                 control,  # type: ignore[arg-type]
+                port.calls,
+                port.responsiveness,
                 socket.create_server(("127.0.0.1", 0)),
                 identify(node) if identify is not None else lambda _transport: 0,
                 tls_files=None if tls is None else tls(node),

@@ -20,6 +20,7 @@ from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.coordination.object_log import ObjectLog
 from neuro.cluster.coordination.purge_log import ClusterPurgeLog
+from neuro.cluster.coordination.responsiveness import Link, Responsiveness
 from neuro.cluster.metadata import Op, commands, member_reports, owners
 from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
@@ -27,7 +28,7 @@ from neuro.cluster.metadata.member_reports import MemberRecord, MemberRecords, M
 from neuro.cluster.metadata.node_registry import NO_SLOT
 from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.errors import NeuroCacheError
-from neuro.util.service import Service, cancel_tasks
+from neuro.util.service import Service, cancel_tasks, run_tasks
 
 if TYPE_CHECKING:
     from collections.abc import (
@@ -66,8 +67,11 @@ class ClusterControlPlane(Service):
         self._address = content_address
         self._settings = settings or ControlPlaneSettings()
         self.member = NodeRegistration(self, self._settings, log.wait_for_peers)
-        self.calls = MemberCalls(log, transport)
-        self.health = HealthGossip(log, self.calls, self._settings, self._on_nodes_changed)
+        self.responsiveness = Responsiveness(lambda: log.cache_nodes)
+        self.calls = MemberCalls(log, transport, self.responsiveness)
+        self.health = HealthGossip(
+            log, self.calls, self.responsiveness, self._settings, self._on_nodes_changed
+        )
         self.purges = ClusterPurgeLog(log, self.member, self.calls, self._settings)
         self.objects = ObjectLog(log, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
@@ -83,7 +87,15 @@ class ClusterControlPlane(Service):
         """Follow the log, and keep this node registered once the cluster has other members."""
         unsubscribe = self._log.watch(self._on_applied)
         self.system.watch(owners.MEMBER_RECORDS, lambda _: self._on_nodes_changed())
-        async with self.purges, self.health, self.member, self.objects, self.patterns:
+        self._record_leases()
+        async with (
+            run_tasks(self._probe_suspects),
+            self.purges,
+            self.health,
+            self.member,
+            self.objects,
+            self.patterns,
+        ):
             yield
         unsubscribe()
 
@@ -230,9 +242,17 @@ class ClusterControlPlane(Service):
         self.system.on_applied()
         if self._notified != (registry, registry.version):
             self._notified = registry, registry.version
+            self._record_leases()
             self.health.on_members_changed()
             self.purges.confirmations.on_members_changed()
             self._on_nodes_changed()
+
+    def _record_leases(self) -> None:
+        leases = self._log.machine.registry.leases
+        self.responsiveness.set_leases({node: lease.epoch for node, lease in leases.items()})
+
+    async def _probe_suspects(self) -> None:
+        await self.responsiveness.probe_suspects(Link.CLUSTER_PORT, self.calls.probe)
 
     def _on_nodes_changed(self) -> None:
         self._reports = None

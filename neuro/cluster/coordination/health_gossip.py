@@ -13,8 +13,11 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
+from neuro.cluster.coordination.call_codec import at_most
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
+from neuro.cluster.coordination.responsiveness import Link
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import Changes
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
     from neuro.cluster.backends.replicated_log import ReplicatedLog
     from neuro.cluster.coordination.member_calls import MemberCalls
     from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+    from neuro.cluster.coordination.responsiveness import Responsiveness
     from neuro.cluster.metadata.node_registry import NodeRegistry
 
 SOURCE_COUNT: Final = 4
@@ -35,7 +39,25 @@ PAUSE_S_PER_NODE: Final = 0.002
 CHOICE_S_PER_NODE: Final = 0.02
 """Least time between two choices of the sources."""
 REPLY_COUNT_MAX: Final = 64
-_PROCEDURE: Final = "health"
+
+
+class Row(NamedTuple):
+    """A member's report on its way to another node."""
+
+    node: int
+    version: int
+    """The position of the report on the node that made it."""
+    report: MemberReport
+
+
+class Page(NamedTuple):
+    """The oldest reports after a position, and the position at which the next poll continues."""
+
+    position: int
+    rows: Annotated[list[Row], at_most(REPLY_COUNT_MAX)]
+
+
+POLL_HEALTH: Final[Procedure[int, Page]] = Procedure("poll-health", int, Page, wait_s=POLL_S)
 
 
 class _Entry(NamedTuple):
@@ -44,7 +66,6 @@ class _Entry(NamedTuple):
     version: int
     """The position of the report on the node that made it."""
     report: MemberReport
-    data: bytes
 
 
 class _Source(NamedTuple):
@@ -74,24 +95,25 @@ class HealthGossip(Service):
         self,
         log: ReplicatedLog,
         calls: MemberCalls,
+        responsiveness: Responsiveness,
         settings: ControlPlaneSettings,
         on_change: Callable[[], None],
     ) -> None:
         self._log = log
         self._calls = calls
+        self._responsiveness = responsiveness
         self._on_change = on_change
         # A source that has failed loses its lease before this time, and is then reported as down.
         self._silence_max_s = 1.5 * settings.lease_ttl_ms / 1_000
         self._entries: dict[int, _Entry] = {}  # In the order of their positions.
         self._position = 0
-        self._source_count = 0
+        self._sources: set[int] = set()
         self._stored = Changes()
         self._membership = Changes()
         self._has_new_members = asyncio.Event()
-        self._unresponsive: set[int] = set()
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        with self._calls.offer(_PROCEDURE, self._list_changes):
+        with self._calls.offer(POLL_HEALTH, self._list_changes):
             async with run_tasks(self._follow_sources):
                 yield
 
@@ -101,15 +123,17 @@ class HealthGossip(Service):
 
     def list_unresponsive(self) -> tuple[int, ...]:
         """Return the sources that keep a lease but do not respond, or this node if none does."""
-        is_own_fault = len(self._unresponsive) >= max(2, self._source_count)
-        return (self._log.node,) if is_own_fault else tuple(sorted(self._unresponsive))
+        silent = self._responsiveness.list_unresponsive(Link.CLUSTER_PORT, self._silence_max_s)
+        nodes = silent & self._sources
+        is_own_fault = len(nodes) >= max(2, len(self._sources))
+        return (self._log.node,) if is_own_fault else tuple(sorted(nodes))
 
     def publish(self, report: MemberReport, epoch: int) -> None:
         """Replace this node's report, unless it is unchanged."""
         report = replace(report, epoch=epoch)
         known = self._entries.get(self._log.node)
         if known is None or known.report != report:
-            self._store(self._log.node, self._position + 1, report, report.to_bytes())
+            self._store(self._log.node, self._position + 1, report)
             self._on_change()
 
     def on_members_changed(self) -> None:
@@ -125,14 +149,14 @@ class HealthGossip(Service):
             if node in leases and leases[node].epoch == entry.report.epoch
         }
 
-    def _store(self, node: int, version: int, report: MemberReport, data: bytes) -> None:
+    def _store(self, node: int, version: int, report: MemberReport) -> None:
         self._position += 1
         self._entries.pop(node, None)
-        self._entries[node] = _Entry(self._position, version, report, data)
+        self._entries[node] = _Entry(self._position, version, report)
         self._stored.notify()
 
-    async def _list_changes(self, after: int) -> object:
-        """Wait for reports after a position. Return the next position, and the oldest of them."""
+    async def _list_changes(self, after: int) -> Page:
+        """Wait for reports after a position, and return the oldest of them."""
         await self._stored.wait_until(lambda: self._position > after, POLL_S)
         newest_first = []
         for node, entry in reversed(self._entries.items()):
@@ -140,11 +164,11 @@ class HealthGossip(Service):
                 break
             newest_first.append((node, entry))
         if not newest_first:
-            return [self._position, []]
+            return Page(self._position, [])
         page = newest_first[-REPLY_COUNT_MAX:]
         _, newest = page[0]
-        rows = [[node, entry.report.epoch, entry.version, entry.data] for node, entry in page]
-        return [newest.position, rows]
+        rows = [Row(node, entry.version, entry.report) for node, entry in page]
+        return Page(newest.position, rows)
 
     async def _follow_sources(self) -> None:
         tasks: dict[_Source, asyncio.Task[None]] = {}
@@ -154,7 +178,7 @@ class HealthGossip(Service):
                 self._entries = self._select_current()
                 registry = self._log.machine.registry
                 nodes = choose_sources(self._log.node, registry.leases)
-                self._source_count = len(nodes)
+                self._sources = nodes
                 sources = {_Source(node, registry.leases[node].epoch, registry) for node in nodes}
                 obsolete = [tasks.pop(source) for source in tasks.keys() - sources]
                 await cancel_tasks(*obsolete)
@@ -167,48 +191,34 @@ class HealthGossip(Service):
             await cancel_tasks(*tasks.values())
 
     async def _follow(self, node: int) -> None:
-        now_s = asyncio.get_running_loop().time
         position = 0
-        failed_at_s = None
-        try:
-            while True:
-                reply = await self._calls.call(node, _PROCEDURE, position, wait_s=POLL_S)
-                try:
-                    next_position, rows = reply
-                    is_complete = self._merge(rows)
-                except (TypeError, ValueError):  # There is no reply, or it is malformed.
-                    position = 0
-                    if failed_at_s is None:
-                        failed_at_s = now_s()
-                    if now_s() - failed_at_s > self._silence_max_s:
-                        self._unresponsive.add(node)
-                    await asyncio.sleep(RETRY_S)
-                    continue
-                failed_at_s = None
-                self._unresponsive.discard(node)
-                if is_complete:
-                    position = next_position
-                else:
-                    await self._membership.sleep(RETRY_S)
-                await self._pause()
-        finally:
-            self._unresponsive.discard(node)
+        while True:
+            try:
+                page = await self._calls.call(node, POLL_HEALTH, position)
+            except CallFailed:
+                position = 0
+                await asyncio.sleep(RETRY_S)
+                continue
+            if self._merge(page.rows):
+                position = page.position
+            else:
+                await self._membership.sleep(RETRY_S)
+            await self._pause()
 
-    def _merge(self, rows: Any) -> bool:
+    def _merge(self, rows: list[Row]) -> bool:
         """Store the newer reports. Return False if the lease of one has not arrived here yet."""
         registry = self._log.machine.registry
         old_position = self._position
         is_complete = True
-        for node, epoch, version, data in rows:
+        for node, version, report in rows:
+            epoch = report.epoch
             known = self._entries.get(node)
             record = registry.nodes.get(node)
             is_known = known and known.report.epoch == epoch and known.version >= version
             if record is None or record.epoch < epoch:
                 is_complete = False
             elif not is_known and node != self._log.node and registry.find(node, epoch):
-                report = MemberReport.from_bytes(data)
-                if report is not None and report.epoch == epoch:
-                    self._store(node, int(version), report, data)
+                self._store(node, version, report)
         if self._position != old_position:
             self._on_change()
         return is_complete

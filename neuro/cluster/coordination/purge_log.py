@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.cluster.coordination.command_batcher import CommandBatcher
-from neuro.cluster.coordination.purge_confirmations import PurgeConfirmations
+from neuro.cluster.coordination.confirmations import Confirmations, declare_confirmation
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.cluster.metadata import Op
 from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeProgress,
@@ -42,7 +43,8 @@ REPLAY_MAX: Final = 512
 """Purges per call of `replay`. Applying them occupies the event loop for about 20 ms."""
 BATCH_INTERVAL_S: Final = 0.25
 """Least time between the log entries that `append_batched` causes in the entire cluster."""
-_PROCEDURE: Final = "purge-batched"
+CONFIRM_PURGE: Final = declare_confirmation("confirm-purge")
+BATCH_PURGE: Final[Procedure[bytes, int]] = Procedure("batch-purge", bytes, int, BATCH_INTERVAL_S)
 
 
 class ClusterPurgeLog(Service):
@@ -62,7 +64,13 @@ class ClusterPurgeLog(Service):
         self._calls = calls
         self._next_batch: asyncio.Task[None] | None = None
         self._batch_due_s = 0.0
-        self.confirmations = PurgeConfirmations(log, calls, lambda: self.position)
+        self.confirmations = Confirmations(
+            calls,
+            CONFIRM_PURGE,
+            list_live=lambda: log.machine.registry.leases,
+            get_position=lambda: self.position,
+            get_digest=lambda sequence: log.machine.purges.digest(sequence),  # noqa: PLW0108  (a snapshot replaces the table)
+        )
         self.position = 0
         self.is_current = False
         self.has_left = False
@@ -77,7 +85,7 @@ class ClusterPurgeLog(Service):
     async def _lifespan(self) -> AsyncIterator[None]:
         tasks = run_tasks(self._become_current, self._detect_removal)
         async with tasks, self._batcher, self.confirmations:
-            with self._calls.offer(_PROCEDURE, self._append_to_batch):
+            with self._calls.offer(BATCH_PURGE, self._append_to_batch):
                 yield
             await cancel_tasks(self._next_batch)
 
@@ -119,11 +127,10 @@ class ClusterPurgeLog(Service):
             await self._append_to_batch(message)
             return
         wait_s = self._settings.purge_attempt_ms / 1_000
-        with contextlib.suppress(TimeoutError):
+        with contextlib.suppress(TimeoutError, CallFailed):
             async with asyncio.timeout(wait_s):
-                sequence = await self._calls.call(node, _PROCEDURE, message, wait_s=wait_s)
-                if sequence:
-                    return
+                await self._calls.call(node, BATCH_PURGE, message)
+                return
         await self.append(purge)
 
     async def _append_to_batch(self, message: bytes) -> int:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from dataclasses import asdict, dataclass
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Final, Self, get_args, get_origin, get_type_hints
+from typing import TYPE_CHECKING, Final, Self, get_type_hints
 
 from neuro.cluster.metadata import owners
 
@@ -25,26 +25,7 @@ _get_field_types: Final[Callable[[type], dict[str, type]]] = cache(get_type_hint
 
 
 @dataclass(frozen=True, slots=True)
-class _JsonFields:
-    def to_bytes(self) -> bytes:
-        """Encode the fields as JSON."""
-        return json.dumps(asdict(self), separators=(",", ":")).encode()
-
-    @classmethod
-    def from_bytes(cls, data: bytes) -> Self | None:
-        """Decode the fields, ignoring those of newer builds. Return None if it is malformed."""
-        types = _get_field_types(cls)
-        try:
-            fields = json.loads(data)
-            known = types.keys() & fields.keys()
-            values = {name: _convert(fields[name], types[name]) for name in known}
-        except (ValueError, TypeError, AttributeError):
-            return None
-        return cls(**values)
-
-
-@dataclass(frozen=True, slots=True)
-class MemberRecord(_JsonFields):
+class MemberRecord:
     """The lasting facts about a current or former member."""
 
     version: str = ""
@@ -56,9 +37,25 @@ class MemberRecord(_JsonFields):
     down, or by an operator. It has no effect on a Raft voter.
     """
 
+    def to_bytes(self) -> bytes:
+        """Encode the fields as JSON."""
+        return json.dumps(asdict(self), separators=(",", ":")).encode()
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Self | None:
+        """Decode the fields, ignoring those of newer builds. Return None if it is malformed."""
+        types = _get_field_types(cls)
+        try:
+            fields = json.loads(data)
+            values = {name: fields[name] for name in types.keys() & fields.keys()}
+        except (ValueError, AttributeError):
+            return None
+        is_valid = all(type(value) is types[name] for name, value in values.items())
+        return cls(**values) if is_valid else None
+
 
 @dataclass(frozen=True, slots=True)
-class MemberReport(_JsonFields):
+class MemberReport:
     """A node's description of itself, and of what it has observed about other members."""
 
     epoch: int = 0
@@ -79,16 +76,6 @@ class MemberReport(_JsonFields):
     """Members whose Raft log is far behind this leader's."""
     down_sites: tuple[str, ...] = ()
     """Sites that respond with 503 on the node, because something that they need is unusable."""
-
-
-def _convert(value: object, hint: type) -> object:
-    """Check a JSON value against a field's type, and convert its lists to tuples."""
-    if get_origin(hint) is tuple and isinstance(value, list):
-        item_hint, _ = get_args(hint)  # All tuple fields have the form `tuple[X, ...]`.
-        return tuple(_convert(item, item_hint) for item in value)
-    if type(value) is not hint:
-        raise TypeError(f"expected {hint}, got {type(value)}")
-    return value
 
 
 class MemberRecords:

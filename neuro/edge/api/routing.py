@@ -29,6 +29,7 @@ from pydantic_core import ErrorDetails, from_json
 from starlette.datastructures import MutableHeaders
 from starlette.requests import ClientDisconnect
 
+from neuro.cluster.coordination.member_calls import Calls
 from neuro.config import LoadedConfig
 from neuro.edge.api.authorization import (
     PROBES,
@@ -42,7 +43,6 @@ from neuro.edge.api.authorization import (
 from neuro.edge.api.responses import ApiError as ApiError  # noqa: PLC0414
 from neuro.edge.api.responses import Json as Json  # noqa: PLC0414
 from neuro.edge.feature import Features
-from neuro.edge.peers.member_queries import MemberQueries
 from neuro.edge.service import EdgeService
 
 EVENT_STREAM_TYPE: Final = "text/event-stream"
@@ -109,9 +109,10 @@ class FeatureServices(Protocol):
     @property
     def edge(self) -> EdgeService: ...
     @property
-    def members(self) -> MemberQueries: ...
+    def calls(self) -> Calls: ...
     @property
     def reloader(self) -> ConfigHolder: ...
+    def list_nodes(self) -> list[int]: ...
 
 
 async def get_services(request: Request) -> object:

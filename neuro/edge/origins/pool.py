@@ -149,7 +149,6 @@ class OriginPool:
         method: bytes,
         target: bytes,
         headers: Iterable[Header],
-        body: bytes = b"",
         *,
         needs_slot: bool = True,
     ) -> UpstreamResponse:
@@ -162,13 +161,11 @@ class OriginPool:
             UpstreamError: The request failed.
         """
         self.stats.requests += 1
-        if body:
-            headers = (*headers, (b"Content-Length", b"%d" % len(body)))
         holder = SlotHolder("", is_upload=False)
         try:
             async with self.slots.hold(holder) if needs_slot else contextlib.nullcontext():
                 head = serialize_request(method, target, headers)
-                response = self._upstreams.send(self, head + body)
+                response = self._upstreams.send(self, head)
                 await response.wait_for_headers()
         except UpstreamError as error:
             self.stats.count_error(error.code)

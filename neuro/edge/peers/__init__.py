@@ -9,7 +9,7 @@ what it needs for that, with the `settings`:
 4. `object_directory_announcer` publishes large and popular objects in the replicated object
    directory, according to `object_announcement_policy`.
 
-Python sends its own requests with `node_requests`, and reads their bodies with `messages`.
-`warmup_scheduler` and `cache_warming` fill the cache of a new node from its peers, `member_queries`
-collects reports, and `access_log_relay` streams a node's access log.
+Python requests the bodies of uploads with `node_requests`, and `access_log_relay` streams a node's
+access log. All other messages are calls (`neuro.cluster.coordination.member_calls`).
+`warmup_scheduler` and `cache_warming` fill the cache of a new node from its peers.
 """

@@ -3,7 +3,6 @@
 Admin ports listen on loopback by default, so `ctl log --cluster` reaches the other nodes through
 the local one. The filters are the query string of a control request. The response body is one line,
 empty or with an error message, followed by the server-sent events of the admin API.
-The request history uses the same exchange at another path.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes
 
 
 async def follow_peer_log(
-    peers: PeerService | None, node: int, filters: Mapping[str, str], path: bytes = ACCESS_LOG_PATH
+    peers: PeerService | None, node: int, filters: Mapping[str, str]
 ) -> AsyncGenerator[str, None]:
     """Yield an empty string once connected, then a peer's events until the connection ends.
 
@@ -62,7 +61,8 @@ async def follow_peer_log(
     """
     if peers is None or node not in peers.list_members():
         raise TapInvalid(f"node {node} is down or is not a member")
-    response = await peers.request(node, "control", path + b"?" + urlencode(filters).encode())
+    target = ACCESS_LOG_PATH + b"?" + urlencode(filters).encode()
+    response = await peers.request(node, "control", target)
     if response is None:
         raise TapInvalid(f"cannot follow the log of node {node}: it does not respond")
     with closing(response):

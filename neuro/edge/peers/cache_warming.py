@@ -11,16 +11,16 @@ import asyncio
 import logging
 import struct
 from collections import Counter
-from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Annotated, Final, Protocol, runtime_checkable
 
+from neuro.cluster.coordination.call_codec import at_most
+from neuro.cluster.coordination.member_calls import Procedure
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
-from neuro.edge.peers.node_requests import POPULAR_KEYS_PATH
 from neuro.engine.access_log_feed import RECORD_BYTES, isolate_failure
 from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.engine.work_budget import WorkBudget
-from neuro.errors import UpstreamError
 from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 
 KEYS_MAX: Final = 8_192
 KEY_BYTES_MAX: Final = 1_024
-LIST_BYTES_MAX: Final = KEYS_MAX * (KEY_BYTES_MAX + 1)
+LIST_TIMEOUT_S: Final = scale_deadline(10.0)
+LIST_POPULAR_KEYS: Final[Procedure[None, list[bytes]]] = Procedure(
+    "list-popular-keys", None, Annotated[list[bytes], at_most(KEYS_MAX)], LIST_TIMEOUT_S
+)
 COPIES_AT_ONCE: Final = 16
 """Concurrent copies: enough to hide intercontinental latency without overloading the peers."""
 POLL_S: Final = 0.25
@@ -90,9 +93,9 @@ class RecentHits:
         if len(self._keys) > KEYS_MAX:
             del self._keys[next(iter(self._keys))]
 
-    def to_bytes(self) -> bytes:
-        """Serialize the tracked cache keys, one per line, most recent first."""
-        return b"\n".join(reversed(self._keys))
+    def list_keys(self) -> list[bytes]:
+        """Return the tracked cache keys, most recent first."""
+        return list(reversed(self._keys))
 
 
 def choose_keys(keys: Iterable[bytes], metadata: Metadata, budget_bytes: int) -> Iterator[bytes]:
@@ -123,10 +126,8 @@ async def warm_up(
 ) -> None:
     """Copy up to `budget_bytes` of popular objects from peers. Cancel it to limit the time."""
     await _wait_until_none(lambda: not peers.list_peers())
-    lists = await asyncio.gather(*(_fetch_key_list(peers, node) for node in peers.list_peers()))
-    candidates = {
-        key: hash_key(key) for text in lists for key in text.split(b"\n")[:KEYS_MAX] if key
-    }
+    lists = await peers.calls.call_each(peers.list_peers(), LIST_POPULAR_KEYS, None, LIST_TIMEOUT_S)
+    candidates = {key: hash_key(key) for each in lists.results.values() for key in each}
     await _wait_until_none(lambda: sum(metadata.find(each) is None for each in candidates.values()))
     keys, copied = choose_keys(candidates, metadata, budget_bytes), 0
 
@@ -143,22 +144,6 @@ async def warm_up(
         _log.info(
             "cache warming finished", extra={"objects": copied, "candidates": len(candidates)}
         )
-
-
-async def _fetch_key_list(peers: PeerService, node: int) -> bytes:
-    """Return the recently hit keys of a peer, one per line, or none if it fails."""
-    if (response := await peers.request(node, "control", POPULAR_KEYS_PATH)) is None:
-        return b""
-    text = bytearray()
-    try:
-        while len(text) < LIST_BYTES_MAX and (block := await response.read()):
-            text += block
-    except UpstreamError as error:
-        _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
-        return b""
-    finally:
-        response.close()
-    return bytes(text)
 
 
 async def _wait_until_none(count_missing: Callable[[], int]) -> None:

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     import asyncio
 
     from neuro.cluster.lifecycle.membership_admin import Control
-    from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
     from neuro.config import Config
     from neuro.kvstore.mtls.trust_store import TrustStore
 
@@ -62,12 +61,14 @@ class PeerListener:
         host = own[0].raft.host if own else config.sharing.content_bind.host
         return format_address(host, self.port)
 
-    def make_parts(self, control: Control, plane: ControlPlane) -> PeerServiceParts:
+    def make_parts(self, control: Control) -> PeerServiceParts:
         """Return the socket, with the settings needed to serve peers on it."""
         tls = control.content_tls
         return PeerServiceParts(
             self._config.node.id,
-            plane,
+            control.plane,
+            control.plane.calls,
+            control.plane.responsiveness,
             self._socket,
             partial(identify_node, None if tls is None else tls.trust),
             lambda: not control.has_peers,

@@ -1,11 +1,11 @@
-"""The peer header of requests that Python sends: for objects, key lists and the access log.
+"""The peer header of requests that Python sends: for uploaded objects and the access log.
 
 zig/src/http/peer_protocol.zig defines the header.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 
@@ -13,9 +13,9 @@ if TYPE_CHECKING:
     from neuro.engine.http.headers import Headers
 
 PEER_HEADER: Final = b"NeuroCache-Peer"
-POPULAR_KEYS_PATH: Final = b"/popular-keys"
+DOWNLOAD_PATH: Final = b"/object-version"
+"""A request for one version of an uploaded object, which may be only staged."""
 ACCESS_LOG_PATH: Final = b"/access-log"
-REQUEST_HISTORY_PATH: Final = b"/request-history"
 
 Operation = Literal["object", "control"]
 
@@ -25,17 +25,10 @@ def format_peer_header(operation: Operation, node: int, position: int = 0) -> by
     return f"{operation} {node} {position} 0 https 0 {ANONYMOUS_ADDRESS}".encode("ascii")
 
 
-class Sender(NamedTuple):
-    """The node that has sent a request, and the position that the receiver must have reached."""
-
-    node: int
-    position: int
-
-
-def parse_peer_header(headers: Headers) -> Sender:
-    """Return the sender of a request on the peer port, whose header the engine has validated."""
-    _, node, position, *_ = headers.get_all(PEER_HEADER.lower())[0].split()
-    return Sender(int(node), int(position))
+def parse_position(headers: Headers) -> int:
+    """Return the position that a peer's request requires. The engine has validated its header."""
+    _, _, position, *_ = headers.get_all(PEER_HEADER.lower())[0].split()
+    return int(position)
 
 
 def parse_result(headers: Headers) -> tuple[bytes, bytes]:

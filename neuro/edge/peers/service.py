@@ -14,9 +14,12 @@ from dataclasses import astuple, dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.cluster.coordination.responsiveness import Link
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.edge.peers.connections import PeerCertificates, PeerPool, read_file_stamps
 from neuro.edge.peers.node_requests import (
+    ACCESS_LOG_PATH,
+    DOWNLOAD_PATH,
     PEER_HEADER,
     format_peer_header,
     parse_result,
@@ -47,6 +50,8 @@ if TYPE_CHECKING:
     )
     from pathlib import Path
 
+    from neuro.cluster.coordination.member_calls import MemberCalls
+    from neuro.cluster.coordination.responsiveness import Responsiveness
     from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
     from neuro.cluster.metadata.member_reports import MemberReport
     from neuro.edge.origins.client import UpstreamResponse
@@ -77,6 +82,8 @@ class PeerServiceParts:
 
     node: int
     control: ControlPlane
+    calls: MemberCalls
+    responsiveness: Responsiveness
     listener: socket.socket
     """The bound socket of the peer port, which the service closes."""
     identify: Callable[[asyncio.Transport], int]
@@ -114,9 +121,12 @@ class PeerService(Service):
     ) -> None:
         self._parts = parts
         self._control = parts.control
+        self.calls = parts.calls
+        self.responsiveness = parts.responsiveness
         self.topology = Topology(
             parts.node,
             parts.control.metadata,
+            parts.responsiveness,
             activity,
             on_change=self._update_routes,
             read_reports=parts.read_reports,
@@ -142,10 +152,10 @@ class PeerService(Service):
         self._log_streams: set[ClientExchange] = set()
         self.port: int = parts.listener.getsockname()[1]
         self.is_alone = parts.is_alone
-        self.log_sources: dict[bytes, Callable[[bytes], AsyncGenerator[bytes, None]]] = {}
+        self.log_source: Callable[[bytes], AsyncGenerator[bytes, None]] | None = None
         """Yields the reply to a request for the access log; see `access_log_relay`."""
-        self.handlers: dict[bytes, Callable[[ClientExchange], Awaitable[None]]] = {}
-        """The handlers that other packages have for requests of peers, by path."""
+        self.send_upload: Callable[[ClientExchange], Awaitable[None]] | None = None
+        """Responds to a request for `DOWNLOAD_PATH`."""
         queries.register("directory", self._look_up_directory)
         queries.register("peer-response", self._record_response)
         queries.register("peer-failed", self._record_failure)
@@ -408,20 +418,20 @@ class PeerService(Service):
         self._certificates.check(certificate)
 
     async def handle(self, exchange: ClientExchange) -> None:
-        """Serve a peer's request for the control plane."""
+        """Stream the body of an upload or the access log to a peer. All else is a call."""
         path, _, query = exchange.request.target.partition(b"?")
         if not exchange.request.is_object_api:  # The request is for an unknown site.
             exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
-        elif path in self.handlers:
-            await self.handlers[path](exchange)
-        elif path not in self.log_sources:
+        elif path == DOWNLOAD_PATH and self.send_upload is not None:
+            await self.send_upload(exchange)
+        elif path != ACCESS_LOG_PATH or self.log_source is None:
             exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
         elif self._parts.tls_files is None and not exchange.request.peer_is_loopback:
             # The log has client addresses, which `--insecure` alone must not expose to the network.
             text = b"following the log of another host requires cluster certificates\n"
             exchange.send_bytes(403, Headers(), text, outcome=Outcome.ERROR)
         else:
-            await self._stream_log(exchange, self.log_sources[path](query))
+            await self._stream_log(exchange, self.log_source(query))
 
     async def _stream_log(
         self, exchange: ClientExchange, blocks: AsyncGenerator[bytes, None]
@@ -445,7 +455,6 @@ class PeerService(Service):
         method: bytes = b"GET",
         *,
         position: int = 0,
-        body: bytes = b"",
     ) -> UpstreamResponse | None:
         """Send a request to a peer. Returns None if it is down, fails or declines.
 
@@ -459,16 +468,26 @@ class PeerService(Service):
         try:
             async with asyncio.timeout(self._parts.rules.silent_timeout_ms / 1_000):
                 pool = self._get_pool(node, address)
-                response = await pool.open(method, target, lines, body)
+                response = await pool.open(method, target, lines)
         except (UpstreamError, TimeoutError) as error:
             _log.info(
                 "peer request failed", extra={"peer": node, "reason": str(error) or "timeout"}
             )
+            self.responsiveness.suspect(node, Link.PEER_PORT)
             return None
+        self.responsiveness.record_response(node, Link.PEER_PORT)
         if parse_result(response.headers)[0] == b"plain":
             return response
         response.close()
         return None
+
+    async def probe_suspects(self) -> None:
+        """Probe the peer ports that have failed, until canceled."""
+        await self.responsiveness.probe_suspects(Link.PEER_PORT, self._probe)
+
+    async def _probe(self, node: int) -> None:
+        if (response := await self.request(node, "control", b"/")) is not None:  # A 404 suffices.
+            response.close()
 
     # ------------------------------------------------ messages of the engine
 
@@ -487,6 +506,7 @@ class PeerService(Service):
     def _record_response(self, query: Query) -> None:
         reader, key = PackedReader(query.payload), query.request.key
         node, status, own_now_s, peer_now_s = reader.read_integers(4)
+        self.responsiveness.record_response(node, Link.PEER_PORT)
         if peer_now_s:
             self._decisions.record(key, "FROM-PEER", f"peer-{node}", status)
             if node in self._pools:
@@ -499,3 +519,4 @@ class PeerService(Service):
         reader = PackedReader(query.payload)
         (node,), reason = reader.read_integers(1), reader.read_bytes().decode("latin-1")
         _log.info("peer request failed", extra={"peer": node, "reason": reason})
+        self.responsiveness.suspect(node, Link.PEER_PORT)

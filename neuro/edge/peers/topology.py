@@ -9,12 +9,14 @@ The peers of a node are the other members of its `sharing_group`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections import deque
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.coordination.responsiveness import Link
 from neuro.edge.peers.round_trips import measure_round_trips
 from neuro.edge.peers.sharing_group import choose_group
 from neuro.util.tasks import Changes, Watcher, sleep_until_tick
@@ -23,6 +25,7 @@ from neuro.util.units import format_address
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 
+    from neuro.cluster.coordination.responsiveness import Responsiveness
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.cluster.metadata.member_reports import MemberReport
     from neuro.engine.settings import OriginsSettings
@@ -42,10 +45,6 @@ CHANGE_SHARE_MIN: Final = 0.1
 """A smaller change of a round-trip time is jitter, and does not cause new routes."""
 RETRY_INTERVAL_S: Final = 1.0
 """Interval for a peer whose last measurement has failed."""
-FAILURES_MIN: Final = 2
-"""Consecutive failed measurements after which the keys of a peer get other owners."""
-STARTING_FAILURES_MIN: Final = 8
-"""That limit until a peer's first success. A node gets its lease before it opens its peer port."""
 SAMPLE_COUNT: Final = 3
 """The minimum of this many samples counts, because queuing can only add to a round-trip time."""
 MEASUREMENTS_MAX: Final = 32
@@ -82,7 +81,7 @@ class NetworkView:
     origins_up: Mapping[int, Collection[str]] = field(default_factory=dict)
     """For each peer, the origins that are down for another node and that it does reach."""
     silent: Collection[int] = ()
-    """Peers that accept no connections. Without a quorum, a dead node keeps its lease."""
+    """Peers whose peer port does not respond. Without a quorum, a dead node keeps its lease."""
 
     def list_troubled_origins(self) -> set[str]:
         """Return the origins that are down for any node."""
@@ -132,24 +131,12 @@ class _Target:
 
     samples_s: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLE_COUNT))
     due_s: float = 0.0
-    failure_count: int = 0
-    was_reached: bool = False
     round_trip_s: float = 0.0
     """The estimate, in whole milliseconds."""
 
-    @property
-    def has_failed(self) -> bool:
-        return self.failure_count > 0
-
-    @property
-    def is_silent(self) -> bool:
-        return self.failure_count >= (FAILURES_MIN if self.was_reached else STARTING_FAILURES_MIN)
-
     def record(self, sample_s: float | None) -> None:
         """Add a measurement, which is None if the connection has failed."""
-        self.failure_count = self.failure_count + 1 if sample_s is None else 0
         if sample_s is not None:
-            self.was_reached = True
             self.samples_s.append(sample_s)
             least_s = round(min(self.samples_s), 3)
             if not math.isclose(least_s, self.round_trip_s, rel_tol=CHANGE_SHARE_MIN):
@@ -163,6 +150,7 @@ class Topology:
         self,
         own: int,
         metadata: Metadata,
+        responsiveness: Responsiveness,
         activity: Changes,
         *,
         on_change: Callable[[Collection[str]], None] = lambda _: None,
@@ -180,13 +168,13 @@ class Topology:
         self._activity = activity  # Requests reveal that an origin is down for this node.
         self._changes = Changes()
         self._metadata = metadata
+        self._responsiveness = responsiveness
         self._targets: dict[str, _Target] = {}  # By HOST:PORT.
         self._new_origins: dict[str, str] = {}  # HOST:PORT by URL.
         self._measured_origins: dict[str, tuple[str, _Target]] = {}  # In the order of `due_s`.
         self._origins_s: dict[str, float] = {}
         self._view = NetworkView(own, origins_s=self._origins_s)
         self._regions: dict[int, str] = {}
-        self._epochs: dict[str, int] = {}  # By HOST:PORT.
         self._group = {own}
         self.members: dict[int, str] = {}
         """The address of each other live node that has a peer port."""
@@ -199,14 +187,6 @@ class Topology:
         """Return the current peers for a site with these origins; see `choose_route`."""
         urls = [[member.origin.url for member in each.members] for each in origin_sets]
         return choose_route(self._view, urls, is_cluster_wide=is_cluster_wide)
-
-    def get_peer_reachability(self) -> dict[int, bool]:
-        """Return for each live peer whether it accepted the last test connection, if any."""
-        return {node: not self._get(at).has_failed for node, at in self.peers.items()}
-
-    def list_silent(self) -> Collection[int]:
-        """Return the peers that have refused or ignored several test connections."""
-        return self._view.silent
 
     def add_origins(self, origins: OriginsSettings) -> None:
         """Schedule the measurement of newly opened origins."""
@@ -222,11 +202,6 @@ class Topology:
             for node in self._metadata.nodes()
             if node.content_address and node.id != own
         }
-        epochs = {node.content_address: node.epoch for node in self._metadata.nodes()}
-        for address, target in self._targets.items():
-            if epochs.get(address) != self._epochs.get(address):  # The peer has restarted.
-                target.failure_count, target.was_reached = 0, False
-        self._epochs = epochs
         reports = self._read_reports((own, *self.members))
         regions = {n: reports[n].region if n in reports else "" for n in (own, *self.members)}
         if regions != self._regions:
@@ -239,7 +214,8 @@ class Topology:
 
     async def run(self) -> None:
         """Keep the view current until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with contextlib.AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+            stack.callback(self._responsiveness.watch(self._refresh_view))
             tasks.create_task(self._measure_peers())
             tasks.create_task(self._measure_origins())
             watcher = Watcher(self._activity, POLL_S)
@@ -253,7 +229,7 @@ class Topology:
         self._view = view = replace(
             old,
             peers_s={node: each.round_trip_s for node, each in targets.items()},
-            silent={node for node, each in targets.items() if each.is_silent},
+            silent=self._responsiveness.list_unresponsive(Link.PEER_PORT) & targets.keys(),
             origins_down={node: report.origins_down for node, report in reports.items()},
             origins_up={node: report.origins_up for node, report in reports.items()},
         )
@@ -272,11 +248,16 @@ class Topology:
         while True:
             self._targets = {at: self._get(at) for at in self.peers.values()}
             now_s = asyncio.get_running_loop().time()
-            due = {at: at for at, target in self._targets.items() if target.due_s <= now_s}
-            for address, round_trip_s in (await measure_round_trips(due)).items():
-                target = self._targets[address]
+            due = {node: at for node, at in self.peers.items() if self._get(at).due_s <= now_s}
+            for node, round_trip_s in (await measure_round_trips(due)).items():
+                target = self._targets[due[node]]
                 target.record(round_trip_s)
-                target.due_s = now_s + (RETRY_INTERVAL_S if target.has_failed else PEER_INTERVAL_S)
+                if round_trip_s is None:
+                    self._responsiveness.suspect(node, Link.PEER_PORT)
+                    target.due_s = now_s + RETRY_INTERVAL_S
+                else:
+                    self._responsiveness.record_connection(node, Link.PEER_PORT)
+                    target.due_s = now_s + PEER_INTERVAL_S
             if due:
                 self._refresh_view()
             due_s = min((target.due_s for target in self._targets.values()), default=math.inf)

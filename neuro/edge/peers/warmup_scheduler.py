@@ -10,10 +10,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from neuro.edge.peers.cache_warming import RecentHits, warm_up
-from neuro.edge.peers.node_requests import POPULAR_KEYS_PATH
-from neuro.engine.cache import Outcome
-from neuro.engine.http.headers import Headers
+from neuro.edge.peers.cache_warming import LIST_POPULAR_KEYS, RecentHits, warm_up
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -24,7 +21,6 @@ if TYPE_CHECKING:
     from neuro.edge.peers.cache_warming import PeerCopier
     from neuro.edge.peers.service import PeerService
     from neuro.engine.access_log_feed import AccessFeed
-    from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.storage import ObjectStore
 
 POLL_S: Final = 0.05
@@ -60,20 +56,20 @@ class WarmupGate(Service):
         self._recent_hits = RecentHits(store.find_key, metadata, record_hits)
         self.is_due = not peers.is_alone() and config.sharing.warm_up_ms > 0
         """Whether warming is pending or running, so that clients should prefer other nodes."""
-        peers.handlers[POPULAR_KEYS_PATH] = self._send_popular_keys
 
     async def _lifespan(self) -> AsyncIterator[None]:
         self._feed.add_budget(self._recent_hits.budget)
         self._feed.subscribe(pick=self._pick_hits)
-        async with run_tasks(self._warm):
-            yield
+        with self._peers.calls.offer(LIST_POPULAR_KEYS, self._list_popular_keys):
+            async with run_tasks(self._warm):
+                yield
 
     def _pick_hits(self, block: bytes) -> bytes:
         expects_others = self._config.cluster.managed_ca or not self._peers.is_alone()
         return self._recent_hits.pick(block) if expects_others else b""
 
-    async def _send_popular_keys(self, exchange: ClientExchange) -> None:
-        exchange.send_bytes(200, Headers(), self._recent_hits.to_bytes(), outcome=Outcome.BYPASS)
+    async def _list_popular_keys(self, _request: None) -> list[bytes]:
+        return self._recent_hits.list_keys()
 
     async def _warm(self) -> None:
         if not self.is_due:

@@ -6,9 +6,8 @@ The collector has no timer and no file. It works only when a sample arrives or a
 from __future__ import annotations
 
 import asyncio
-import json
 from collections import Counter, deque
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
@@ -26,7 +25,7 @@ from neuro.native import call_caching_rule
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
@@ -114,22 +113,17 @@ class AdviceCollector:
                 uncached.append(f"most {' and '.join(kinds)} of site `{title}` are not cached")
         yield from (("notice", text) for text in sorted(uncached[-_ALERTS_MAX:]))
 
-    async def query(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        """Yield an empty string, and then a member's reply with the `Evidence` of each site.
-
-        Args:
-            parameters: `site` is the name of the only site to include, or empty.
-        """
-        yield ""
+    async def query(self, site: str) -> dict[str, Evidence]:
+        """Return the evidence by site name: for one site, or for all if `site` is empty."""
         self._feed.drain()
         self._refresh()
         snapshots = {
             title: self._take_snapshot(title)
             for title in self._windows.keys() | self._origin_cookies.keys()
-            if parameters.get("site", "") in ("", title)
+            if site in ("", title)
         }
         sites = {title: window.site for title, window in self._windows.items()}
-        yield await asyncio.to_thread(_encode_reply, snapshots, sites, self._clock.wall_s())
+        return await asyncio.to_thread(_evaluate_samples, snapshots, sites, self._clock.wall_s())
 
     def _take_snapshot(self, title: str) -> tuple[Evidence, list[Sample]]:
         """Copy a site's state, so that another thread can compare its samples."""
@@ -236,15 +230,15 @@ class AdviceCollector:
                 window.entries[-1].hits.update(hits)
 
 
-def _encode_reply(
+def _evaluate_samples(
     snapshots: Mapping[str, tuple[Evidence, list[Sample]]], sites: Mapping[str, Site], now_s: int
-) -> str:
+) -> dict[str, Evidence]:
     reply = {}
     for title, (evidence, samples) in snapshots.items():
         if samples:
             evidence.observations = list(compare_samples(try_recipes(sites[title], samples, now_s)))
-        reply[title] = asdict(evidence)
-    return json.dumps([reply, None])
+        reply[title] = evidence
+    return reply
 
 
 def _is_current(window: _Window, site: Site | None) -> bool:

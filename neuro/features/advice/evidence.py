@@ -1,4 +1,4 @@
-"""The evidence for the caching advice, which nodes exchange as JSON objects.
+"""The evidence for the caching advice, which nodes exchange.
 
 Give a new field a default, so that nodes of two versions can read each other's evidence.
 """

@@ -6,27 +6,30 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.coordination.member_calls import Procedure
 from neuro.edge.feature import Feature
 from neuro.features.advice.collector import AdviceCollector
+from neuro.features.advice.evidence import Evidence
 from neuro.features.advice.site_test import run_site_test
 from neuro.features.advice.site_test_output import format_site_test
 from neuro.telemetry.alerts import make_alerts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
+    from neuro.cluster.coordination.member_calls import Calls
     from neuro.config import Config
     from neuro.config.sites.schema import SiteConfig
     from neuro.edge.parsing.parser import Parser
-    from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
     from neuro.engine.settings import EdgeSettings
     from neuro.features.advice.status import SiteTest
     from neuro.telemetry.schemas.status import Alert
 
 
-ADVICE_PATH: Final = b"/advice"
-"""Where a member offers its evidence to the others."""
+READ_EVIDENCE: Final[Procedure[str, dict[str, Evidence]]] = Procedure(
+    "read-evidence", str, dict[str, Evidence], is_confidential=True
+)
 _CONCURRENT_TESTS_MAX: Final = 4
 
 
@@ -38,10 +41,11 @@ class AdviceFeature(Feature):
     def __init__(
         self,
         edge: EdgeService,
-        members: MemberQueries,
+        calls: Calls,
         parser: Parser,
         make_settings: Callable[[Config], EdgeSettings],
     ) -> None:
+        self._calls = calls
         self._parser = parser
         self._make_settings = make_settings
         self._test_slots = asyncio.Semaphore(_CONCURRENT_TESTS_MAX)
@@ -53,7 +57,10 @@ class AdviceFeature(Feature):
             edge.clock,
             excluded_urls=edge.settings.excluded_urls,
         )
-        members.offer(ADVICE_PATH, self._collector.query)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        with self._calls.offer(READ_EVIDENCE, self._collector.query):
+            yield
 
     async def check_site(self, config: Config, site: SiteConfig) -> SiteTest:
         """Run the site test for a site as it would be served on a node with `config`."""

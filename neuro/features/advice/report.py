@@ -2,45 +2,28 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
-from pydantic import TypeAdapter, ValidationError
-
 from neuro.features.advice import findings
 from neuro.features.advice.evidence import Evidence, merge_evidence
-from neuro.features.advice.feature import ADVICE_PATH
-from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
-    from neuro.edge.peers.member_queries import MemberQueries, Replies
+    from collections.abc import Iterable, Mapping
+
     from neuro.features.advice.status import AdviceList
+    from neuro.telemetry.schemas.request_history import HistoryGap
 
-TIMEOUT_S: Final = scale_deadline(2)
-"""Shorter than the timeout of `doctor`."""
 _FINDINGS_SHOWN: Final = 20
-_REPLY: Final = TypeAdapter(dict[str, Evidence])
 
 
-async def summarize_advice(members: MemberQueries, site: str) -> AdviceList:
-    """Derive the caching advice for a site, or for all sites if `site` is empty."""
-    replies = await members.query(ADVICE_PATH, {"site": site}, TIMEOUT_S)
-    return await asyncio.to_thread(derive_advice, replies)
-
-
-def derive_advice(replies: Replies) -> AdviceList:
-    """Evaluate the members' replies. One that cannot be read is reported as a gap."""
-    report: AdviceList = {"advice": [], "warnings": [], "gaps": []}
+def derive_advice(replies: Iterable[Mapping[str, Evidence]], gaps: list[HistoryGap]) -> AdviceList:
+    """Evaluate the members' evidence for each site. `gaps` are the members without a reply."""
+    report: AdviceList = {"advice": [], "warnings": [], "gaps": gaps}
     sites = defaultdict[str, list[Evidence]](list)
-    for node, (reply, error) in replies.items():
-        if error:
-            report["gaps"].append({"node": node, "error": error})
-        try:
-            for title, evidence in _REPLY.validate_python(reply).items():
-                sites[title].append(evidence)
-        except ValidationError:
-            report["gaps"].append({"node": node, "error": "its reply has an unknown format"})
+    for reply in replies:
+        for title, evidence in reply.items():
+            sites[title].append(evidence)
     for title, parts in sites.items():
         evidence = merge_evidence(parts)
         if report["gaps"]:

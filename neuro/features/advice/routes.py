@@ -1,15 +1,17 @@
 """Admin endpoints for the caching advice and the site test. None changes the configuration."""
 
+import asyncio
 from pathlib import Path
 
 from pydantic import Field
 
 from neuro.config.sites.site_loader import read_sites
+from neuro.edge.api.member_reports import collect_reports
 from neuro.edge.api.parameters import Site
 from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router, Services
-from neuro.features.advice.feature import AdviceFeature
+from neuro.features.advice.feature import READ_EVIDENCE, AdviceFeature
 from neuro.features.advice.fixes import PATHS_MAX, add_rule
-from neuro.features.advice.report import summarize_advice
+from neuro.features.advice.report import derive_advice
 from neuro.features.advice.status import AdviceList, AdviceRule, SiteTest
 from neuro.features.rollout.routes import NAME_LENGTH_MAX, read_site_table
 from neuro.features.rollout.status import SiteTable
@@ -38,7 +40,8 @@ class SiteTestRequest(RequestModel):
 @router.route("GET", "/api/v1/advice", Access.READ)
 async def list_advice(services: Services, site: Site = "") -> Json[AdviceList]:
     """List why pages and assets are not cached, with the evidence and a rule if one would help."""
-    return Json(await summarize_advice(services.members, site))
+    replies, gaps = await collect_reports(services, READ_EVIDENCE, site)
+    return Json(await asyncio.to_thread(derive_advice, replies, gaps))
 
 
 @router.route(

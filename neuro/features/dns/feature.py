@@ -20,14 +20,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
+from neuro.cluster.coordination.responsiveness import Link
 from neuro.edge.feature import Feature
 from neuro.errors import InvalidArgument, NeuroCacheError
 from neuro.features.dns.listener import NameServer
 from neuro.features.dns.peer_probes import (
     PROBE_INTERVAL_S,
-    PeerProber,
     detect_public_addresses,
     get_bind_addresses,
+    probe_peers,
 )
 from neuro.features.dns.status import Dns, DnsFields, ZoneNode
 from neuro.features.dns.zone import node_health
@@ -103,7 +104,6 @@ class DnsFeature(Feature):
         self._is_ready = is_ready
         self._node, self._port = config.node.id, config.edge.alt_svc_port or edge_port
         self._host: Host | None = None
-        self._prober = PeerProber()
         self._reports: dict[int, Report] = {}
         self._health: dict[int, str] = {}
         self._own_challenge = b""
@@ -257,7 +257,7 @@ class DnsFeature(Feature):
         # A failed member misses purges until it restarts: list it only if no other node is live.
         has_failed = self._control is not None and self._control.ended.done()
         is_ready = self._is_ready() and not has_failed
-        own = Report(self._host, self._port, is_ready, *self._prober.get_reachability())
+        own = Report(self._host, self._port, is_ready, *self._list_probe_results())
         reports[self._node] = replace(own, challenges_revision=challenges_revision)
         reports, is_current = dict(sorted(reports.items())), self._is_cluster_reachable()
         self._reports = reports
@@ -410,8 +410,18 @@ class DnsFeature(Feature):
             return set()
         return self._read(_REPORTS)[1].keys() - {f"{_REPORTS}{node}" for node in members}
 
+    def _list_probe_results(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
+        """Return the sorted IDs of the peers whose public port responds, and of the failed ones."""
+        if self._plane is None:
+            return (), ()
+        reached = self._plane.responsiveness.list_responsive(Link.PUBLIC_PORT)
+        unreached = self._plane.responsiveness.list_unresponsive(Link.PUBLIC_PORT)
+        return tuple(sorted(reached)), tuple(sorted(unreached))
+
     async def _probe_peers(self) -> None:
         while self._plane is not None:
+            if not self._has_zone.is_set():
+                self._plane.responsiveness.retain(Link.PUBLIC_PORT, ())
             await self._has_zone.wait()
             reports = self._reports
             live = reports.keys() & self._get_leased_nodes()
@@ -421,7 +431,8 @@ class DnsFeature(Feature):
                 else reports
             )
             others = [reports[node] for node in probed if node != self._node]
-            await asyncio.gather(self._prober.probe(others), asyncio.sleep(PROBE_INTERVAL_S))
+            probes = probe_peers(others, self._plane.responsiveness)
+            await asyncio.gather(probes, asyncio.sleep(PROBE_INTERVAL_S))
 
 
 def _describe_failure(address: Address, error: OSError) -> str:

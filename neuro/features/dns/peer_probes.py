@@ -11,12 +11,14 @@ import contextlib
 import socket
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.coordination.responsiveness import Link
 from neuro.util.listener import is_local_address
 from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from neuro.cluster.coordination.responsiveness import Responsiveness
     from neuro.config import Config
     from neuro.features.dns.zone.node_health import Report
 
@@ -24,41 +26,21 @@ PORT: Final = 53
 _ALL_IPV4: Final = "0.0.0.0"  # noqa: S104
 WILDCARD_ADDRESSES: Final = (_ALL_IPV4, "::")
 PROBE_INTERVAL_S: Final = 2.0
-"""Interval and timeout of a probe. Long enough for a lost SYN to be retransmitted."""
-FAILURES_MIN: Final = 2
-"""Consecutive failures that mark a peer unreachable. Detects a dead host within 6 s, before its
-lease expires.
+"""Interval and timeout of a probe. Long enough for a lost SYN to be retransmitted. Two failures
+reveal a dead host within 6 s, before its lease expires.
 """
 _REMOTE_ADDRESSES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 
 
-class PeerProber:
-    """Reachability of peer nodes, from the most recent TCP probes."""
-
-    def __init__(self) -> None:
-        self._failures: dict[int, int] = {}
-        self._reached: set[int] = set()
-
-    def get_reachability(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """Return the sorted IDs of reachable peers and of unreachable peers.
-
-        A peer becomes unreachable only after `FAILURES_MIN` consecutive failed probes.
-        """
-        unreached = (node for node, count in self._failures.items() if count >= FAILURES_MIN)
-        return tuple(sorted(self._reached)), tuple(sorted(unreached))
-
-    async def probe(self, peers: Sequence[Report]) -> None:
-        """Probe the given peers concurrently, and discard the state of all other peers."""
-        found = await asyncio.gather(*map(_is_open, peers))
-        self._failures = {
-            report.host.node: 0 if is_open else self._failures.get(report.host.node, 0) + 1
-            for report, is_open in zip(peers, found, strict=True)
-        }
-        self._reached = {
-            node
-            for node, count in self._failures.items()
-            if not count or (count < FAILURES_MIN and node in self._reached)
-        }
+async def probe_peers(peers: Sequence[Report], responsiveness: Responsiveness) -> None:
+    """Probe the public ports of these peers concurrently, and discard the state of all others."""
+    found = await asyncio.gather(*map(_is_open, peers))
+    responsiveness.retain(Link.PUBLIC_PORT, [report.host.node for report in peers])
+    for report, is_open in zip(peers, found, strict=True):
+        if is_open:
+            responsiveness.record_response(report.host.node, Link.PUBLIC_PORT)
+        else:
+            responsiveness.record_failed_probe(report.host.node, Link.PUBLIC_PORT)
 
 
 async def _is_open(report: Report) -> bool:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.coordination.member_calls import Procedure
 from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.edge.feature import Feature
 from neuro.edge.parsing.parser import Parser
@@ -28,16 +28,14 @@ from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import (
-        AsyncGenerator,
         AsyncIterator,
         Container,
         Iterator,
-        Mapping,
         Sequence,
     )
 
+    from neuro.cluster.coordination.member_calls import Calls
     from neuro.config import Config
-    from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.engine.background_fetches import FetchResult
@@ -50,7 +48,9 @@ if TYPE_CHECKING:
     from neuro.telemetry.stat_declarations import Stats
     from neuro.util.service import Commit
 
-PAGE_VIEWS_PATH: Final = b"/page-views"
+READ_PAGE_VIEWS: Final[Procedure[str, NodePageViews]] = Procedure(
+    "read-page-views", str, NodePageViews, is_confidential=True
+)
 
 
 class FreshnessFeature(Feature):
@@ -58,11 +58,10 @@ class FreshnessFeature(Feature):
 
     routes = ("neuro.features.freshness.routes",)
 
-    def __init__(
-        self, edge: EdgeService, members: MemberQueries, purges: Purges, *, node: int
-    ) -> None:
+    def __init__(self, edge: EdgeService, calls: Calls, purges: Purges, *, node: int) -> None:
         slab, cpu = edge.store.slab, edge.access.cpu
         self._edge = edge
+        self._calls = calls
         self._node = node
         self._budget: StalenessBudget | None = None
         self._learned = LearnedValues(edge.engine)
@@ -98,11 +97,11 @@ class FreshnessFeature(Feature):
             self.watchers.record_fetch,
             self._page_views.record_fetch,
         ]
-        members.offer(PAGE_VIEWS_PATH, self._query_page_views)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with self.parser, self.comparer, self.sender, self.watchers, self._server:
-            yield
+            with self._calls.offer(READ_PAGE_VIEWS, self._read_page_views):
+                yield
 
     async def prepare(self, config: Config) -> Commit:
         return lambda: self.sender.set_limits(BackgroundLimits.from_policy(config.policy))
@@ -232,8 +231,5 @@ class FreshnessFeature(Feature):
             "checks_saved_ms": views.expired_views.saved_ms,
         }
 
-    async def _query_page_views(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        """Yield an empty string, and then this node's `NodePageViews` of `site` or of all sites."""
-        yield ""
-        rows = self.describe_page_views(parameters.get("site", ""))
-        yield json.dumps([NodePageViews(sites=rows), None])
+    async def _read_page_views(self, site: str) -> NodePageViews:
+        return NodePageViews(sites=self.describe_page_views(site))

@@ -5,12 +5,8 @@ Times are Unix seconds. Keys are primary cache keys.
 
 from __future__ import annotations
 
-from enum import Enum, IntEnum, auto
-from functools import cache
-from math import isfinite
-from typing import Any, NamedTuple, TypeVar, get_type_hints
-
-_Message = TypeVar("_Message", bound=tuple[Any, ...])
+from enum import IntEnum, auto
+from typing import NamedTuple
 
 
 class Hint(NamedTuple):
@@ -120,26 +116,4 @@ class Decision(IntEnum):
 
 
 Event = Hint | Opened | View | Fetched
-
-
-def decode(kind: type[_Message], row: object) -> _Message:
-    """Build a message from the fields that a peer has sent. Raises `ValueError`."""
-    types = _list_types(kind)
-    if not isinstance(row, list) or len(row) != len(types):
-        raise ValueError(f"expected the {len(types)} fields of {kind.__name__}")
-    return kind(*map(_decode_field, types, row))
-
-
-@cache
-def _list_types(kind: type) -> list[Any]:
-    return list(get_type_hints(kind).values())
-
-
-def _decode_field(kind: Any, value: Any) -> Any:
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        return kind(value)
-    if kind is float and type(value) in (int, float) and isfinite(value):
-        return value
-    if kind is float or not isinstance(value, kind):
-        raise ValueError(f"expected a field of type {kind}")
-    return value
+"""The types differ in their number of fields, by which a receiver recognizes each."""

@@ -8,26 +8,20 @@ by itself.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
-import msgpack
-
-from neuro.edge.peers.messages import read_reply, read_request
-from neuro.engine.cache import Outcome as CacheOutcome
-from neuro.engine.http.headers import Headers
-from neuro.errors import UpstreamError
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.features.freshness.messages import (
     Check,
     Decision,
+    Event,
     Exchange,
     ExpiredCopy,
     Fetched,
     Hint,
-    Opened,
     Outcome,
-    View,
-    decode,
 )
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
@@ -35,19 +29,25 @@ from neuro.util.service import Service, run_tasks
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
+    from neuro.cluster.coordination.member_calls import MemberCalls
     from neuro.edge.peers.service import PeerService
-    from neuro.engine.client_exchange import ClientExchange
-    from neuro.features.freshness.messages import Event
 
-PATH: Final = b"/freshness"
 BATCH_S: Final = 0.25
 """The least time between two messages with events."""
 EVENTS_MAX: Final = 2_048
 """Optional events that may wait, and keys in one message."""
-CALL_TIMEOUT_S: Final = scale_deadline(30.0)
-_EVENTS: Final[dict[str, type[Any]]] = {
-    kind.__name__: kind for kind in (Hint, Opened, View, Fetched)
-}
+CHECK_TIMEOUT_S: Final = scale_deadline(30.0)
+
+REPORT_EVENTS: Final[Procedure[list[tuple[str, Event]], None]] = Procedure(
+    "report-events", list[tuple[str, Event]], None
+)
+DECIDE: Final[Procedure[tuple[str, ExpiredCopy], Decision]] = Procedure(
+    "decide-on-expired-copy", tuple[str, ExpiredCopy], Decision
+)
+CHECK_PAGE: Final[Procedure[Check, tuple[Fetched, Exchange]]] = Procedure(
+    "check-page", Check, tuple[Fetched, Exchange], wait_s=CHECK_TIMEOUT_S
+)
+EXPIRE_PAGES: Final[Procedure[Sequence[bytes], None]] = Procedure("expire-pages", list[bytes], None)
 
 
 class Handler(Protocol):
@@ -73,10 +73,20 @@ class Relay(Service):
         self._has_pending = asyncio.Event()
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        if self._peers is not None:
-            self._peers.handlers[PATH] = self._receive
-        async with run_tasks(self._send_batches):
+        async with contextlib.AsyncExitStack() as stack:
+            if self._peers is not None:
+                offer = self._peers.calls.offer
+                stack.enter_context(offer(REPORT_EVENTS, self._receive_events))
+                stack.enter_context(offer(DECIDE, self._decide_for_peer))
+                stack.enter_context(offer(CHECK_PAGE, self._handler.check))
+                stack.enter_context(offer(EXPIRE_PAGES, self._expire_for_peer))
+            await stack.enter_async_context(run_tasks(self._send_batches))
             yield
+
+    @property
+    def _calls(self) -> MemberCalls:
+        assert self._peers is not None
+        return self._peers.calls
 
     # --------------------------------------------------------------- sending
 
@@ -94,18 +104,15 @@ class Relay(Service):
     async def decide(self, node: int, title: str, copy: ExpiredCopy) -> Decision:
         """Return the decision of a peer that watches a site."""
         try:
-            return Decision(await self._call(node, "decide", title, copy))
-        except ValueError:
+            return await self._calls.call(node, DECIDE, (title, copy))
+        except CallFailed:
             return Decision.BUDGET
 
     async def check(self, node: int | None, check: Check) -> tuple[Fetched, Exchange]:
         """Execute a check at a key's owner, or here if that is None or does not respond."""
         if node is not None:
-            try:
-                fetched, exchange = await self._call(node, "check", check)
-                return decode(Fetched, fetched), decode(Exchange, exchange)
-            except (TypeError, ValueError):
-                pass
+            with contextlib.suppress(CallFailed):
+                return await self._calls.call_with_heartbeats(node, CHECK_PAGE, check)
         return await self._handler.check(check)
 
     async def expire(self, keys: Sequence[bytes]) -> None:
@@ -115,7 +122,7 @@ class Relay(Service):
             part = keys[start : start + EVENTS_MAX]
             self._handler.expire(part)
             await asyncio.sleep(0)
-            await asyncio.gather(*(self._call(node, "expire", part) for node in nodes))
+            await asyncio.gather(*(self._send_keys(node, part) for node in nodes))
 
     async def _send_batches(self) -> None:
         while True:
@@ -135,57 +142,28 @@ class Relay(Service):
             await asyncio.sleep(BATCH_S)
 
     async def _send_events(self, node: int, events: list[tuple[str, Event]]) -> None:
-        rows = [(title, type(event).__name__, event) for title, event in events]
-        if await self._call(node, "events", rows) is None:
+        try:
+            await self._calls.call(node, REPORT_EVENTS, events)
+        except CallFailed:
             for title, event in events:
                 if _must_arrive(event):
                     self.report(title, event)
 
-    async def _call(self, node: int, *message: object) -> Any:
-        """Return a peer's reply, or None if there is no valid one."""
-        assert self._peers is not None
-        body = msgpack.packb(message)
-        try:
-            async with asyncio.timeout(CALL_TIMEOUT_S):
-                response = await self._peers.request(node, "control", PATH, (), b"POST", body=body)
-                if response is None:
-                    return None
-                reply = await read_reply(response)
-            return msgpack.unpackb(reply)
-        except (UpstreamError, TimeoutError, ValueError):
-            return None
+    async def _send_keys(self, node: int, keys: Sequence[bytes]) -> None:
+        with contextlib.suppress(CallFailed):
+            await self._calls.call(node, EXPIRE_PAGES, keys)
 
     # ------------------------------------------------------------- receiving
 
-    async def _receive(self, exchange: ClientExchange) -> None:
-        try:
-            message = msgpack.unpackb(await read_request(exchange))
-        except ValueError:
-            message = None
-        # The headers go first, because a check can exceed the time limit for a peer's response.
-        exchange.start(200, Headers(), length=None, outcome=CacheOutcome.BYPASS)
-        try:
-            reply = await self._handle(message)
-        except (KeyError, TypeError, ValueError):
-            reply = None
-        await exchange.write(msgpack.packb(reply))
-        exchange.finish()
+    async def _receive_events(self, events: list[tuple[str, Event]]) -> None:
+        for title, event in events:  # If the nodes disagree on a watcher, this forwards.
+            self.report(title, event)
 
-    async def _handle(self, message: object) -> object:
-        match message:
-            case ["events", list(rows)]:
-                events = [(str(title), decode(_EVENTS[name], row)) for title, name, row in rows]
-                for title, event in events:  # If the nodes disagree on a watcher, this forwards.
-                    self.report(title, event)
-                return True
-            case ["decide", str(title), row]:
-                return self._handler.decide_as_watcher(title, decode(ExpiredCopy, row))
-            case ["check", row]:
-                return await self._handler.check(decode(Check, row))
-            case ["expire", list(keys)] if all(isinstance(key, bytes) for key in keys):
-                self._handler.expire(keys)
-                return True
-        return None
+    async def _decide_for_peer(self, request: tuple[str, ExpiredCopy]) -> Decision:
+        return self._handler.decide_as_watcher(*request)
+
+    async def _expire_for_peer(self, keys: Sequence[bytes]) -> None:
+        self._handler.expire(keys)
 
 
 def _must_arrive(event: Event) -> bool:

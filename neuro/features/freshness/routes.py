@@ -3,28 +3,25 @@
 from functools import partial
 from itertools import chain, islice
 from math import inf
-from typing import Final
 
-from pydantic import Field, TypeAdapter
+from pydantic import Field
 
+from neuro.edge.api.member_reports import collect_reports
 from neuro.edge.api.parameters import Node, Site
 from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.engine.cache.key import with_scheme
 from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
-from neuro.features.freshness.feature import PAGE_VIEWS_PATH, FreshnessFeature
+from neuro.features.freshness.feature import READ_PAGE_VIEWS, FreshnessFeature
 from neuro.features.freshness.pages import LISTED_MAX
 from neuro.features.freshness.sitemap import SitemapReader
 from neuro.features.freshness.status import (
-    NodePageViews,
     PageViewReport,
     SitemapPages,
     WarmResult,
     sum_by_site,
 )
 from neuro.features.freshness.warming import Explainer, describe_pause, download_file, warm_url
-
-_PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
 
 router = Router("warm_invalid")
 
@@ -34,9 +31,7 @@ async def get_page_views(
     services: Services, site: Site = "", node: Node = 0
 ) -> Json[PageViewReport]:
     """Get each site's page views without a wait, its outdated ones and its background checks."""
-    nodes, gaps = await services.members.collect(
-        PAGE_VIEWS_PATH, {"site": site}, _PAGE_VIEWS_REPLY, node
-    )
+    nodes, gaps = await collect_reports(services, READ_PAGE_VIEWS, site, node)
     rows = chain.from_iterable(each["sites"] for each in nodes)
     return Json({"sites": sum_by_site(rows), "gaps": gaps})
 

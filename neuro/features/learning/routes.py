@@ -10,9 +10,10 @@ from typing import Annotated, Final, TypeVar
 from urllib.parse import quote
 
 from fastapi import Query
-from pydantic import Field, TypeAdapter
+from pydantic import Field
 
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S, AccessPattern
+from neuro.edge.api.member_reports import collect_reports
 from neuro.edge.api.parameters import ExplainRequest, Node
 from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.engine.explain_query import ExplainInvalid
@@ -25,8 +26,8 @@ from neuro.features.learning.status.prediction import (
     Prediction,
     Successors,
 )
-from neuro.features.learning.status.report import LearningReport, NodeLearning
-from neuro.features.learning.training_feature import LEARNING_PATH, TrainingFeature
+from neuro.features.learning.status.report import LearningReport
+from neuro.features.learning.training_feature import READ_LEARNING, TrainingFeature
 
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000
@@ -37,7 +38,6 @@ _OFF: Final = (
     "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
 )
 _ERRORS: Final = {409: "Prediction is disabled"}
-_LEARNING_REPLY: Final = TypeAdapter(NodeLearning)
 
 _T = TypeVar("_T")
 
@@ -93,9 +93,7 @@ async def get_learning(
     start: Annotated[str, Query(max_length=2_048, description="URL of the first page")] = "",
 ) -> Json[LearningReport]:
     """Get each member's navigation paths, recent GPT-2 predictions and PPO results."""
-    nodes, gaps = await services.members.collect(
-        LEARNING_PATH, {"start": start}, _LEARNING_REPLY, node
-    )
+    nodes, gaps = await collect_reports(services, READ_LEARNING, start, node)
     return Json({"nodes": nodes, "gaps": gaps})
 
 

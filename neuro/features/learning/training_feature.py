@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import json
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.coordination.member_calls import Procedure
 from neuro.cluster.system.local_table import LocalTable
 from neuro.edge.feature import Feature
 from neuro.engine.settings import MODELS_DIRECTORY_NAME, PrefetchParameters
@@ -18,6 +18,7 @@ from neuro.features.learning.sessions.access_patterns import PatternPublisher
 from neuro.features.learning.status.node_fields import LiveFields, SharedFields, SlabFields
 from neuro.features.learning.status.policy import Policy
 from neuro.features.learning.status.prediction import PatternStats, Prediction
+from neuro.features.learning.status.report import NodeLearning
 from neuro.features.learning.train.eviction_task import EvictionTask
 from neuro.features.learning.train.gpt_task import GptTask
 from neuro.features.learning.train.model_sync import ModelSync
@@ -28,26 +29,24 @@ from neuro.util.tasks import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import (
-        AsyncGenerator,
         AsyncIterator,
         Iterator,
-        Mapping,
     )
 
+    from neuro.cluster.coordination.member_calls import Calls
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
-    from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
     from neuro.features.learning.feature import PredictionFeature
     from neuro.features.learning.pipeline import Pipeline
     from neuro.features.learning.predictor import Predictor
-    from neuro.features.learning.status.report import NodeLearning
     from neuro.telemetry.stat_declarations import Stats
     from neuro.util.service import Commit, Service
 
 
-LEARNING_PATH: Final = b"/learning"
-"""Where a member offers its part of the Learning page to the others."""
+READ_LEARNING: Final[Procedure[str, NodeLearning]] = Procedure(
+    "read-learning", str, NodeLearning, is_confidential=True
+)
 _COMPARE_INTERVAL_S: Final = 1.0
 _LOCAL_TABLE: Final = "record"
 """File in which a standalone node keeps the model registry."""
@@ -64,11 +63,12 @@ class TrainingFeature(Feature):
         config: Config,
         edge: EdgeService,
         control: Control | None,
-        members: MemberQueries,
+        calls: Calls,
         prediction: PredictionFeature,
     ) -> None:
         self._config = config
         self._edge = edge
+        self._calls = calls
         self._directory = config.node.data_dir / MODELS_DIRECTORY_NAME
         self.plane = None if control is None else control.plane
         self.pipeline = prediction.pipeline
@@ -82,7 +82,6 @@ class TrainingFeature(Feature):
         self._publisher: PatternPublisher | None = None
         if self.pipeline is not None:
             self._add_training(self.pipeline)
-        members.offer(LEARNING_PATH, self._query_learning)
 
     def _add_training(self, pipeline: Pipeline) -> None:
         node = self._config.node
@@ -116,6 +115,7 @@ class TrainingFeature(Feature):
             with contextlib.suppress(OSError):
                 (self._directory / TABLE_FILE_NAME).unlink()
         async with contextlib.AsyncExitStack() as stack:
+            stack.enter_context(self._calls.offer(READ_LEARNING, self.read_learning))
             for service in self._services:
                 await stack.enter_async_context(service)
             async with run_tasks(self._compare_eviction):
@@ -182,13 +182,12 @@ class TrainingFeature(Feature):
             "sampling": None if self._publisher is None else self._publisher.stats(),
         }
 
-    async def _query_learning(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        """Yield an empty string, and then a member's reply with its `NodeLearning`.
+    async def read_learning(self, start_key: str) -> NodeLearning:
+        """Return this node's part of the Learning page.
 
         Args:
-            parameters: `start` is the cache key of the graph's first page, or empty.
+            start_key: The cache key of the graph's first page, or empty.
         """
-        yield ""
         report: NodeLearning = {
             "node": self._config.node.id,
             "accuracy": None,
@@ -198,8 +197,8 @@ class TrainingFeature(Feature):
             "decisions": self.describe_policy()["learning"]["savings"],
         }
         if self.pipeline is not None and self.pipeline.predictor.is_enabled:
-            _add_navigation(report, self.pipeline.predictor, parameters.get("start", ""))
-        yield json.dumps([report, None])
+            _add_navigation(report, self.pipeline.predictor, start_key)
+        return report
 
 
 def _add_navigation(report: NodeLearning, predictor: Predictor, start_key: str) -> None:

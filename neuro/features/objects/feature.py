@@ -75,7 +75,7 @@ class ObjectFeature(Feature):
             return
         replica = cluster.replica
         loops = replica.run_checks, replica.run_moves, replica.run_cancellations, self._repair.run
-        async with replica, cluster, run_tasks(*loops, cluster.reachability.run):
+        async with replica, cluster, run_tasks(*loops):
             yield
 
     async def leave(self) -> None:
@@ -95,7 +95,7 @@ class ObjectFeature(Feature):
         if (cluster := self._api.cluster) is not None:
             count, nodes = (
                 self._repair.underreplicated_count,
-                cluster.reachability.list_unreachable(),
+                cluster.list_unreachable(),
             )
             yield UploadStats, {"underreplicated": count, "unreachable": len(nodes)}
 
@@ -115,7 +115,7 @@ class ObjectFeature(Feature):
             return problems
         if count := self._repair.underreplicated_count:
             problems["uploads_underreplicated"] = f"uploads with too few copies: {count}"
-        if nodes := ", ".join(map(str, cluster.reachability.list_unreachable())):
+        if nodes := ", ".join(map(str, cluster.list_unreachable())):
             problems["peer_unreachable"] = f"nodes whose peer port is unreachable: {nodes}"
         return problems
 

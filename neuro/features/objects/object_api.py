@@ -17,7 +17,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions, WriteOutcome
-from neuro.edge.peers.node_requests import parse_peer_header
+from neuro.edge.peers.node_requests import parse_position
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.http_messages import TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.engine.cache.reply import Reply, build_reply
@@ -178,7 +178,7 @@ class ObjectApi:
                 self._send_text(exchange, 404, _NOT_FOUND)
             return
         replica = cluster.replica
-        position = parse_peer_header(exchange.headers).position if request.is_from_node else 0
+        position = parse_position(exchange.headers) if request.is_from_node else 0
         await replica.wait(lambda: replica.is_current and replica.position >= position)
         if not request.is_from_node:
             await self._read_anywhere(exchange, cluster)

@@ -5,7 +5,7 @@ The node that receives a write performs these steps:
 1. It stages the new version, and has peers download and stage it too.
 2. It commits the write with the list of these holders. The log decides its preconditions.
 3. It waits until the holders have confirmed their copy, and all other reachable nodes have applied
-   the write. `confirmation_tree` keeps its own work independent of their number.
+   the write. Purges use the same `Confirmations`.
 
 The old version stays readable until a node applies the write, and at that time the new one exists.
 A node without a copy reads from a holder that has applied at least the same writes. The guarantees
@@ -19,32 +19,33 @@ import hashlib
 import logging
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
+from neuro.cluster.coordination.confirmations import Confirmations, declare_confirmation
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
+from neuro.cluster.coordination.responsiveness import LASTING_S, Link
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord, WriteOutcome
-from neuro.edge.peers.node_requests import PEER_HEADER, parse_peer_header, parse_result
+from neuro.edge.peers.node_requests import DOWNLOAD_PATH, PEER_HEADER, parse_result
 from neuro.edge.peers.settings import Handling
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError, SlabError, UpstreamError
-from neuro.features.objects.confirmation_tree import collect_confirmations
 from neuro.features.objects.object_replica import make_staged_key
-from neuro.features.objects.peer_reachability import PeerReachability
 from neuro.features.objects.stored_objects import (
-    VERSION_HEADER,
     ObjectUnavailable,
     format_etag,
     make_head,
     make_version,
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
+from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+    from collections.abc import AsyncIterator, Iterable, Sequence
 
     from neuro.cluster.coordination.object_log import ObjectLog
     from neuro.cluster.metadata.object_table import Decision, Preconditions
@@ -60,23 +61,32 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-DOWNLOAD_PATH: Final = b"/object-version"
-"""A peer's request for one version of an object, which may be only staged."""
-STORE_PATH: Final = b"/store-object"
-"""A peer's request to download a version from it, and to keep a copy."""
-CONFIRM_PATH: Final = b"/confirm-write"
-"""A peer's request to wait for a write, and to collect the confirmations of further nodes."""
 POSITION_HEADER: Final = b"NeuroCache-Position"
 """In a 404 for a peer: the last write that this node has applied."""
 _TIMES_HEADER: Final = b"NeuroCache-Times"
-_DONE: Final = b"done"
-"""Ends the response to a request that has succeeded."""
-HEARTBEAT_S: Final = 1.0
-RESULT_BYTES_MAX: Final = 64 << 10
+CONFIRM_S: Final = scale_deadline(2.5)
+"""How long a write waits for the other nodes to apply it."""
+COPY_S_MAX: Final = 3_600.0
+"""Time for a peer to store a copy, provided that it keeps responding."""
 SPARE_CANDIDATES: Final = 8
 """Nodes of one kind that may fail to store a copy before a write stops trying that kind."""
 BACKGROUND_MAX: Final = 16
 """Objects that are being copied at once because clients have read them."""
+
+
+class Copy(NamedTuple):
+    """A version of an object on one node."""
+
+    node: int
+    key: bytes
+    version: bytes
+
+
+STORE_COPY: Final[Procedure[Copy, bool]] = Procedure("store-copy", Copy, bool, wait_s=COPY_S_MAX)
+"""Downloads and stages another node's copy, and returns whether that has succeeded."""
+HAS_COPY: Final[Procedure[Copy, bool]] = Procedure("has-copy", Copy, bool)
+"""Returns whether the member has the same version as the caller."""
+CONFIRM_UPLOAD: Final = declare_confirmation("confirm-upload")
 
 
 class Written(NamedTuple):
@@ -111,7 +121,6 @@ class ObjectCluster(Service):
         settings: ObjectApiSettings,
     ) -> None:
         self.replica = replica
-        self.reachability = PeerReachability(peers)
         self._store = store
         self._log = log
         self._peers = peers
@@ -119,13 +128,27 @@ class ObjectCluster(Service):
         self._copies = settings.config.copies
         self._object_bytes_max = settings.object_bytes_max
         self._background: dict[bytes, asyncio.Task[bool]] = {}  # By version.
-        peers.handlers[DOWNLOAD_PATH] = self._send_version
-        peers.handlers[STORE_PATH] = self._store_for_peer
-        peers.handlers[CONFIRM_PATH] = self._confirm_for_peer
+        self._confirmations = Confirmations(
+            peers.calls,
+            CONFIRM_UPLOAD,
+            list_live=peers.list_members,
+            get_position=lambda: replica.position if replica.is_current else 0,
+            get_digest=lambda _: log.identity,
+        )
+        peers.send_upload = self._send_version
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        yield
+        offer = self._peers.calls.offer
+        unsubscribe = self.replica.on_change.watch(self._update_confirmations)
+        with offer(STORE_COPY, self._store_copy), offer(HAS_COPY, self._has_copy):
+            async with self._confirmations:
+                yield
+        unsubscribe()
         await cancel_tasks(*self._background.values())
+
+    def list_unreachable(self) -> list[int]:
+        """Return the nodes that hold a lease, but whose peer port has not responded for a while."""
+        return sorted(self._peers.responsiveness.list_unresponsive(Link.PEER_PORT, LASTING_S))
 
     def find_record(self, key: bytes) -> ObjectRecord | None:
         """Return the record of an object from the local table, unless it has expired."""
@@ -150,8 +173,11 @@ class ObjectCluster(Service):
             return None
         # The recovery scan may not have reached this node's own copy yet.
         is_missing = self.replica.is_checked or self._log.node not in record.holders
+        target = key.removeprefix(OBJECT_PREFIX)
         for node in self._rank(key, record.holders):
-            response = await self._request(node, key, position, method, headers)
+            response = await self._peers.request(
+                node, "object", target, headers, method, position=position
+            )
             if response is None or response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 is_missing = False
             elif response.status != HTTPStatus.NOT_FOUND:
@@ -186,19 +212,9 @@ class ObjectCluster(Service):
         position = int(response.headers.get_single(POSITION_HEADER.lower()) or 0)
         await self.replica.wait(lambda: self.replica.position >= position)
 
-    async def _request(
-        self, node: int, key: bytes, position: int, method: bytes, headers: Iterable[Header] = ()
-    ) -> UpstreamResponse | None:
-        target = key.removeprefix(OBJECT_PREFIX)
-        response = await self._peers.request(
-            node, "object", target, headers, method, position=position
-        )
-        self.reachability.record(node, has_responded=response is not None)
-        return response
-
     def _rank(self, key: bytes, nodes: Iterable[int]) -> list[int]:
         """Return the other nodes among `nodes` in the order of trial, unreachable ones last."""
-        unreachable = self.reachability.unreachable
+        unreachable = self._peers.responsiveness.list_unresponsive(Link.PEER_PORT)
         return sorted(self._peers.rank(key, nodes), key=lambda node: node in unreachable)
 
     # ------------------------------------------------------------- writing
@@ -243,24 +259,21 @@ class ObjectCluster(Service):
         decision = await self._decide(key, version, record, conditions)
         if not decision.key:
             return Written(decision.outcome)
-        others = self._peers.list_members().keys() - holders
-        versions, confirmed = await asyncio.gather(
-            self._read_versions(decision, holders[1:]), self._confirm(decision.sequence, others)
+        copies, confirmed = await asyncio.gather(
+            self._peers.calls.call_each(holders[1:], HAS_COPY, Copy(own, key, version), CONFIRM_S),
+            self._confirm(decision.sequence),
         )
-        versions[own] = version if self.replica.has_version(key, version) else None
-        holders = [node for node, found in versions.items() if found == version]
+        copies.results[own] = self.replica.has_version(key, version)
+        holders = [node for node in holders if node in confirmed and copies.results.get(node)]
         await self._replace_lost_holders(key, version, holders, needed)
-        return Written(decision.outcome, sorted({*self._log.cache_nodes} - {*versions, *confirmed}))
+        return Written(decision.outcome, sorted({*self._log.cache_nodes} - confirmed))
 
     async def delete(self, key: bytes, conditions: Preconditions) -> Written:
         """Delete an object. Raises `ObjectUnavailable` like `put`."""
         decision = await self._decide(key, make_version(), None, conditions)
         if not decision.key:
             return Written(decision.outcome)
-        confirmed = {
-            self._log.node,
-            *await self._confirm(decision.sequence, self._peers.list_members()),
-        }
+        confirmed = await self._confirm(decision.sequence)
         return Written(decision.outcome, sorted({*self._log.cache_nodes} - confirmed))
 
     async def _decide(
@@ -280,31 +293,14 @@ class ObjectCluster(Service):
             raise ObjectUnavailable("Nothing was changed: the write took too long")
         return decision
 
-    async def _confirm(self, position: int, nodes: Iterable[int]) -> list[int]:
-        """Return those of the nodes that have applied the writes up to `position` in time."""
-        reachable = [node for node in nodes if node not in self.reachability.unreachable]
-        # Each writer has its own, stable tree, which spreads the work and reuses connections.
-        reachable.sort(key=lambda node: (node < self._log.node, node))
-        return await collect_confirmations(reachable, partial(self._delegate, position))
+    async def _confirm(self, sequence: int) -> set[int]:
+        """Return the nodes that have applied a write in time. Unresponsive ones are not awaited."""
+        skipped = self._peers.responsiveness.list_unresponsive(Link.CLUSTER_PORT, LASTING_S)
+        return await self._confirmations.collect(sequence, CONFIRM_S, skipped)
 
-    async def _delegate(self, position: int, node: int, others: Sequence[int]) -> list[int] | None:
-        body = await self._call(node, CONFIRM_PATH + b"?" + _format_numbers([position, *others]))
-        return None if body is None else _parse_numbers(body)
-
-    async def _read_versions(
-        self, decision: Decision, nodes: Iterable[int]
-    ) -> dict[int, bytes | None]:
-        """Return the peers that have applied a write in time, each with the version of its copy."""
-        versions: dict[int, bytes | None] = {}
-
-        async def query(node: int) -> None:
-            if response := await self._request(node, decision.key, decision.sequence, b"HEAD"):
-                response.close()
-                if response.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-                    versions[node] = response.headers.get_single(VERSION_HEADER.lower())
-
-        await asyncio.gather(*map(query, nodes))
-        return versions
+    def _update_confirmations(self) -> None:
+        self._confirmations.on_position_changed()
+        self._confirmations.on_members_changed()
 
     async def _replace_lost_holders(
         self, key: bytes, version: bytes, holders: list[int], needed: int
@@ -334,14 +330,13 @@ class ObjectCluster(Service):
         holders = list(holders)
         tried = set(holders)
         leaving = self._log.table.leaving
-        avoided = leaving | self.reachability.unreachable
-        target = _format_target(STORE_PATH, key, version)
-        postpone = partial(self.replica.postpone_cancellation, version)
+        avoided = leaving | {outage.node for outage in self._peers.responsiveness.list_outages()}
+        source = Copy(self._log.node, key, version)
 
         async def add_one(candidates: Iterable[int]) -> None:
             for node in candidates:
                 tried.add(node)
-                if await self._call(node, target, postpone) is not None:
+                if await self._request_copy(node, source):
                     holders.append(node)
                     return
 
@@ -356,23 +351,14 @@ class ObjectCluster(Service):
             await add(needed - len(holders), avoided.intersection(self._peers.list_members()))
         return [] if leaving.issuperset(holders) else holders
 
-    async def _call(
-        self, node: int, target: bytes, on_progress: Callable[[], None] = lambda: None
-    ) -> bytes | None:
-        """Return a peer's result from `_send_when_done`, or None if the request has failed."""
-        response = await self._peers.request(node, "control", target)
-        self.reachability.record(node, has_responded=response is not None)
-        if response is None:
-            return None
-        body = b""
-        with response:
-            try:
-                while len(body) < RESULT_BYTES_MAX and (piece := await response.read()):
-                    body = (body + piece).lstrip()
-                    on_progress()
-            except UpstreamError as error:
-                _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
-        return body.removesuffix(_DONE) if body.endswith(_DONE) else None
+    async def _request_copy(self, node: int, source: Copy) -> bool:
+        """Have a peer download and stage this node's copy, and return whether it has."""
+        postpone = partial(self.replica.postpone_cancellation, source.version)
+        try:
+            return await self._peers.calls.call_with_heartbeats(node, STORE_COPY, source, postpone)
+        except CallFailed as error:
+            _log.info("peer request failed", extra={"peer": node, "reason": error.message})
+            return False
 
     # ------------------------------------------------------------- copies
 
@@ -450,63 +436,13 @@ class ObjectCluster(Service):
             if stored is not None:
                 stored.release()
 
-    async def _store_for_peer(self, exchange: ClientExchange) -> None:
-        """Download a version from the sender, which gets heartbeats meanwhile."""
-        key, version = _parse_target(exchange.request.target)
-        try:
-            await self.replica.wait(lambda: self.replica.is_imported)
-            self.replica.check_capacity()
-        except ObjectUnavailable:
-            exchange.send_bytes(503, Headers(), b"", outcome=Outcome.ERROR)
-            return
-        sender = parse_peer_header(exchange.headers).node
+    async def _store_copy(self, source: Copy) -> bool:
+        await self.replica.wait(lambda: self.replica.is_imported)
+        self.replica.check_capacity()
+        return await self._download(source.node, source.key, source.version, is_staged=True)
 
-        async def download() -> bytes | None:
-            return b"" if await self._download(sender, key, version, is_staged=True) else None
-
-        await _send_when_done(exchange, download)
-
-    async def _confirm_for_peer(self, exchange: ClientExchange) -> None:
-        position, *others = _parse_numbers(exchange.request.target.partition(b"?")[2]) or [0]
-        replica = self.replica
-        try:
-            await replica.wait(lambda: replica.is_current and replica.position >= position)
-        except ObjectUnavailable:
-            exchange.send_bytes(503, Headers(), b"", outcome=Outcome.ERROR)
-            return
-
-        async def collect() -> bytes:
-            return _format_numbers(await self._confirm(position, others))
-
-        if others:
-            await _send_when_done(exchange, collect)
-        else:
-            exchange.send_bytes(200, Headers(), _DONE, outcome=Outcome.BYPASS)
-
-
-async def _send_when_done(
-    exchange: ClientExchange, work: Callable[[], Coroutine[Any, Any, bytes | None]]
-) -> None:
-    """Send heartbeats to a peer while `work` runs, and then its result. None is a failure."""
-    exchange.start(200, Headers(), length=None, outcome=Outcome.BYPASS)
-    task = asyncio.create_task(work())
-    try:
-        while not (await asyncio.wait([task], timeout=HEARTBEAT_S))[0]:
-            exchange.put(b" ")
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
-    if (result := task.result()) is not None:
-        exchange.put(result + _DONE)
-    exchange.finish()
-
-
-def _format_numbers(numbers: Iterable[int]) -> bytes:
-    return b",".join(b"%d" % number for number in numbers)
-
-
-def _parse_numbers(text: bytes) -> list[int]:
-    return [int(part) for part in text.split(b",") if part.isdigit()]
+    async def _has_copy(self, copy: Copy) -> bool:
+        return self.replica.has_version(copy.key, copy.version)
 
 
 def _format_target(path: bytes, key: bytes, version: bytes) -> bytes:

@@ -21,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions
 from neuro.engine.abi_constants import Control
@@ -99,6 +100,8 @@ class ObjectReplica(Service):
         self._gap_count = 0
         self._changed = asyncio.Event()
         self._needs_check = asyncio.Event()
+        self.on_change: Signal[[]] = Signal()
+        """Called whenever the log has changed, and when `position` or a flag has."""
         self.position = 0
         """The sequence number of the last decision that has been applied to the cache."""
         self.is_current = False
@@ -346,6 +349,7 @@ class ObjectReplica(Service):
     def _notify(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
+        self.on_change()
 
     async def _check_copies(self) -> bool:
         """Delete the copies that are not current. Returns False if the import has failed."""

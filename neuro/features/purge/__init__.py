@@ -5,7 +5,7 @@
    and checks cause the purges of `cluster_invalidation`, and origins those of `announced_paths`.
    These wait in an `outbox` until they are committed.
 2. In a cluster, `cluster_purge` receives the replicated purges of all nodes in order. `lag_monitor`
-   forces revalidation while some may be missing. `neuro.cluster.coordination.purge_confirmations`
+   forces revalidation while some may be missing. `neuro.cluster.coordination.confirmations`
    collects the confirmations of the other nodes.
 3. `purger` applies a purge to the cache, and makes it durable in `log`. `history` publishes it to
    the fetches in flight.

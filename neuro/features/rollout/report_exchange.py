@@ -6,18 +6,10 @@ That is the node which advances a rollout, or one from which an operator request
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-import msgpack
-
-from neuro.features.rollout.revision_store import pack_record, read_fields
-from neuro.features.rollout.state_machine import (
-    Counts,
-    Report,
-    SiteCanaryCounts,
-    SiteResponseCounts,
-)
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
+from neuro.features.rollout.state_machine import Report
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import Changes
@@ -30,7 +22,9 @@ if TYPE_CHECKING:
 VALIDATION_WAIT_S: Final = 1.0
 """How long a node holds a call while it validates the revision that the caller waits for."""
 COLLECT_S: Final = scale_deadline(1.5)
-_PROCEDURE: Final = "rollout-report"
+READ_REPORT: Final[Procedure[int, Report | None]] = Procedure(
+    "read-rollout-report", int, Report | None, wait_s=VALIDATION_WAIT_S
+)
 
 
 class ReportExchange(Service):
@@ -44,7 +38,7 @@ class ReportExchange(Service):
         self._calls: dict[int, asyncio.Task[None]] = {}
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        with self._plane.calls.offer(_PROCEDURE, self._reply):
+        with self._plane.calls.offer(READ_REPORT, self._reply):
             yield
         await cancel_tasks(*self._calls.values())
 
@@ -71,39 +65,19 @@ class ReportExchange(Service):
         return reports if self._own is None else reports | {self._node: self._own}
 
     async def _call(self, node: int, candidate: int) -> None:
-        calls = self._plane.calls
         try:
-            data = await calls.call(node, _PROCEDURE, candidate, wait_s=VALIDATION_WAIT_S)
-            self._known[node] = parse_report(data)
-        except (ValueError, TypeError):  # There is no reply, or it is malformed.
-            self._known.pop(node, None)
+            report = await self._plane.calls.call(node, READ_REPORT, candidate)
+        except CallFailed:
+            report = None
         finally:
             del self._calls[node]
+        if report is None:
+            self._known.pop(node, None)
+        else:
+            self._known[node] = report
 
-    async def _reply(self, candidate: int) -> bytes | None:
+    async def _reply(self, candidate: int) -> Report | None:
         await self._published.wait_until(
             lambda: self._own is not None and self._own.candidate >= candidate, VALIDATION_WAIT_S
         )
-        return None if self._own is None else pack_record(self._own)
-
-
-def parse_report(data: bytes) -> Report:
-    """Decode a report. Raise ValueError or TypeError if it is malformed."""
-    report = Report(**read_fields(Report, msgpack.unpackb(data, use_list=False)))
-    samples = tuple(
-        SiteCanaryCounts(title, SiteResponseCounts(*before), SiteResponseCounts(*during))
-        for title, before, during in report.samples
-    )
-    texts: list[object] = [report.apply_error, report.candidate_error, *report.overrides]
-    numbers: list[object] = [report.revision, report.candidate, report.canary_elapsed_s]
-    numbers += report.before
-    for title, before, during in samples:
-        texts.append(title)
-        numbers += *before, *during
-    for kind, text, changed, total, example in report.replay:
-        texts += kind, text, example
-        numbers += changed, total
-    has_valid_numbers = all(isinstance(each, int) and each >= 0 for each in numbers)
-    if not has_valid_numbers or not all(isinstance(each, str) for each in texts):
-        raise ValueError("a value has the wrong type or is negative")
-    return replace(report, before=Counts(*report.before), samples=samples)
+        return self._own

@@ -26,7 +26,6 @@ from neuro.config.shared_sections import digest_settings
 from neuro.features.rollout import state_machine
 from neuro.features.rollout.state_machine import (
     Entry,
-    Report,
     State,
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
@@ -234,7 +233,7 @@ def _read_parts(table: Mapping[str, bytes], number: int) -> bytes:
     return join_parts(table, f"{_PARTS}{number}/", 0) or b""
 
 
-def pack_record(record: State | Report) -> bytes:
+def pack_record(record: State) -> bytes:
     """Encode a record with the names of its fields."""
     packed: bytes = msgpack.packb(asdict(record))
     return packed

@@ -11,6 +11,7 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from neuro.cluster.coordination.call_codec import Unsigned
 from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
@@ -44,8 +45,8 @@ PACKED_BYTES_MAX: Final = KEPT_BYTES_MAX // 3
 class Counts(NamedTuple):
     """Number of responses of a node, and how many had a status of 400 or higher."""
 
-    requests: int = 0
-    failures: int = 0
+    requests: Unsigned = 0
+    failures: Unsigned = 0
 
     @classmethod
     def from_stats(cls, edge: EdgeStats) -> Counts:
@@ -61,9 +62,9 @@ class Counts(NamedTuple):
 class SiteResponseCounts(NamedTuple):
     """Response counts of a site. `failures` are 4xx and 5xx; `server_errors` are only 5xx."""
 
-    requests: int = 0
-    failures: int = 0
-    server_errors: int = 0
+    requests: Unsigned = 0
+    failures: Unsigned = 0
+    server_errors: Unsigned = 0
 
     @classmethod
     def total(cls, parts: Iterable[SiteResponseCounts]) -> SiteResponseCounts:
@@ -146,19 +147,19 @@ class Report:
     revision (`candidate_error`), and its response counts before and during the canary phase.
     """
 
-    revision: int = 0
+    revision: Unsigned = 0
     apply_error: str = ""
     """Why the node does not run the active revision; empty if it does."""
-    candidate: int = 0
+    candidate: Unsigned = 0
     """Revision that the node has validated, to which the remaining fields refer."""
     candidate_error: str = ""
-    replay: tuple[tuple[str, str, int, int, str], ...] = ()
+    replay: tuple[tuple[str, str, Unsigned, Unsigned, str], ...] = ()
     """Dry-run results, as the rows that `dry_run.replay` returns."""
     overrides: tuple[str, ...] = ()
     """Messages about the parts of the candidate that have no effect on this node."""
     before: Counts = Counts()  # noqa: RUF009  (a tuple)
     """Response counts in the minute before validation."""
-    canary_elapsed_s: int = 0
+    canary_elapsed_s: Unsigned = 0
     samples: tuple[SiteCanaryCounts, ...] = ()
     """Response counts by changed site; empty until the canary phase begins."""
 

@@ -19,7 +19,7 @@ from neuro.raft import NodeId
 
 CallHandler = Callable[[NodeId, Any], Awaitable[object]]
 """Returns the reply to a peer's request. It must not raise."""
-CALLS_MAX: Final = 64
+CALLS_MAX: Final = 1_024
 """Concurrent calls that a member accepts from one peer."""
 IDLE_S: Final = 60.0
 
@@ -47,7 +47,7 @@ class CallChannel:
         self.task = self._loop.create_task(self._run(), name=f"calls to node {peer}")
 
     async def call(self, request: object, timeout_s: float) -> Any:
-        """Send a request and return the reply.
+        """Send a request and return the reply. Canceling this cancels the peer's handler.
 
         Raises:
             TransportError: The connection has failed, or the reply has not arrived in time.
@@ -60,6 +60,10 @@ class CallChannel:
         self._flush()
         try:
             return await reply
+        except asyncio.CancelledError:
+            self._unsent.append(self._hub.frame_writer.cancel(number))
+            self._flush()
+            raise
         finally:
             timer.cancel()
             del self._replies[number]

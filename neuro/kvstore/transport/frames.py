@@ -15,6 +15,7 @@ direction between two members has its own connection.
                         <- {"c", "i", "g", "done": true}    or   {"reject": reason}
     type "calls"        -> {"c", "i", "g", "call": [number, request]}  ...
                         <- {"c", "i", "g", "call": [number, reply]}  ...  in any order
+                        -> {"c", "i", "g", "cancel": number}          the call gets no reply
 
 Every frame carries the cluster name and the sender's incarnation, which exposes a rebuilt member or
 a second process on a copied disk. The bootstrap ID keeps clusters with the same name apart. Unknown
@@ -197,6 +198,10 @@ class FrameWriter:
         """Encode the request or the reply of a call."""
         return _encoder.encode({**self._mark, "call": [number, body]})
 
+    def cancel(self, number: int) -> bytes:
+        """Encode the cancellation of a call."""
+        return _encoder.encode({**self._mark, "cancel": number})
+
 
 _REJECTION_HINTS: Final = {
     "cluster_id": "the cluster names differ; check `cluster.name`",
@@ -326,6 +331,12 @@ def decode_call(frame: Frame, member: Member) -> tuple[int, Any]:
     if type(values) is not list or len(values) != 2:
         _reject("call")
     return _integer(values[0]), values[1]
+
+
+def decode_cancel(frame: Frame, member: Member) -> int:
+    """Decode the number of a canceled call. Raises `MessageMalformed`."""
+    check_sender(frame, member)
+    return _integer(frame.get("cancel"))
 
 
 class FrameReader:

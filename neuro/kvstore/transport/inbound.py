@@ -23,6 +23,7 @@ from neuro.kvstore.transport.frames import (
     Member,
     check_bootstrap_id,
     decode_call,
+    decode_cancel,
     decode_chunk,
     decode_hello,
     decode_messages,
@@ -69,7 +70,8 @@ class Inbound:
         self._offer: SnapshotOffer | None = None
         self._received = 0
         self._finishing: asyncio.Task[None] | None = None
-        self._calls: set[asyncio.Task[None]] = set()
+        self._calls: dict[int, asyncio.Task[None]] = {}
+        self._writable = asyncio.Event()
         self._is_over = False
         self.hello: Hello | None = None
         loop = asyncio.get_running_loop()
@@ -99,7 +101,8 @@ class Inbound:
             self._reject(unwanted.code, unwanted)
 
     def on_writable(self) -> None:
-        """Do nothing, since a peer that does not read its replies is disconnected."""
+        """Resume the calls that wait for the peer to read earlier replies."""
+        self._writable.set()
 
     def channel_closed(self, reason: str) -> None:
         """Cancel pending work and unregister the channel."""
@@ -107,7 +110,7 @@ class Inbound:
         self._hello_timer.cancel()
         if self._finishing is not None:
             self._finishing.cancel()
-        for call in self._calls:
+        for call in self._calls.values():
             call.cancel()
         _log.debug("peer channel closed", extra={"peer": self.peer, "reason": reason})
         self._host.on_closed(self)
@@ -123,7 +126,10 @@ class Inbound:
             if messages:
                 self._host.receiver.receive(messages, read_version(frame))
         elif self.hello.channel_type is ChannelType.CALLS:
-            self._start_call(*decode_call(frame, peer))
+            if "cancel" in frame:
+                self._cancel_call(decode_cancel(frame, peer))
+            else:
+                self._start_call(*decode_call(frame, peer))
         elif self._offer is None:
             offer = decode_offer(frame, peer, node)
             self._received = self._host.receiver.begin_snapshot(offer)
@@ -164,14 +170,23 @@ class Inbound:
         self._channel.write(encode_welcome(me))
 
     def _start_call(self, number: int, request: object) -> None:
-        if len(self._calls) >= CALLS_MAX or self._channel.is_full:
+        if len(self._calls) >= CALLS_MAX:
             raise PeerRejected("the peer has too many calls in progress", reason="busy")
-        self._calls.add(task := asyncio.create_task(self._reply(number, request)))
-        task.add_done_callback(self._calls.discard)
+        if number in self._calls:
+            raise MessageMalformed("received a call whose number is in use", reason="call")
+        self._calls[number] = asyncio.create_task(self._reply(number, request))
+
+    def _cancel_call(self, number: int) -> None:
+        if (call := self._calls.pop(number, None)) is not None:
+            call.cancel()
 
     async def _reply(self, number: int, request: object) -> None:
+        while self._channel.is_full:
+            self._writable.clear()
+            await self._writable.wait()
         handler = self._host.call_handler
         reply = None if handler is None else await handler(self.peer, request)
+        self._calls.pop(number, None)
         self._channel.write(self._host.frame_writer.call(number, reply))
 
     def _handle_chunk(self, offer: SnapshotOffer, frame: Frame, peer: Member) -> None:

@@ -34,8 +34,8 @@ class TransportLimits:
     """Two full Raft windows (`Options.inflight_bytes_max`). Anything beyond is resent anyway."""
     idle_timeout_ms: int = scale_deadline(8_000)
     """Time without traffic or acknowledgments after which a connection is considered dead."""
-    inbound_count_max: int = 256
-    """Maximum inbound connections: 4 for each of at most 64 members."""
+    inbound_count_max: int = 1_280
+    """Maximum inbound connections: 4 for each of 64 members, or 1 for each node on etcd."""
     snapshot_part_bytes: int = 256 << 10
     """Snapshot chunk size, small enough not to delay heartbeats on the other connection."""
     snapshot_step_timeout_ms: int = scale_deadline(10_000)

@@ -132,6 +132,11 @@ class MemberTransport:
         return self.settings.advertise or str(self.address)
 
     @property
+    def is_private(self) -> bool:
+        """Whether other hosts can neither read the traffic nor connect without a certificate."""
+        return self.settings.tls is not None or self.settings.bind.is_loopback
+
+    @property
     def receiver(self) -> MemberReceiver:
         """The receiver of incoming messages. Available once `serve` is entered."""
         check(self._receiver is not None, "the transport was started")

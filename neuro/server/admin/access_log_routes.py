@@ -1,12 +1,12 @@
 """Admin endpoint that streams the access log as server-sent events, one JSON object each."""
 
-from functools import partial
+from collections.abc import AsyncGenerator
 from typing import Annotated
 
 from fastapi import Query
 
 from neuro.edge.api.routing import Access, ApiError, EventStream, Router
-from neuro.edge.peers.node_requests import ACCESS_LOG_PATH
+from neuro.edge.peers.access_log_relay import follow_peer_log
 from neuro.server.admin.dependencies import Services
 from neuro.telemetry.access_log_tail import (
     PATTERN_LENGTH_MAX,
@@ -62,12 +62,16 @@ async def stream_log(
         "client": client,
     }
     filters, own = {name: text for name, text in given.items() if text}, services.identity.id
-    follow = partial(services.members.follow, path=ACCESS_LOG_PATH, parameters=filters)
+
+    def follow(member: int) -> AsyncGenerator[str, None]:
+        if member == own:
+            return services.access_log.follow(filters)
+        return follow_peer_log(services.edge.peers, member, filters)
+
     try:
         parse_filter(filters, services.edge.sites.is_host_of)  # Fail before contacting a member.
         if cluster:
-            members = services.monitors.members.list_members()
-            nodes = {own, *(row["node"] for row in members)}
+            nodes = {own, *services.list_nodes()}
             events = merge_streams({each: follow(each) for each in nodes}, own)
         else:
             events = follow(node or own)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from bisect import bisect_left
 from collections import Counter
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
-from neuro.edge.peers.node_requests import REQUEST_HISTORY_PATH
+from neuro.server.request_history import QUERY_HISTORY, QUERY_TIMEOUT_S, HistoryReply
 from neuro.telemetry import site_metrics
 from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_period_starts
 from neuro.telemetry.schemas import SCHEMA_VERSION
@@ -20,9 +19,8 @@ from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-    from neuro.edge.peers.member_queries import Replies
     from neuro.server.reports.services import NodeServices
     from neuro.telemetry.miss_causes import Suggestion
     from neuro.telemetry.request_history_store import Tables
@@ -39,7 +37,6 @@ if TYPE_CHECKING:
 
 TOTALS_TIMEOUT_S: Final = scale_deadline(4)
 """Shorter than the default timeout of `ctl`, so that it can name a stalled member."""
-QUERY_TIMEOUT_S: Final = scale_deadline(15)
 SITES_SHOWN_MAX: Final = 1_000
 _ROWS_SHOWN: Final = 10
 _REASONS_SHOWN: Final = 30
@@ -214,13 +211,17 @@ def _describe_misses(tables: Tables, explainer: MissExplainer) -> Iterator[MissG
         }
 
 
-async def _query_history(services: NodeServices, selection: Selection, node: int) -> Replies:
+async def _query_history(
+    services: NodeServices, selection: Selection, node: int
+) -> dict[int, HistoryReply]:
     timeout_s = TOTALS_TIMEOUT_S if selection.kind == "totals" else QUERY_TIMEOUT_S
-    parameters = {"selection": json.dumps(selection)}
-    return await services.members.query(REQUEST_HISTORY_PATH, parameters, timeout_s, node)
+    nodes = [node] if node else services.list_nodes()
+    replies = await services.calls.call_each(nodes, QUERY_HISTORY, selection, timeout_s)
+    failed = {each: HistoryReply({}, error) for each, error in replies.errors.items()}
+    return dict(sorted((replies.results | failed).items()))
 
 
-def _merge(replies: Replies) -> tuple[Tables, list[HistoryGap]]:
+def _merge(replies: Mapping[int, HistoryReply]) -> tuple[Tables, list[HistoryGap]]:
     merged: Tables = {}
     gaps: list[HistoryGap] = []
     for each, (tables, error) in replies.items():

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from neuro.cluster.coordination.member_calls import Calls
     from neuro.edge.feature import Features
-    from neuro.edge.peers.member_queries import MemberQueries
     from neuro.edge.service import EdgeService
     from neuro.engine.storage import ObjectStore
     from neuro.server.access_log_controller import AccessLogController
@@ -64,7 +64,7 @@ class NodeServices:
     edge: EdgeService
     store: ObjectStore
     features: Features
-    members: MemberQueries
+    calls: Calls
     cluster: ClusterServices
     monitors: Monitors
     readiness: NodeReadiness
@@ -75,3 +75,7 @@ class NodeServices:
     describe_supervisor: Callable[[], SupervisorState | None]
     restart: Callable[[str], Awaitable[int]]
     """Given the requester, begins a restart and returns the new PID, or raises `RestartFailed`."""
+
+    def list_nodes(self) -> list[int]:
+        """Return the IDs of all members, including this node and those that are down."""
+        return [row["node"] for row in self.monitors.members.list_members()]

@@ -246,7 +246,8 @@ async def test_batched_purges_of_all_nodes_share_an_entry(group: PlaneCluster) -
     async def wait_for_all() -> None:
         await wait_for(lambda: len(arrived) == 2)
 
-    collector._calls._procedures["purge-batched"] = record
+    offers = collector._calls._offers
+    offers["batch-purge"] = offers["batch-purge"]._replace(handler=record)
     collector._next_batch = asyncio.create_task(wait_for_all())
     before = await group.count_entries()
     await asyncio.gather(*(p.purges.append_batched(URL_PURGE) for p in group.planes.values()))

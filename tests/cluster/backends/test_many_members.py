@@ -12,6 +12,7 @@ import pytest
 from neuro.cluster.coordination.health_gossip import SOURCE_COUNT, HealthGossip, choose_sources
 from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.coordination.responsiveness import Responsiveness
 from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.cluster.metadata.node_registry import NodeRegistry
@@ -34,10 +35,15 @@ class Member:
 
     def __init__(self, node: int, machine: MetadataStateMachine, network: dict[int, Member]):
         self._node, self._network = node, network
-        self.log: Any = SimpleNamespace(node=node, machine=machine, is_member=lambda n: n < 1_000)
+        self.log: Any = SimpleNamespace(
+            node=node, machine=machine, cache_nodes=(), is_member=lambda n: n < 1_000
+        )
         transport: Any = self
-        calls = MemberCalls(self.log, transport)
-        self.gossip = HealthGossip(self.log, calls, ControlPlaneSettings(), lambda: None)
+        responsiveness = Responsiveness(list)
+        calls = MemberCalls(self.log, transport, responsiveness)
+        self.gossip = HealthGossip(
+            self.log, calls, responsiveness, ControlPlaneSettings(), lambda: None
+        )
         self.gossip.publish(MemberReport(), node)
 
     async def call(self, peer: int, _address: str, request: object, _timeout_s: float) -> object:

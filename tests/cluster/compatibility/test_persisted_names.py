@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.cluster.backends.etcd.key_layout import Head
+from neuro.cluster.coordination.call_codec import decode, encode
 from neuro.cluster.join.join_protocol import encode_request
 from neuro.cluster.join.join_token import derive_token_id
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
@@ -26,8 +27,7 @@ from neuro.config import load_config
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.features.learning.train.model_sync import KnownModel
 from neuro.features.rollout import state_machine
-from neuro.features.rollout.report_exchange import parse_report
-from neuro.features.rollout.revision_store import RevisionStore, pack_record
+from neuro.features.rollout.revision_store import RevisionStore
 from neuro.kvstore.log.member_identity_file import Identity
 from neuro.server.edge_settings import make_edge_settings
 from tests.support.repository import ROOT
@@ -35,7 +35,7 @@ from tests.support.repository import ROOT
 CONSTANTS = {
     # Headers between peers
     "edge.peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
-    "edge.peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
+    "edge.peers.node_requests:DOWNLOAD_PATH": b"/object-version",
     "edge.peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
     "engine.http.caching:RULE_FIELD": b"neurocache-control",
     # Join protocol
@@ -169,7 +169,7 @@ def test_node_report_round_trips_with_its_keys() -> None:
     }
     report |= {"replay": [["a", "b", 1, 2, "c"]], "overrides": ["o"], "before": [3, 1]}
     report |= {"canary_elapsed_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
-    assert pack_record(parse_report(msgpack.packb(report))) == msgpack.packb(report)
+    assert encode(decode(state_machine.Report, msgpack.packb(report))) == msgpack.packb(report)
 
 
 def test_join_token_record_is_unchanged() -> None:

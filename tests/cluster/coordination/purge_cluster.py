@@ -10,6 +10,7 @@ from neuro.cluster.backends.replicated_log import NO_IDENTITY, LogUnavailable
 from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from neuro.cluster.coordination.purge_log import ClusterPurgeLog
+from neuro.cluster.coordination.responsiveness import Responsiveness
 from neuro.cluster.metadata import MetadataStateMachine, Op
 from neuro.cluster.metadata.commands import split_messages
 from neuro.cluster.metadata.node_registry import NodeRecord
@@ -65,7 +66,8 @@ class Member:
         self.call_handler: Callable[[int, Any], Awaitable[object]]
         self._synced_at_s = 0.0
         parts: Any = self
-        self.purges = ClusterPurgeLog(parts, parts, MemberCalls(parts, parts), SETTINGS)
+        calls = MemberCalls(parts, parts, Responsiveness(list))
+        self.purges = ClusterPurgeLog(parts, parts, calls, SETTINGS)
 
     def connect(self) -> None:
         """Follow the cluster's log from now on, and take a lease."""

@@ -5,21 +5,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 import pytest
 
 from neuro.cluster.coordination import health_gossip
+from neuro.cluster.coordination.call_codec import decode
 from neuro.cluster.coordination.health_gossip import (
+    POLL_HEALTH,
     POLL_S,
     RETRY_S,
     SOURCE_COUNT,
     HealthGossip,
+    Page,
+    Row,
     choose_sources,
 )
-from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.coordination.responsiveness import Link
 from neuro.cluster.metadata.member_reports import MemberReport
+from neuro.util.service import run_tasks
 from tests.cluster.replica_group import ReplicaGroup, now_s
 
 pytestmark = pytest.mark.virtual_time
@@ -38,22 +44,26 @@ class GossipGroup(ReplicaGroup):
         """The node of each `on_change`."""
 
     async def start(self, node: int) -> HealthGossip:
-        log = self.add_log(node)
-        calls = MemberCalls(log, self.add_transport(node))
-        gossip = HealthGossip(log, calls, SETTINGS, lambda: self.notified.append(node))
+        calls = self.add_calls(node)
+        log, responsiveness = self.logs[node], self.responsiveness[node]
+        probes = partial(responsiveness.probe_suspects, Link.CLUSTER_PORT, calls.probe)
+        await self.stack.enter_async_context(run_tasks(probes))
+        notify = partial(self.notified.append, node)
+        gossip = HealthGossip(log, calls, responsiveness, SETTINGS, notify)
         log.watch(gossip.on_members_changed)
         return await self.stack.enter_async_context(gossip)
 
     def script_source(self, node: int) -> asyncio.Queue[object]:
         """Make a node reply to each poll with the next item of the returned queue."""
-        replies: asyncio.Queue[object] = asyncio.Queue()
-        calls = MemberCalls(self.add_log(node), self.add_transport(node))
-        self.stack.enter_context(calls.offer("health", lambda _after: replies.get()))
+        replies: asyncio.Queue[Any] = asyncio.Queue()
+        calls = self.add_calls(node)
+        self.stack.enter_context(calls.offer(POLL_HEALTH, lambda _after: replies.get()))
         return replies
 
     def list_positions(self, sender: int, receiver: int) -> list[int]:
         """Return the position in each poll."""
-        return [call.request[1] for call in self.calls if call[:2] == (sender, receiver)]
+        sent = [call.request for call in self.calls if call[:2] == (sender, receiver)]
+        return [decode(int, data) for name, data in sent if name == POLL_HEALTH.name]
 
 
 @pytest.fixture
@@ -66,15 +76,15 @@ async def group() -> AsyncIterator[GossipGroup]:
         yield made
 
 
-def make_row(node: int, epoch: int, version: int, region: str) -> list[object]:
-    return [node, epoch, version, MemberReport(epoch, region=region).to_bytes()]
+def make_row(node: int, epoch: int, version: int, region: str) -> Row:
+    return Row(node, version, MemberReport(epoch, region=region))
 
 
 def read_regions(gossip: HealthGossip) -> dict[int, str]:
     return {node: report.region for node, report in gossip.read().items()}
 
 
-async def deliver(replies: asyncio.Queue[object], position: int, *rows: list[object]) -> None:
+async def deliver(replies: asyncio.Queue[object], position: int, *rows: Row) -> None:
     replies.put_nowait([position, rows])
     await asyncio.sleep(SPREAD_S)
 
@@ -147,11 +157,10 @@ async def test_versions_begin_again_under_a_new_lease(group: GossipGroup) -> Non
     "row",
     [
         pytest.param(make_row(1, 1, 9, "forged"), id="own report"),
-        pytest.param([3, 3, 9, b"{"], id="malformed"),
-        pytest.param([3, 3, 9, MemberReport(epoch=2).to_bytes()], id="other epoch"),
+        pytest.param(make_row(3, 2, 9, "old"), id="other epoch"),
     ],
 )
-async def test_invalid_report_is_skipped(group: GossipGroup, row: list[object]) -> None:
+async def test_invalid_report_is_skipped(group: GossipGroup, row: Row) -> None:
     gossip = await group.start(1)
     replies = group.script_source(2)
     await deliver(replies, 1, make_row(3, 3, 1, "west"))
@@ -175,7 +184,7 @@ async def test_report_that_precedes_its_lease_is_requested_again(
     assert read_regions(gossip) == {node: "early"}
 
 
-@pytest.mark.parametrize("reply", [None, [1], [1, [[3]]]])
+@pytest.mark.parametrize("reply", [None, [1], [1, [[3]]], [1, [[3, 9, b"{"]]]])
 async def test_all_reports_are_requested_after_a_failed_poll(
     group: GossipGroup, reply: object
 ) -> None:
@@ -209,15 +218,15 @@ async def test_polls_return_the_reports_in_pages_without_gaps(
     gossip.publish(MemberReport(region="a"), 1)
     await deliver(group.script_source(2), 2, make_row(2, 2, 8, "b"), make_row(3, 3, 9, "c"))
     gossip.publish(MemberReport(region="d"), 1)
-    calls = MemberCalls(group.add_log(3), group.add_transport(3))
+    calls = group.add_calls(3)
 
     async def poll(after: int) -> Any:
-        return await calls.call(1, "health", after, wait_s=POLL_S)
+        return await calls.call(1, POLL_HEALTH, after)
 
-    assert await poll(0) == [3, [make_row(3, 3, 9, "c"), make_row(2, 2, 8, "b")]]
-    assert await poll(3) == [4, [make_row(1, 1, 4, "d")]]
+    assert await poll(0) == Page(3, [make_row(3, 3, 9, "c"), make_row(2, 2, 8, "b")])
+    assert await poll(3) == Page(4, [make_row(1, 1, 4, "d")])
     started_s = now_s()
-    assert await poll(4) == [4, []]
+    assert await poll(4) == Page(4, [])
     assert now_s() - started_s == pytest.approx(POLL_S)
 
 

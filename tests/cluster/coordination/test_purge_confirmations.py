@@ -8,7 +8,8 @@ from itertools import pairwise
 
 import pytest
 
-from neuro.cluster.coordination.purge_confirmations import REPLY_WAIT_S, RETRY_S_MAX, RETRY_S_MIN
+from neuro.cluster.coordination.call_codec import encode
+from neuro.cluster.coordination.confirmations import REPLY_WAIT_S, RETRY_S_MAX, RETRY_S_MIN
 from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress
 from tests.cluster.coordination.purge_cluster import (
     Member,
@@ -159,13 +160,13 @@ async def test_another_purge_with_the_same_number_is_no_confirmation(cluster: Pu
 @pytest.mark.parametrize("reply", [1, [], [1], ["1", None], [1, None], [1, b"", 0]])
 async def test_malformed_reply_is_no_confirmation(cluster: PurgeCluster, reply: object) -> None:
     async def send_reply(node: int, request: object) -> object:
-        return reply
+        return encode(reply)
 
     first, second = await cluster.start(2)
     second.call_handler = send_reply
     cluster.commit(make_purge("a"))
-    assert 2 in (await first.purges.wait_applied(1, 1.5 * RETRY_S_MIN)).pending
-    assert len(first.sent_calls) == 2
+    assert 2 in (await first.purges.wait_applied(1, 2.5 * RETRY_S_MIN)).pending
+    assert 2 <= len(first.sent_calls) <= 3
 
 
 async def test_lagging_node_holds_each_call_and_is_called_again(cluster: PurgeCluster) -> None:

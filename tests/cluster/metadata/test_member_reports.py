@@ -4,25 +4,32 @@ from __future__ import annotations
 
 import pytest
 
+from neuro.cluster.coordination.call_codec import MessageInvalid, decode, encode
 from neuro.cluster.metadata.member_reports import MemberRecord, MemberRecords, MemberReport
 from neuro.cluster.metadata.system_table import ANY_REVISION, SystemValues
 
 
 def test_report_survives_its_encoding() -> None:
     report = MemberReport(3, "1.0", reasons=("a", "b"), has_no_origin=True, behind=(2,))
-    assert MemberReport.from_bytes(report.to_bytes()) == report
+    assert decode(MemberReport, encode(report)) == report
 
 
 def test_fields_of_a_newer_build_are_ignored() -> None:
-    assert MemberReport.from_bytes(b'{"epoch":3,"new":[1]}') == MemberReport(3)
+    assert decode(MemberReport, encode({"epoch": 3, "new": [1]})) == MemberReport(3)
+    assert MemberRecord.from_bytes(b'{"version":"1","new":[1]}') == MemberRecord("1")
 
 
 @pytest.mark.parametrize(
-    "data",
-    [b"", b"[]", b'{"epoch":true}', b'{"epoch":[1]}', b'{"reasons":"a"}', b'{"behind":["2"]}'],
+    "value", [[], {"epoch": True}, {"epoch": [1]}, {"reasons": "a"}, {"behind": ["2"]}]
 )
-def test_malformed_report_is_none(data: bytes) -> None:
-    assert MemberReport.from_bytes(data) is None
+def test_malformed_report_is_rejected(value: object) -> None:
+    with pytest.raises(MessageInvalid):
+        decode(MemberReport, encode(value))
+
+
+@pytest.mark.parametrize("data", [b"", b"\xff", b"[]", b'{"down_since_s":true}', b'{"region":[]}'])
+def test_malformed_record_is_none(data: bytes) -> None:
+    assert MemberRecord.from_bytes(data) is None
 
 
 def test_invalid_records_are_skipped_and_only_a_change_is_decoded() -> None:

@@ -22,7 +22,7 @@ from tests.support.peer_cluster import COPIES_ONLY_POPULAR, exchange_bytes, run_
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
-CONTROL = b"GET /popular-keys HTTP/1.0\r\nNeuroCache-Peer: control 2 0 0 http 0 192.0.2.1\r\n\r\n"
+CONTROL = b"GET /unknown HTTP/1.0\r\nNeuroCache-Peer: control 2 0 0 http 0 192.0.2.1\r\n\r\n"
 
 
 def tls_options(files: dict[int, TlsFiles], trust: dict[int, TrustStore]) -> dict[str, Any]:
@@ -41,7 +41,7 @@ async def test_requests_without_a_valid_peer_header_are_rejected(
         # The protocol of earlier releases.
         b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\nNeuroCache-Asker: 2\r\n\r\n",
         CONTROL.replace(b"GET", b"PUT"),
-        CONTROL.replace(b"GET /popular-keys", b"DELETE /cache/a").replace(b"control", b"object"),
+        CONTROL.replace(b"GET /unknown", b"DELETE /cache/a").replace(b"control", b"object"),
         CONTROL.replace(b"control", b"all"),
         CONTROL.replace(b" 2 ", b" 65536 "),
         CONTROL.replace(b"192.0.2.1", b"nobody"),
@@ -50,7 +50,7 @@ async def test_requests_without_a_valid_peer_header_are_rejected(
         b"GET /" + b"a" * 400_000,
     ]
     async with run_cluster(start_edge, origin.url, count=1) as cluster:
-        assert (await exchange_bytes(cluster[1], CONTROL))[9:12] == b"200"
+        assert (await exchange_bytes(cluster[1], CONTROL))[9:12] == b"404"
         for request in requests:
             assert (await exchange_bytes(cluster[1], request))[9:12] in (
                 b"",
@@ -122,7 +122,7 @@ async def test_nodes_are_identified_by_their_certificates(
             assert origin.counts[target] == (2 if 3 in (owner.node, other.node) else 1)
 
         node = make_client_context(files[2])
-        assert (await exchange_bytes(cluster[1], CONTROL, ssl=node))[9:12] == b"200"
+        assert (await exchange_bytes(cluster[1], CONTROL, ssl=node))[9:12] == b"404"
         client = make_client_context(ca.issue_client(tmp_path, "somebody"))
         ca.init_ca(tmp_path / "other")
         foreign = make_client_context(ca.issue_node(tmp_path / "other", 2))

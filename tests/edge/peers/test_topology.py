@@ -6,15 +6,14 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+from neuro.cluster.coordination.responsiveness import Responsiveness
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.edge.peers.sharing_group import GROUP_SIZE_MAX, choose_group
 from neuro.edge.peers.topology import (
-    FAILURES_MIN,
     NetworkView,
     PeerRoute,
     Topology,
-    _Target,
     choose_route,
 )
 from neuro.util.tasks import Changes
@@ -70,14 +69,6 @@ def test_a_silent_peer_owns_no_keys() -> None:
     assert (route.owners, route.fallbacks) == ((1, 2), (2,))
 
 
-def test_a_peer_that_has_not_opened_its_port_yet_is_not_silent() -> None:
-    starting, failed = _Target(), _Target()
-    failed.record(0.001)
-    for target in [starting, failed] * FAILURES_MIN:
-        target.record(None)
-    assert (starting.is_silent, failed.is_silent) == (False, True)
-
-
 def list_groups(regions: dict[int, str]) -> set[frozenset[int]]:
     return {frozenset(choose_group(node, regions)) for node in regions}
 
@@ -95,12 +86,14 @@ def test_groups_are_bounded_disjoint_regional_and_stable() -> None:
     assert len(groups - list_groups(regions | {60_000: "large"})) == 1
 
 
-def test_a_node_knows_all_members_but_uses_only_its_group() -> None:
+async def test_a_node_knows_all_members_but_uses_only_its_group() -> None:
     nodes = [NodeInfo(node, f"host{node}:1", epoch=1) for node in range(1, 301)]
     metadata: Any = SimpleNamespace(nodes=lambda: nodes)
     reports = {node.id: MemberReport(region=str(node.id % 10)) for node in nodes}
-    topology = Topology(1, metadata, Changes(), read_reports=lambda _: reports)
+    topology = Topology(
+        1, metadata, Responsiveness(list), Changes(), read_reports=lambda _: reports
+    )
     topology.refresh_members()
     assert len(topology.members) == 299
     assert topology.route((), is_cluster_wide=True).owners == tuple(range(1, 301, 10))
-    assert [*topology.get_peer_reachability()] == [*range(11, 301, 10)]
+    assert [*topology.peers] == [*range(11, 301, 10)]

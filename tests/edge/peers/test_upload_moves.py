@@ -1,76 +1,16 @@
-"""Uploads while nodes leave or are unreachable, and the cost of confirming a write."""
+"""Uploads while nodes leave or are unreachable."""
 
 from __future__ import annotations
 
-import io
 import shutil
-from collections import Counter
-from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 from neuro.cli.main import main
-from neuro.features.objects import peer_reachability
-from neuro.features.objects.confirmation_tree import FAN_OUT, collect_confirmations
-from neuro.util.service import run_tasks
 from tests.support.cluster import Cluster
 from tests.support.node_process import request, wait_until
-from tests.support.waiting import wait_for
-
-
-async def confirm(node_count: int, dead: set[int]) -> tuple[list[int], Counter[int]]:
-    """Return the nodes that confirm a write of node 0, and the requests that each node sends."""
-    sent: Counter[int] = Counter()
-
-    async def delegate(sender: int, node: int, others: Sequence[int]) -> list[int] | None:
-        sent[sender] += 1
-        return (
-            None if node in dead else await collect_confirmations(others, partial(delegate, node))
-        )
-
-    return sorted(await collect_confirmations(range(1, node_count), partial(delegate, 0))), sent
-
-
-@pytest.mark.parametrize("node_count", [3, 21, 300])
-async def test_requests_per_node_do_not_grow_with_the_cluster(node_count: int) -> None:
-    confirmed, sent = await confirm(node_count, set())
-    assert confirmed == list(range(1, node_count))
-    assert sent.total() == node_count - 1
-    assert max(sent.values()) <= FAN_OUT
-
-
-async def test_dead_node_hides_no_confirmation_of_its_group() -> None:
-    dead = set(range(1, 100, 3))
-    assert (await confirm(100, dead))[0] == sorted(set(range(1, 100)) - dead)
-
-
-async def test_peer_is_unreachable_until_it_responds_or_loses_its_lease(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(peer_reachability, "POLL_S", 0.01)
-    monkeypatch.setattr(peer_reachability, "FAILING_S_MIN", 0)
-    members, blocked = {2, 3, 4}, {2, 3}
-
-    async def send(node: int, *_: object) -> io.BytesIO | None:
-        return None if node in blocked else io.BytesIO()
-
-    topology = SimpleNamespace(list_silent=lambda: {2})
-    peers: Any = SimpleNamespace(
-        handlers={}, topology=topology, request=send, list_members=members.copy
-    )
-    reachability = peer_reachability.PeerReachability(peers)
-    for node in 3, 4:
-        reachability.record(node, has_responded=False)
-    async with run_tasks(reachability.run):
-        await wait_for(lambda: reachability.list_unreachable() == [2, 3])
-        members.remove(2)
-        assert reachability.list_unreachable() == [3]
-        blocked.remove(3)
-        await wait_for(lambda: not reachability.unreachable)
 
 
 def upload(cluster: Cluster, node: int, key: str) -> None:

@@ -51,7 +51,7 @@ def test_most_requested_objects_are_copied_first_while_they_fit() -> None:
     demand = RecentHits(keys.__getitem__, counts)
     demand.pick(make_block(0, 2, 2, 2, 3, 3, 4, 4, 4, 4, 5, 6, 1))
     demand.pick(make_block(2)[:54] + bytes((Outcome.MISS,)) + bytes(9))
-    named = demand.to_bytes().split(b"\n")
+    named = demand.list_keys()
     assert named == [rare, gone, large, variant]
     assert list(choose_keys(named, counts, 200)) == [often, large, rare]
     assert list(choose_keys(named, counts, 100)) == [often, rare]
@@ -63,7 +63,7 @@ def test_a_node_names_a_bounded_number_of_keys() -> None:
     demand = RecentHits(lambda handle: b"http://a/%d" % handle, counts)
     for handle in range(1, KEYS_MAX + 10):
         demand.pick(make_block(handle))
-    assert demand.to_bytes().count(b"\n") == KEYS_MAX - 1
+    assert len(demand.list_keys()) == KEYS_MAX
 
 
 def get(node: ServedNode, path: str, **headers: str) -> str:

@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from neuro.cli.main import main
+from neuro.cluster.coordination.call_codec import MessageInvalid, decode, encode
+from neuro.features.advice.feature import READ_EVIDENCE
 from neuro.features.advice.report import derive_advice
 from tests.support.advice import draft_site, follow, read_advice, wait_for_advice
 from tests.support.cluster import Cluster
@@ -277,7 +279,10 @@ def test_mixed_cookies_get_an_action(node: ServedNode) -> None:
 
 def test_unknown_field_is_ignored_and_an_unreadable_reply_is_a_gap() -> None:
     newer, unreadable = {"removed_cookies": ["a"], "new": 1}, {"observations": [[1]]}
-    report = derive_advice({1: ({"site": newer}, None), 2: ({"site": unreadable}, None)})
+    with pytest.raises(MessageInvalid):
+        decode(READ_EVIDENCE.reply_type, encode({"site": unreadable}))
+    reply = decode(READ_EVIDENCE.reply_type, encode({"site": newer}))
+    report = derive_advice([reply], [{"node": 2, "error": "invalid message"}])
     assert len(report["warnings"]) == 1 and [gap["node"] for gap in report["gaps"]] == [2]
 
 

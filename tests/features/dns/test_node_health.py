@@ -9,8 +9,9 @@ import zlib
 
 import pytest
 
+from neuro.cluster.coordination.responsiveness import Link, Responsiveness
 from neuro.errors import InvalidArgument
-from neuro.features.dns.peer_probes import PeerProber
+from neuro.features.dns.peer_probes import probe_peers
 from neuro.features.dns.zone.geo_routing import GeoRouter
 from neuro.features.dns.zone.node_health import (
     Host,
@@ -91,10 +92,11 @@ def test_an_election_brings_no_dead_node_back(before: dict[int, str], named: lis
 
 
 async def test_peer_that_never_responded_is_unreachable() -> None:
-    neighbours, dead = PeerProber(), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
-    for found in (((), ()), ((), (2,))):
-        await neighbours.probe([dead])
-        assert neighbours.get_reachability() == found
+    responsiveness, dead = Responsiveness(list), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
+    for peers, unreached in (([dead], set()), ([dead], {2}), ([], set())):
+        await probe_peers(peers, responsiveness)
+        assert responsiveness.list_unresponsive(Link.PUBLIC_PORT) == unreached
+        assert not responsiveness.list_responsive(Link.PUBLIC_PORT)
 
 
 def test_each_node_is_watched_by_as_many_as_it_watches() -> None:

@@ -7,11 +7,9 @@ import contextlib
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 
-import msgpack
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.features.freshness.messages import (
     Check,
     Decision,
@@ -22,9 +20,17 @@ from neuro.features.freshness.messages import (
     Opened,
     Outcome,
     View,
-    decode,
 )
-from neuro.features.freshness.relay import BATCH_S, EVENTS_MAX, PATH, Relay
+from neuro.features.freshness.relay import (
+    BATCH_S,
+    CHECK_PAGE,
+    DECIDE,
+    EVENTS_MAX,
+    EXPIRE_PAGES,
+    REPORT_EVENTS,
+    Relay,
+)
+from tests.support.memory_calls import CallNetwork
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -39,60 +45,28 @@ COPY = ExpiredCopy(KEY, 700, has_origin_ttl=False)
 
 
 @dataclass
-class Transfer:
-    """One request, as both the receiver's exchange and the sender's response."""
-
-    body: bytes
-    reply: bytes = b""
-
-    async def read_body(self) -> AsyncIterator[bytes]:
-        yield self.body
-
-    def start(self, *_: object, **__: object) -> None:
-        pass
-
-    async def write(self, data: bytes) -> None:
-        self.reply += data
-
-    def finish(self) -> None:
-        pass
-
-    async def read(self) -> bytes:
-        reply, self.reply = self.reply, b""
-        return reply
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *_: object) -> None:
-        pass
-
-
-@dataclass
 class Node:
     """The peer service and the handler of one node. Node 1 is the watcher."""
 
     number: int
     nodes: dict[int, Node]
+    network: CallNetwork
     watcher: int = 1
-    is_reachable: bool = True
     message_count: int = 0
-    handlers: dict[bytes, Any] = field(default_factory=dict)
     events: list[Event] = field(default_factory=list)
     expired: list[bytes] = field(default_factory=list)
 
     def __post_init__(self) -> None:
+        self.port = self.network.add(self.number)
+        self.port.before_call = self._count_message
+        self.calls = self.port.calls
         self.relay = Relay(cast("Any", self), self)
 
     def list_peers(self) -> list[int]:
         return [number for number in self.nodes if number != self.number]
 
-    async def request(self, node: int, *_: object, body: bytes) -> Transfer | None:
-        if not self.nodes[node].is_reachable:
-            return None
-        self.nodes[node].message_count += 1
-        await self.nodes[node].handlers[PATH](transfer := Transfer(body))
-        return transfer
+    async def _count_message(self, _sender: int, _name: str) -> None:
+        self.message_count += 1
 
     def find_watcher(self, _title: str, /) -> int | None:
         return None if self.watcher == self.number else self.watcher
@@ -113,9 +87,10 @@ class Node:
 @pytest.fixture
 async def nodes() -> AsyncIterator[dict[int, Node]]:
     nodes: dict[int, Node] = {}
+    network = CallNetwork(lambda: nodes)
     async with contextlib.AsyncExitStack() as stack:
         for number in (1, 2, 3):
-            nodes[number] = Node(number, nodes)
+            nodes[number] = Node(number, nodes, network)
             await stack.enter_async_context(nodes[number].relay)
         yield nodes
 
@@ -132,19 +107,19 @@ async def test_hints_and_events_are_one_message_to_the_watcher(nodes: dict[int, 
 
 
 async def test_hints_and_changes_are_repeated_until_they_arrive(nodes: dict[int, Node]) -> None:
-    nodes[1].is_reachable = False
+    nodes[1].port.is_closed = True
     nodes[2].relay.report("site", Hint())
     nodes[2].relay.report("site", View(KEY, 8))
     nodes[2].relay.report("site", Fetched(KEY, Outcome.CHANGED))
     await asyncio.sleep(60)
-    nodes[1].is_reachable = True
+    nodes[1].port.is_closed = False
     await asyncio.sleep(2 * BATCH_S)
     assert nodes[1].events == [Hint(), Fetched(KEY, Outcome.CHANGED)]
 
 
 @pytest.mark.parametrize("successor", [2, 3])
 async def test_hint_follows_a_change_of_the_watcher(nodes: dict[int, Node], successor: int) -> None:
-    nodes[1].is_reachable = False
+    nodes[1].port.is_closed = True
     nodes[2].relay.report("site", Hint())
     await asyncio.sleep(5)
     nodes[2].watcher = nodes[3].watcher = successor
@@ -172,46 +147,37 @@ async def test_unreachable_watcher_leaves_the_decision_to_the_budget(
     nodes: dict[int, Node],
 ) -> None:
     assert await nodes[2].relay.decide(1, "site", COPY) == Decision.SERVE
-    nodes[1].is_reachable = False
+    nodes[1].port.is_closed = True
     assert await nodes[2].relay.decide(1, "site", COPY) == Decision.BUDGET
 
 
 async def test_watcher_checks_a_page_itself_if_its_owner_fails(nodes: dict[int, Node]) -> None:
     assert await nodes[1].relay.check(2, CHECK) == await nodes[2].check(CHECK)
-    nodes[2].is_reachable = False
+    nodes[2].port.is_closed = True
     assert await nodes[1].relay.check(2, CHECK) == await nodes[1].check(CHECK)
 
 
 async def test_ttls_end_on_all_nodes_that_respond(nodes: dict[int, Node]) -> None:
     keys = [b"%b%d" % (KEY, number) for number in range(EVENTS_MAX + 1)]
-    nodes[2].is_reachable = False
+    nodes[2].port.is_closed = True
     await nodes[1].relay.expire(keys)
     assert [node.expired for node in nodes.values()] == [keys, [], keys]
 
 
 @pytest.mark.parametrize(
-    "message",
+    ("procedure", "message"),
     [
-        None,
-        ["events", [["site", "View", [KEY]]]],
-        ["events", [["site", "Unknown", []]]],
-        ["events", [7]],
-        ["decide", "site", [KEY, float("nan"), False, False]],
-        ["check", ["text", b"", True, True]],
-        ["expire", [7]],
+        (REPORT_EVENTS, None),
+        (REPORT_EVENTS, [["site", [KEY]]]),
+        (REPORT_EVENTS, [["site", []], 7]),
+        (DECIDE, ["site", [KEY, float("nan"), False, False]]),
+        (CHECK_PAGE, ["text", b"", True, True, False]),
+        (EXPIRE_PAGES, [KEY, 7]),
     ],
 )
-async def test_malformed_message_has_no_effect(nodes: dict[int, Node], message: object) -> None:
-    transfer = await nodes[2].request(1, body=msgpack.packb(message))
-    assert transfer is not None
-    assert msgpack.unpackb(transfer.reply) is None
+async def test_malformed_message_has_no_effect(
+    nodes: dict[int, Node], procedure: Procedure[Any, Any], message: object
+) -> None:
+    with pytest.raises(CallFailed):
+        await nodes[2].calls.call(1, procedure, message)
     assert not nodes[1].events + nodes[1].expired
-
-
-@given(
-    kind=st.sampled_from([Opened, View, Check, Exchange, ExpiredCopy]),
-    row=st.lists(st.none() | st.booleans() | st.integers() | st.floats() | st.binary(), max_size=5),
-)
-def test_decoding_fails_only_with_a_value_error(kind: Any, row: list[object]) -> None:
-    with contextlib.suppress(ValueError):
-        assert list(decode(kind, row)) == row

@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from neuro.cluster.coordination import upload_moves
-from neuro.features.objects import object_repair, object_replica, peer_reachability
+from neuro.features.objects import object_repair, object_replica
 from tests.features.objects.memory_nodes import COMPARISON_S, MemoryCluster, StartCluster
 from tests.support.manual_clock import ManualClock
 
@@ -29,7 +29,7 @@ async def start_cluster(
         time=clock.wall_s,
         thread_time=itertools.count(step=COMPARISON_S).__next__,
     )
-    for module in object_repair, object_replica, peer_reachability, upload_moves:
+    for module in object_repair, object_replica, upload_moves:
         monkeypatch.setattr(module, "time", virtual_time)
     clusters: list[MemoryCluster] = []
 

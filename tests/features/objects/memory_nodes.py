@@ -1,7 +1,7 @@
 """Several nodes with the object API on the virtual event loop.
 
-Each node runs the real `ObjectFeature` with a real slab and object table. The engine, the peer
-port and the replicated log are fakes. Every request reaches Python, and `Node.read_hit` returns
+Each node runs the real `ObjectFeature` with a real slab and object table. The engine, the
+ports and the replicated log are fakes. Every request reaches Python, and `Node.read_hit` returns
 what the engine would serve by itself. Peers are ranked by their ID, so a write at node 1 has the
 holders 1 and 2.
 """
@@ -12,9 +12,12 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, cast
 
+from neuro.cluster.coordination.member_calls import HEARTBEAT_TIMEOUT_S
+from neuro.cluster.coordination.responsiveness import LASTING_S, PROBE_INTERVAL_S, Link
 from neuro.config.schema import ObjectsConfig
 from neuro.edge.peers.node_requests import PEER_HEADER, Operation, format_peer_header
 from neuro.edge.peers.settings import Handling, SharingRules
@@ -28,10 +31,10 @@ from neuro.engine.storage.restore_status import RestoreStatus
 from neuro.errors import SlabFull, UpstreamError
 from neuro.features.objects.feature import ObjectFeature
 from neuro.features.objects.object_api import PENDING_HEADER
-from neuro.features.objects.peer_reachability import FAILING_S_MIN, POLL_S
 from neuro.native import Fill, Object, Slab
-from neuro.util.service import cancel_tasks
+from neuro.util.service import cancel_tasks, run_tasks
 from tests.support.manual_clock import ManualClock
+from tests.support.memory_calls import CallNetwork
 from tests.support.memory_object_log import NodeLog, SharedLog
 
 if TYPE_CHECKING:
@@ -45,6 +48,9 @@ SILENT_S = SharingRules().silent_timeout_ms / 1_000
 """A request to a peer fails if nothing arrives for this long."""
 MOMENT_S = 0.1
 """Enough for all work that does not wait for a timer."""
+PROBE_PATH = b"/"
+PROBE_S = PROBE_INTERVAL_S + max(SILENT_S, HEARTBEAT_TIMEOUT_S)
+"""The longest time between two probes of a suspect."""
 REQUEST_S_MAX = 200.0
 COMPARISON_S = 0.1
 """The CPU time that the repair measures for each step of a comparison."""
@@ -246,20 +252,22 @@ class Response:
 
 
 class PeerRequest(NamedTuple):
-    """A request that one node has sent to another."""
+    """A request that one node has sent to another. The `path` of a call is its name."""
 
     sender: int
     receiver: int
-    path: bytes
+    path: bytes | str
 
 
 class Peers:
     """The parts of `PeerService` that uploads use."""
 
     def __init__(self, cluster: MemoryCluster, node: int) -> None:
-        self.handlers: dict[bytes, Callable[[ClientExchange], Awaitable[None]]] = {}
-        self.silent: set[int] = set()
-        self.topology = SimpleNamespace(list_silent=lambda: self.silent)
+        self.port = cluster.network.add(node)
+        self.port.before_call = partial(cluster.announce, node)
+        self.calls = self.port.calls
+        self.responsiveness = self.port.responsiveness
+        self.send_upload: Callable[[ClientExchange], Awaitable[None]]
         self.other_groups: set[int] = set()
         """The nodes outside this node's sharing group."""
         self.handling = Handling.PROXY
@@ -281,6 +289,16 @@ class Peers:
     def choose_handling(self, *_: object, size_bytes: int, fits: bool) -> Handling:
         return self.handling if fits else Handling.PROXY
 
+    async def probe_suspects(self) -> None:
+        async def probe(node: int) -> None:
+            if (response := await self.request(node, "object", PROBE_PATH)) is not None:
+                response.close()
+
+        await asyncio.gather(
+            self.responsiveness.probe_suspects(Link.PEER_PORT, probe),
+            self.responsiveness.probe_suspects(Link.CLUSTER_PORT, self.calls.probe),
+        )
+
     async def request(
         self,
         node: int,
@@ -294,21 +312,20 @@ class Peers:
         if node not in self.list_members():
             return None
         receiver = self._cluster[node]
-        path = target.partition(b"?")[0]
-        self._cluster.requests.append(PeerRequest(self._node, node, path))
-        if (hook := receiver.before_request.pop(path, None)) is not None:
-            await hook()
+        await self._cluster.announce(node, self._node, target.partition(b"?")[0])
         if receiver.is_blocked or node not in self.list_members():
             await asyncio.sleep(SILENT_S)
+            self.responsiveness.suspect(node, Link.PEER_PORT)
             return None
         lines = [(PEER_HEADER, format_peer_header(operation, self._node, position)), *headers]
-        handler = receiver.handle if operation == "object" else receiver.peers.handlers[path]
+        handler = receiver.handle if operation == "object" else receiver.peers.send_upload
         response = receiver.begin(handler, method, target, lines, is_from_node=True)
         try:
             await response.wait_for_headers()
         except UpstreamError:
             response.close()
             return None
+        self.responsiveness.record_response(node, Link.PEER_PORT)
         response.headers = response.headers.append(PEER_HEADER, b"plain http://node-%d" % node)
         response.alter = receiver.alter_body
         self._cluster.responses.append(response)
@@ -335,10 +352,8 @@ class Node:
         self.peers = Peers(cluster, node)
         self.controls: dict[Control, int] = {}
         """The last value of each setting of the engine."""
-        self.is_blocked = False
-        """Whether the peer port does not respond."""
         self.alter_body: Callable[[bytes], bytes] = bytes
-        self.before_request: dict[bytes, Hook] = {}
+        self.before_request: dict[bytes | str, Hook] = {}
         """Each runs once, before the next request of a peer for its path arrives."""
         self.faults: list[str] = []
         api_settings.setdefault("config", ObjectsConfig(hosts=(), copies=cluster.copies))
@@ -360,6 +375,15 @@ class Node:
         self.feature = ObjectFeature(edge, control, leaves_on_shutdown=leaves_on_shutdown)
         self.services = contextlib.AsyncExitStack()
         self.tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the peer port and the cluster port do not respond."""
+        return self.peers.port.is_blocked
+
+    @is_blocked.setter
+    def is_blocked(self, value: bool) -> None:
+        self.peers.port.is_blocked = value
 
     def fail_reads(self) -> None:
         """Respond to all further requests for objects with 500, as a failed handler does."""
@@ -467,6 +491,7 @@ class MemoryCluster:
         self.clock = clock
         self.copies = copies
         self.log = SharedLog(range(1, node_count + 1))
+        self.network = CallNetwork(lambda: self.log.live)
         self.nodes: dict[int, Node] = {}
         self.stores: dict[int, FaultyStore] = {}
         self.requests: list[PeerRequest] = []
@@ -475,12 +500,26 @@ class MemoryCluster:
     def __getitem__(self, node: int) -> Node:
         return self.nodes[node]
 
+    async def announce(self, receiver: int, sender: int, path: bytes | str) -> None:
+        """Record a request or a call, and run the receiver's hook for it."""
+        self.requests.append(PeerRequest(sender, receiver, path))
+        if (hook := self[receiver].before_request.pop(path, None)) is not None:
+            await hook()
+
+    def _update_leases(self) -> None:
+        self.network.update_leases()
+        for node in self.nodes.values():
+            for other in self.log.live:
+                node.peers.responsiveness.record_connection(other, Link.PEER_PORT)
+
     async def start(self, node: int, *, is_connected: bool = True, **options: Any) -> Node:
         """Start a node, which becomes a member if it is not one."""
         self.log.members.add(node)
         if node not in self.stores:
             self.stores[node] = FaultyStore()
         started = self.nodes[node] = Node(self, node, **options)
+        self._update_leases()
+        await started.services.enter_async_context(run_tasks(started.peers.probe_suspects))
         await started.services.enter_async_context(started.log.objects)
         await started.services.enter_async_context(started.feature)
         if is_connected:
@@ -494,6 +533,7 @@ class MemoryCluster:
         """Stop a node, which loses its lease. Raises the first error of one of its handlers."""
         stopped = self.nodes.pop(node)
         del self.log.live[node]
+        self._update_leases()
         await cancel_tasks(*stopped.tasks)
         await stopped.services.aclose()
         for task in stopped.tasks:
@@ -527,17 +567,17 @@ class MemoryCluster:
         bodies = {node: each.list_bodies() for node, each in self.nodes.items()}
         return {node: found for node, found in bodies.items() if found}
 
-    def list_receivers(self, path: bytes) -> list[int]:
+    def list_receivers(self, path: bytes | str) -> list[int]:
         """Return the receivers of the requests for a path so far, in their order."""
         return [request.receiver for request in self.requests if request.path == path]
 
 
 async def make_unreachable(cluster: MemoryCluster, node: int) -> None:
-    """Block a node's peer port until node 1 has noticed that."""
+    """Block a node's ports until node 1 has noticed that."""
     cluster[node].is_blocked = True
-    cluster[1].peers.silent.add(node)
-    await asyncio.sleep(FAILING_S_MIN + 2 * (POLL_S + SILENT_S))
-    cluster[1].peers.silent.clear()
+    for port in Link.PEER_PORT, Link.CLUSTER_PORT:
+        cluster[1].peers.responsiveness.suspect(node, port)
+    await asyncio.sleep(LASTING_S + 2 * PROBE_S)
     assert cluster[1].read_metrics()["unreachable"] == 1
 
 

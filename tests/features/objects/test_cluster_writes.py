@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from functools import partial
 
 import pytest
 
+from neuro.cluster.coordination.member_calls import PROBE
 from neuro.cluster.metadata import limits
 from neuro.cluster.metadata.object_table import pack_cancel, pack_leaving
+from neuro.edge.peers.node_requests import DOWNLOAD_PATH
 from neuro.features.objects import object_cluster, object_replica
-from neuro.features.objects.confirmation_tree import FAN_OUT
-from neuro.features.objects.object_cluster import CONFIRM_PATH, DOWNLOAD_PATH, STORE_PATH
+from neuro.features.objects.object_cluster import CONFIRM_UPLOAD, HAS_COPY, STORE_COPY
 from neuro.features.objects.object_replica import CANCEL_POLL_S, STAGED_S_MAX, WAIT_S
-from neuro.features.objects.peer_reachability import POLL_S, PROBE_PATH
 from neuro.features.objects.stored_objects import VERSION_HEADER
 from tests.features.objects.memory_nodes import (
     KEY,
     MOMENT_S,
     PATH,
+    PROBE_PATH,
+    PROBE_S,
     SILENT_S,
     MemoryCluster,
     Node,
@@ -79,7 +80,7 @@ async def test_put_stores_the_configured_copies_or_one_on_each_node(
     assert cluster.list_hits() == dict.fromkeys(holders, b"body")
     assert sorted(cluster.get_record().holders) == holders
     assert cluster.get_record().copies == copies
-    assert cluster.list_receivers(STORE_PATH) == holders[1:]
+    assert cluster.list_receivers(STORE_COPY.name) == holders[1:]
 
 
 async def test_new_version_is_staged_on_all_holders_before_its_commit(
@@ -103,6 +104,9 @@ async def test_new_version_is_staged_on_all_holders_before_its_commit(
 async def test_peer_that_cannot_store_a_copy_is_replaced(
     cluster: MemoryCluster, fault: str
 ) -> None:
+    async def close_port() -> None:
+        cluster[2].peers.port.is_closed = True
+
     match fault:
         case "blocked":
             cluster[2].is_blocked = True
@@ -111,7 +115,7 @@ async def test_peer_that_cannot_store_a_copy_is_replaced(
         case "disconnected":
             await cluster.restart(2, is_connected=False)
         case "cut":
-            cluster[2].alter_body = cut_body
+            cluster[2].before_request[STORE_COPY.name] = close_port
     assert (await cluster[1].put(b"body")).status == 201
     assert cluster.get_record().holders == (1, 3)
     assert cluster[3].list_bodies() == [b"body"]
@@ -220,7 +224,7 @@ async def test_put_tries_a_bounded_number_of_peers(
     for node in 2, 3, 4:
         cluster[node].store.is_full = True
     assert_nothing_changed(await cluster[1].put(b"body"))
-    assert cluster.list_receivers(STORE_PATH) == [2, 3]
+    assert cluster.list_receivers(STORE_COPY.name) == [2, 3]
 
 
 async def test_other_sharing_groups_get_a_copy_only_if_the_own_cannot(
@@ -269,7 +273,7 @@ async def test_holder_that_fails_before_the_commit_is_replaced_before_the_respon
                 cluster[2].log.is_lagging = True
                 cluster[1].peers.other_groups = {2}
             case "failing":
-                cluster[2].fail_reads()
+                cluster[2].is_blocked = True
                 cluster[1].peers.other_groups = {2}
 
     cluster[1].log.before_commit = fail
@@ -300,7 +304,7 @@ async def test_put_is_not_acknowledged_if_the_writer_has_lost_its_copy(
         await asyncio.sleep(MOMENT_S)
         cluster[1].store.delete(KEY)
 
-    cluster[2].before_request[PATH] = lose_copy
+    cluster[2].before_request[HAS_COPY.name] = lose_copy
     assert (await cluster[1].put(b"body")).body.startswith(b"The write has taken effect")
 
 
@@ -308,16 +312,16 @@ async def test_put_is_not_acknowledged_if_the_writer_has_lost_its_copy(
 async def test_version_that_is_already_replaced_needs_no_further_copies(
     cluster: MemoryCluster, method: bytes
 ) -> None:
-    cluster[2].before_request[PATH] = partial(cluster[2].request, method, body=b"second")
+    cluster[2].before_request[HAS_COPY.name] = partial(cluster[2].request, method, body=b"second")
     assert (await cluster[1].put(b"first")).status == 201
-    assert [each.receiver for each in cluster.requests if each[::2] == (1, STORE_PATH)] == [2]
+    assert [each.receiver for each in cluster.requests if each[::2] == (1, STORE_COPY.name)] == [2]
 
 
 async def test_put_succeeds_if_it_is_deleted_while_a_holder_is_being_replaced(
     cluster: MemoryCluster,
 ) -> None:
     cluster[1].log.before_commit = partial(cluster.stop, 2)
-    cluster[3].before_request[STORE_PATH] = cluster[3].delete
+    cluster[3].before_request[STORE_COPY.name] = cluster[3].delete
     assert (await cluster[1].put(b"body")).status == 201
     assert cluster.list_bodies() == {}
 
@@ -352,8 +356,8 @@ async def test_put_fails_if_all_copies_would_be_on_leaving_nodes(cluster: Memory
 async def test_peer_that_responds_is_not_probed(start_cluster: StartCluster) -> None:
     cluster = await start_cluster(2)
     await cluster[1].delete()
-    await asyncio.sleep(POLL_S)
-    assert cluster.list_receivers(PROBE_PATH) == []
+    await asyncio.sleep(PROBE_S)
+    assert cluster.list_receivers(PROBE_PATH) + cluster.list_receivers(PROBE.name) == []
 
 
 async def test_write_does_not_wait_for_an_unreachable_node(cluster: MemoryCluster) -> None:
@@ -372,6 +376,7 @@ async def test_unreachable_node_is_tried_if_no_other_can_store_a_copy(
     cluster[3].store.is_full = True
     assert (await cluster[1].put(b"body")).status == 201
     assert cluster.get_record().holders == (1, 2)
+    await asyncio.sleep(PROBE_S)
     assert cluster[1].read_metrics()["unreachable"] == 0
 
 
@@ -413,7 +418,7 @@ async def test_node_that_does_not_confirm_a_write_is_listed_as_pending(
 
 async def test_node_that_has_begun_to_stop_confirms_no_write(cluster: MemoryCluster) -> None:
     """At a restart, the feature exits while requests are still in flight."""
-    cluster[3].before_request[CONFIRM_PATH] = cluster[3].services.aclose
+    cluster[3].before_request[CONFIRM_UPLOAD.name] = cluster[3].services.aclose
     response = await cluster[1].put(b"body")
     assert (response.status, response.pending) == (201, [3])
 
@@ -427,23 +432,27 @@ async def test_delete_removes_all_copies_before_its_response(cluster: MemoryClus
     assert (repeated.status, repeated.pending) == (404, [2])
 
 
-async def test_confirmations_of_a_large_cluster_are_collected_through_a_tree(
-    start_cluster: StartCluster,
-) -> None:
-    cluster = await start_cluster(2 * FAN_OUT + 1)
+async def test_failed_node_hides_no_confirmation_of_another(start_cluster: StartCluster) -> None:
+    cluster = await start_cluster(5)
     assert (await cluster[3].delete()).pending == []
-    senders = Counter(request.sender for request in cluster.requests)
-    assert senders == {3: FAN_OUT, **dict.fromkeys(range(4, 4 + FAN_OUT), 1)}
-    cluster[4].log.is_lagging = True  # It would collect the confirmation of another node.
-    cluster[2].is_blocked = True  # Another node collects its confirmation.
+    assert sorted(cluster.list_receivers(CONFIRM_UPLOAD.name)) == [1, 2, 4, 5]
+    cluster[4].log.is_lagging = True
+    cluster[2].is_blocked = True
     assert (await cluster[3].delete()).pending == [2, 4]
 
 
-async def test_overlong_result_of_a_peer_is_no_confirmation(cluster: MemoryCluster) -> None:
-    cluster[2].alter_body = lambda piece: piece.rjust(object_cluster.RESULT_BYTES_MAX, b"x")
-    cluster[2].store.transfers.write_s = object_cluster.HEARTBEAT_S + MOMENT_S
-    await cluster[1].put(b"body")
-    assert cluster.get_record().holders == (1, 3)
+async def test_concurrent_writes_share_their_confirmations(cluster: MemoryCluster) -> None:
+    deletions = (cluster[1].delete(path=b"/cache/%d" % number) for number in range(20))
+    assert all(each.pending == [] for each in await asyncio.gather(*deletions))
+    assert cluster.list_receivers(CONFIRM_UPLOAD.name).count(2) <= 2
+
+
+async def test_position_in_another_log_is_no_confirmation(cluster: MemoryCluster) -> None:
+    await cluster[1].upload(b"old")
+    cluster[3].log.is_lagging = True
+    cluster.log.replace()
+    await asyncio.sleep(MOMENT_S)
+    assert 3 in (await cluster[1].put(b"new")).pending
 
 
 # ----------------------------------------------------------------- the log
@@ -535,7 +544,7 @@ async def test_one_of_concurrent_creations_succeeds(cluster: MemoryCluster) -> N
     await asyncio.sleep(MOMENT_S)
     winner = bodies[statuses.index(201) + 1]
     assert list(cluster.list_bodies().values()) == [[winner], [winner]]
-    assert len(cluster.list_receivers(CONFIRM_PATH)) == 1
+    assert len(cluster.list_receivers(CONFIRM_UPLOAD.name)) == 2  # Only the winner waits.
 
 
 async def test_failed_precondition_neither_reads_the_body_nor_waits_for_peers(

@@ -7,15 +7,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from neuro.cluster.coordination.responsiveness import LASTING_S
 from neuro.cluster.metadata.object_table import pack_leaving
 from neuro.engine.abi_constants import Control
 from neuro.features.objects import object_repair
 from neuro.features.objects.feature import LEAVE_WAIT_S
-from neuro.features.objects.peer_reachability import FAILING_S_MIN, POLL_S, PROBE_PATH
 from tests.features.objects.memory_nodes import (
     MOMENT_S,
     PATH,
-    SILENT_S,
+    PROBE_PATH,
+    PROBE_S,
     MemoryCluster,
     Node,
     StartCluster,
@@ -75,28 +76,27 @@ async def test_unreachable_peer_is_reported_once_and_until_it_responds(
     cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     await make_unreachable(cluster, 2)
-    await asyncio.sleep(POLL_S + SILENT_S)
+    await asyncio.sleep(PROBE_S)
     assert cluster[1].feature.find_warnings() == ["peer_unreachable"]
     assert list_alerts(cluster[1]) == ["nodes whose peer port is unreachable: 2"]
-    assert caplog.messages == ["peer port unreachable"]
+    assert caplog.messages == ["peer unresponsive"] * 2  # One for each port.
     cluster[2].is_blocked = False
-    await asyncio.sleep(POLL_S + SILENT_S)
+    await asyncio.sleep(PROBE_S)
     assert cluster[1].feature.find_warnings() == []
     cluster.requests.clear()
-    await asyncio.sleep(2 * POLL_S)
+    await asyncio.sleep(2 * PROBE_S)
     assert cluster.requests == []
 
 
-@pytest.mark.parametrize("method", [b"GET", b"DELETE"])
 async def test_peer_that_fails_a_request_is_unreachable_only_after_failed_probes(
-    cluster: MemoryCluster, method: bytes
+    cluster: MemoryCluster,
 ) -> None:
     await cluster[1].upload(b"body")
     cluster[1].is_blocked = True
-    await cluster[3].request(method)
-    await asyncio.sleep(FAILING_S_MIN)
+    await cluster[3].get()
+    await asyncio.sleep(LASTING_S)
     assert cluster[3].read_metrics()["unreachable"] == 0
-    await asyncio.sleep(2 * (POLL_S + SILENT_S))
+    await asyncio.sleep(2 * (PROBE_S))
     assert cluster[3].read_metrics()["unreachable"] == 1
 
 
@@ -107,15 +107,17 @@ async def test_peer_that_responds_during_its_last_probe_stays_reachable(
     await asyncio.sleep(COMPARED_S)
     cluster[1].is_blocked = True
     await cluster[3].get()
-    await asyncio.sleep(FAILING_S_MIN)
+    await asyncio.sleep(PROBE_S)
 
     async def respond_once() -> None:
         cluster[1].is_blocked = False
-        await cluster[3].get()
+        response = await cluster[3].peers.request(1, "object", PATH)
+        assert response is not None
+        response.close()
         cluster[1].is_blocked = True
 
     cluster[1].before_request[PROBE_PATH] = respond_once
-    await asyncio.sleep(2 * (POLL_S + SILENT_S))
+    await asyncio.sleep(2 * (PROBE_S))
     assert cluster[3].read_metrics()["unreachable"] == 0
 
 
@@ -125,7 +127,7 @@ async def test_peer_that_has_lost_its_lease_starts_as_reachable_again(
     await make_unreachable(cluster, 2)
     await cluster.stop(2)
     assert cluster[1].read_metrics()["unreachable"] == 0
-    await asyncio.sleep(POLL_S + SILENT_S)
+    await asyncio.sleep(PROBE_S)
     await cluster.start(2)
     assert (await cluster[1].delete()).pending == []
 

@@ -9,6 +9,8 @@ from typing import Any
 import msgpack
 import pytest
 
+from neuro.cluster.coordination.call_codec import MessageInvalid, decode
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.features.dns.feature import parse_report
 from neuro.features.dns.zone import node_health
 from neuro.features.rollout.report_exchange import ReportExchange
@@ -27,11 +29,14 @@ VALID = Report(
 )
 
 
-async def read_reports(data: object) -> dict[int, Report]:
+async def read_reports(data: bytes) -> dict[int, Report]:
     replies = {1: msgpack.packb(asdict(VALID)), 2: data}
 
-    async def call(node: int, *_arguments: object, **_options: object) -> object:
-        return replies[node]
+    async def call(node: int, procedure: Procedure[int, Report], _request: int) -> object:
+        try:
+            return decode(procedure.reply_type, replies[node])
+        except MessageInvalid as error:
+            raise CallFailed(error.message) from error
 
     plane: Any = SimpleNamespace(list_leases=lambda: replies, calls=SimpleNamespace(call=call))
     return await ReportExchange(plane, 3).collect()
@@ -55,8 +60,7 @@ async def test_malformed_rollout_report_is_ignored(report: object) -> None:
     assert await read_reports(msgpack.packb(report)) == {1: VALID}
 
 
-async def test_rollout_report_with_a_bad_type_or_encoding_is_ignored() -> None:
-    assert await read_reports(7) == {1: VALID}
+async def test_rollout_report_with_a_bad_encoding_is_ignored() -> None:
     assert await read_reports(b"\xc1") == {1: VALID}
 
 

@@ -52,18 +52,6 @@ def test_an_origin_that_is_down_for_all_members_is_not_the_fault_of_one() -> Non
     assert evaluate(third=replace(third, has_no_origin=True)) == "up up no_origin up"
 
 
-def test_reports_of_newer_builds_are_read() -> None:
-    report = replace(LEADER, behind=(3,), reasons=("drained",))
-    assert MemberReport.from_bytes(report.to_bytes()[:-1] + b',"new":[1]}') == report
-
-
-@pytest.mark.parametrize(
-    "data", [b"\xff", b"[]", b'{"epoch":"1"}', b'{"reasons":[1]}', b'{"behind":[[1]]}']
-)
-def test_malformed_reports_are_ignored(data: bytes) -> None:
-    assert MemberReport.from_bytes(data) is None
-
-
 def test_origin_health_uses_the_last_30_seconds() -> None:
     health = OriginHealth()
     stats = upstream_stats(errors={"upstream_timeout": 3})

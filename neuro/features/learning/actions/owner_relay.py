@@ -2,7 +2,7 @@
 
 Only a key's owner prefetches it, so that the origin gets one request. However, the visitors who
 make a key likely, and who then use it, are mostly at other nodes. Each node therefore sends each
-owner one message per tick over the peer port. Messages are not retried, and never touch consensus:
+owner one message per tick. Messages are not retried, and never touch consensus:
 a lost one only costs some prefetches.
 
 The messages also carry the requests that the predictor learns from. Without them, a node of three
@@ -13,22 +13,21 @@ from __future__ import annotations
 
 import asyncio
 import bisect
+import contextlib
 import secrets
 from collections import defaultdict
 from functools import lru_cache
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeVar
 
-import msgpack
-
+from neuro.cluster.coordination.call_codec import Require, Unsigned, at_most
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.edge.parsing.references import URL_LENGTH_MAX
-from neuro.edge.peers.messages import read_request
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
-from neuro.engine.cache import EntryMalformed, EntryMeta, Outcome
+from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import KEY_BYTES_MAX, SITE_PREFIXES, primary_of, with_nonce
 from neuro.engine.http.headers import Headers
-from neuro.errors import NeuroCacheError
 from neuro.features.learning.sessions.access_patterns import Pseudonyms
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import run_in_slices
@@ -37,16 +36,21 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
     from neuro.edge.peers.service import PeerService
-    from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.native import RequestCountTable, Slab, Url
 
-PATH: Final = b"/prefetch"
 ITEMS_MAX: Final = 1_024
 """Items of each kind per tick and direction. Each takes about 20 us."""
 LEARNING_PEERS_MAX: Final = 4
 """Peers that learn from this node's requests, nearest first."""
 _COUNT_MAX: Final = 2**32 - 1
+
+
+def _is_site_key(key: bytes) -> bool:
+    return len(key) <= KEY_BYTES_MAX and primary_of(key).startswith(SITE_PREFIXES)
+
+
+_SiteKey = Annotated[bytes, Require(_is_site_key, "the cache key of a site")]
 
 
 class Offer(NamedTuple):
@@ -68,20 +72,31 @@ class Offer(NamedTuple):
         return self.source == "links"
 
 
+class PackedOffer(NamedTuple):
+    """An `Offer` in a message."""
+
+    key: _SiteKey
+    p: Annotated[float, Require(lambda p: 0 <= p <= 1, "a probability")]
+    size_bytes: Unsigned
+    client: Unsigned
+    source: str
+    header_lines: bytes
+
+
 class Hits(NamedTuple):
     """The requests that a node has served from its copy of an object."""
 
-    key: bytes
-    requests: int
+    key: _SiteKey
+    requests: Annotated[int, Require(lambda count: 0 < count <= _COUNT_MAX, "a request count")]
 
 
 class RemoteRequest(NamedTuple):
     """A request that the sender has learned from. `client` is a pseudonym."""
 
-    key: bytes
-    client: int
-    size_bytes: int
-    ttl_s: int
+    key: _SiteKey
+    client: Unsigned
+    size_bytes: Unsigned
+    ttl_s: Unsigned
     is_document: bool
     is_shared: bool
     """Whether the sender has seen several clients request the URL."""
@@ -90,69 +105,27 @@ class RemoteRequest(NamedTuple):
 class Message(NamedTuple):
     """What one node sends to one owner."""
 
-    offers: list[Offer]
-    hits: list[Hits]
-    requests: list[RemoteRequest]
+    offers: Annotated[list[PackedOffer], at_most(ITEMS_MAX)]
+    hits: Annotated[list[Hits], at_most(ITEMS_MAX)]
+    requests: Annotated[list[RemoteRequest], at_most(ITEMS_MAX)]
 
 
-_Item = TypeVar("_Item", Offer, Hits, RemoteRequest)
-# The types of each item's fields in a message.
-_OFFER_TYPES: Final = (bytes, float, int, int, str, bytes)
-_HITS_TYPES: Final = (bytes, int)
-_REQUEST_TYPES: Final = (bytes, int, int, int, bool, bool)
+PASS_TO_OWNER: Final[Procedure[Message, None]] = Procedure("pass-to-owner", Message, None)
+_Offer = TypeVar("_Offer", Offer, PackedOffer)
 
 
-def encode_message(message: Message) -> bytes:
-    """Serialize a message for a peer."""
-    # The headers are the last field of an offer.
-    offers = [(*each[:-1], each.headers.to_bytes()) for each in message.offers]
-    packed: bytes = msgpack.packb((offers, message.hits, message.requests))
-    return packed
-
-
-def decode_message(data: bytes) -> Message:
-    """Parse a peer's message. Raises `ValueError` if it is malformed."""
-    try:
-        offers, hits, requests = msgpack.unpackb(data, max_array_len=ITEMS_MAX)
-        message = Message(
-            offers=[_decode_offer(row) for row in offers],
-            hits=[_decode_item(Hits, row, _HITS_TYPES) for row in hits],
-            requests=[_decode_item(RemoteRequest, row, _REQUEST_TYPES) for row in requests],
-        )
-    except TypeError as error:
-        raise ValueError("expected three arrays of rows") from error
-    if not all(0 <= each.p <= 1 for each in message.offers):
-        raise ValueError("a probability is out of range")
-    if not all(0 < each.requests <= _COUNT_MAX for each in message.hits):
-        raise ValueError("a request count is out of range")
-    return message
-
-
-def _decode_offer(row: Any) -> Offer:
-    offer = _decode_item(Offer, row, _OFFER_TYPES)
-    return offer._replace(headers=_decode_headers(row[-1]))
+def _unpack_offer(offer: PackedOffer) -> Offer:
+    """Parse the headers of a peer's offer. Raises a `NeuroCacheError` if they are invalid."""
+    headers = _decode_headers(offer.header_lines)
+    return Offer(offer.key, offer.p, offer.size_bytes, offer.client, offer.source, headers)
 
 
 @lru_cache(64)
 def _decode_headers(lines: bytes) -> Headers:
-    try:
-        return Headers.checked(Headers.from_bytes(lines))
-    except NeuroCacheError as error:
-        raise ValueError(error.message) from error
+    return Headers.checked(Headers.from_bytes(lines))
 
 
-def _decode_item(kind: type[_Item], row: Any, types: tuple[type, ...]) -> _Item:
-    if tuple(map(type, row)) != types:
-        raise ValueError(f"expected the fields {kind._fields}")
-    item = kind._make(row)
-    if len(item.key) > KEY_BYTES_MAX or not primary_of(item.key).startswith(SITE_PREFIXES):
-        raise ValueError("expected the cache key of a site")
-    if any(type(value) is int and value < 0 for value in item):
-        raise ValueError("a number is negative")
-    return item
-
-
-def _add_offer(offers: list[Offer], offer: Offer) -> None:
+def _add_offer(offers: list[_Offer], offer: _Offer) -> None:
     """Insert a candidate into a sorted list that keeps the `ITEMS_MAX` likeliest."""
     bisect.insort(offers, offer, key=lambda each: -each.p)
     del offers[ITEMS_MAX:]
@@ -183,8 +156,6 @@ class OwnerRelay(Service):
         self._sending: dict[int, asyncio.Task[None]] = {}
         self._received: list[Offer] = []
         self._on_request = on_request
-        if peers is not None:
-            peers.handlers[PATH] = self._receive
 
     def find_owner(self, key: bytes) -> int | None:
         """Return the peer that owns a cache key, or None if this node does."""
@@ -194,7 +165,9 @@ class OwnerRelay(Service):
         """Add a candidate to the next message to its owner."""
         if len(offer.key) <= URL_LENGTH_MAX:
             client = self._make_pseudonym(offer.client) if offer.client else 0
-            _add_offer(self._outgoing[owner].offers, offer._replace(client=client))
+            lines = offer.headers.to_bytes()
+            packed = PackedOffer(offer.key, offer.p, offer.size_bytes, client, offer.source, lines)
+            _add_offer(self._outgoing[owner].offers, packed)
 
     def pop_offers(self) -> list[Offer]:
         """Return and clear the candidates that peers have sent, likeliest first."""
@@ -236,7 +209,12 @@ class OwnerRelay(Service):
             self._sending[node] = asyncio.create_task(self._send(node, message))
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        yield
+        with contextlib.ExitStack() as stack:
+            if self._peers is not None:
+                stack.enter_context(
+                    self._peers.calls.offer(PASS_TO_OWNER, self._receive, self._cpu)
+                )
+            yield
         await cancel_tasks(*self._sending.values())
 
     @property
@@ -283,28 +261,17 @@ class OwnerRelay(Service):
     async def _send(self, node: int, message: Message) -> None:
         assert self._peers is not None
         try:
-            body = encode_message(message)
-            response = await self._peers.request(node, "control", PATH, (), b"POST", body=body)
-            if response:
-                response.close()
+            with contextlib.suppress(CallFailed):
+                await self._peers.calls.call(node, PASS_TO_OWNER, message)
         finally:
             del self._sending[node]
 
-    async def _receive(self, exchange: ClientExchange) -> None:
-        try:
-            body = await read_request(exchange)
-            with self._cpu:
-                message = decode_message(body)
-        except ValueError as error:
-            text = f"invalid prefetch message: {error}\n".encode()
-            exchange.send_bytes(400, Headers(), text, outcome=Outcome.ERROR)
-            return
+    async def _receive(self, message: Message) -> None:
         await run_in_slices(self._apply(message), self._cpu)
-        exchange.send_bytes(200, Headers(), b"", outcome=Outcome.BYPASS)
 
     def _apply(self, message: Message) -> Iterator[None]:
         for offer in message.offers:
-            _add_offer(self._received, offer)
+            _add_offer(self._received, _unpack_offer(offer))
         for request in message.requests:
             self._on_request(request)
             yield

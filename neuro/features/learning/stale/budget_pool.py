@@ -9,15 +9,11 @@ responds. A lost message thus loses tokens, and no failure can create any. Conse
 from __future__ import annotations
 
 import asyncio
-from math import isfinite
-from typing import TYPE_CHECKING, Any, Final
+import contextlib
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
-import msgpack
-
-from neuro.edge.peers.messages import read_reply, read_request
-from neuro.engine.cache import Outcome
-from neuro.engine.http.headers import Headers
-from neuro.errors import UpstreamError
+from neuro.cluster.coordination.call_codec import Require
+from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.features.learning.stale.budget import Balance
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, cancel_tasks
@@ -26,12 +22,11 @@ from neuro.util.tasks import keep_running, sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 
+    from neuro.cluster.coordination.member_calls import Reply, Request
     from neuro.edge.peers.service import PeerService
-    from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.features.learning.stale.budget import StalenessBudget
 
-PATH: Final = b"/staleness-budget"
 POLL_S: Final = 1.0
 POLLS_PER_S_MAX: Final = 4
 """Requests for balances that a node sends. A large cluster polls each peer less often."""
@@ -39,27 +34,21 @@ BALANCES_PER_S_MAX: Final = 500
 """Balances that a node reads from its peers. With thousands of budgets, it polls less often."""
 IDLE_ROUNDS_MAX: Final = 30
 """Rounds that are skipped while no node's tokens change."""
-_CHANGED: Final = "\0"
-"""In place of a budget's name: the sender reads all balances, and its own have changed."""
 TRANSFER_WAIT_S: Final = 0.05
 """Time for which a client waits for tokens. Those of a far peer arrive for later clients."""
 RESPONSE_TIMEOUT_S: Final = scale_deadline(2.0)
 
-
-def decode_balances(data: bytes) -> dict[str, Balance]:
-    """Parse a peer's response. Raises `ValueError` if it is malformed."""
-    try:
-        balances = {name: Balance(*row) for name, row in msgpack.unpackb(data).items()}
-        is_valid = all(_is_valid(balance) for balance in balances.values())
-    except (TypeError, AttributeError) as error:
-        raise ValueError("expected a map of balances") from error
-    if not is_valid:
-        raise ValueError("a balance is negative or is not a finite number")
-    return balances
-
-
-def _is_valid(balance: Balance) -> bool:
-    return all(isfinite(value) and value >= 0 for value in balance)
+_Balance = Annotated[
+    Balance, Require(lambda each: min(each) >= 0, "a balance that is not negative")
+]
+READ_BALANCES: Final[Procedure[bool, dict[str, Balance]]] = Procedure(
+    "read-balances", bool, dict[str, _Balance]
+)
+"""Returns the balances by budget. The request says whether those of the caller have changed."""
+WITHDRAW_TOKENS: Final[Procedure[str, Balance | None]] = Procedure(
+    "withdraw-tokens", str, _Balance | None
+)
+"""Takes tokens from the named budget, and returns its balance if the member has that budget."""
 
 
 class BudgetPool(Service):
@@ -79,10 +68,12 @@ class BudgetPool(Service):
 
     async def _lifespan(self) -> AsyncIterator[None]:
         """Respond to peers and poll their balances."""
-        if self._peers is not None:
-            self._peers.handlers[PATH] = self._respond
-            self._tasks.add(keep_running(self._run, "staleness budgets of peers"))
-        yield
+        with contextlib.ExitStack() as stack:
+            if self._peers is not None:
+                stack.enter_context(self._peers.calls.offer(READ_BALANCES, self._read_balances))
+                stack.enter_context(self._peers.calls.offer(WITHDRAW_TOKENS, self._withdraw))
+                self._tasks.add(keep_running(self._run, "staleness budgets of peers"))
+            yield
         self._peers = None
         await cancel_tasks(*self._tasks)
 
@@ -116,9 +107,9 @@ class BudgetPool(Service):
             if nodes or had_peers:
                 state = (self._summarize_budgets(), nodes)
                 if state != last_state:
-                    await self._poll_all(nodes, _CHANGED)
+                    await self._poll_all(nodes, has_changed=True)
                 elif self._idle_rounds_left < 0:
-                    await self._poll_all(nodes, "")
+                    await self._poll_all(nodes, has_changed=False)
                 last_state = state
             had_peers = bool(nodes)
             per_peer_s = max(1 / POLLS_PER_S_MAX, len(self.budgets) / BALANCES_PER_S_MAX)
@@ -130,16 +121,16 @@ class BudgetPool(Service):
             for budget in self.budgets.values()
         ]
 
-    async def _poll_all(self, nodes: Collection[int], body: str) -> None:
+    async def _poll_all(self, nodes: Collection[int], *, has_changed: bool) -> None:
         self._idle_rounds_left = IDLE_ROUNDS_MAX
         for budget in self.budgets.values():
             budget.record_requests(0, self._get_now_s())  # An idle node's income decays.
             for node in budget.peer_balances.keys() - nodes:
                 budget.set_peer_balance(node, None)
-        await asyncio.gather(*(self._poll(node, body) for node in nodes))
+        await asyncio.gather(*(self._poll(node, has_changed) for node in nodes))
 
-    async def _poll(self, node: int, body: str) -> None:
-        balances = await self._request(node, body)
+    async def _poll(self, node: int, has_changed: bool) -> None:
+        balances = await self._call(node, READ_BALANCES, has_changed) or {}
         if not balances:
             self._idle_rounds_left = 0
         with self._cpu:
@@ -154,42 +145,30 @@ class BudgetPool(Service):
         for node, known in by_level:
             if budget.can_pay or not known.level:
                 return
-            balances = await self._request(node, name)
-            balance = balances.get(name)
+            balance = await self._call(node, WITHDRAW_TOKENS, name)
             if budget.name != name:  # A reload has changed the limit.
                 return
             budget.set_peer_balance(node, balance)
             budget.deposit(balance.granted if balance else 0)
 
-    async def _request(self, node: int, name: str) -> dict[str, Balance]:
-        """Take tokens of the named budget, or read all balances. A failure returns none."""
+    async def _call(
+        self, node: int, procedure: Procedure[Request, Reply], request: Request
+    ) -> Reply | None:
+        """Return a peer's reply, or None after any failure."""
         if (peers := self._peers) is None:
-            return {}
+            return None
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                response = await peers.request(
-                    node, "control", PATH, (), b"POST", body=name.encode()
-                )
-                if response is None:
-                    return {}
-                data = await read_reply(response)
-            return decode_balances(data)
-        except (UpstreamError, TimeoutError, ValueError):
-            return {}
+                return await peers.calls.call(node, procedure, request)
+        except (CallFailed, TimeoutError):
+            return None
 
-    async def _respond(self, exchange: ClientExchange) -> None:
-        try:
-            name = (await read_request(exchange)).decode()
-        except ValueError:
-            exchange.send_bytes(400, Headers(), b"", outcome=Outcome.ERROR)
-            return
+    async def _read_balances(self, has_changed: bool) -> dict[str, Balance]:
+        if has_changed:
+            self._idle_rounds_left = 0
         with self._cpu:
-            if name == _CHANGED:
-                self._idle_rounds_left = 0
-            if name in ("", _CHANGED):
-                balances = {each: budget.get_balance() for each, budget in self.budgets.items()}
-            elif name in self.budgets:
-                balances = {name: self.budgets[name].withdraw()}
-            else:
-                balances = {}
-            exchange.send_bytes(200, Headers(), msgpack.packb(balances), outcome=Outcome.BYPASS)
+            return {name: budget.get_balance() for name, budget in self.budgets.items()}
+
+    async def _withdraw(self, name: str) -> Balance | None:
+        with self._cpu:
+            return self.budgets[name].withdraw() if name in self.budgets else None

@@ -9,16 +9,14 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
-import msgpack
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
+from neuro.cluster.coordination.member_calls import CallFailed
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import PredictionSettings
 from neuro.features.freshness.budget import CAPACITY_S_MIN
-from neuro.features.learning.actions.owner_relay import ITEMS_MAX, PATH, decode_message
+from neuro.features.learning.actions.owner_relay import ITEMS_MAX, PASS_TO_OWNER
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import PATIENT, PeerCluster, run_cluster
 from tests.support.prefetch import AGENT, OWN, request_many
@@ -116,18 +114,8 @@ async def test_malformed_messages_are_rejected(origin: ScriptedOrigin) -> None:
         [[], [], [[KEY, 1, 1, -1, True, True]]],
     ]
     async with run_pair(origin) as cluster:
-        peers, statuses = cluster[2].edge.service.peers, []
-        for body in map(msgpack.packb, [*malformed, [[], [[KEY, 1]], []]]):
-            with await peers.request(1, "control", PATH, (), b"POST", body=body) as response:
-                statuses.append(response.status)
-        assert statuses == [400] * len(malformed) + [200]
-
-
-_SCALARS = st.none() | st.floats() | st.integers(-1, 2**63) | st.text(max_size=3) | st.just(KEY)
-
-
-@pytest.mark.slow
-@given(st.binary() | st.recursive(_SCALARS, st.lists, max_leaves=12).map(msgpack.packb))
-def test_decoding_raises_only_value_error(data: bytes) -> None:
-    with contextlib.suppress(ValueError):
-        decode_message(data)
+        calls = cluster[2].edge.service.peers.calls
+        for message in malformed:
+            with pytest.raises(CallFailed):
+                await calls.call(1, PASS_TO_OWNER, message)
+        await calls.call(1, PASS_TO_OWNER, [[], [[KEY, 1]], []])

@@ -9,9 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from neuro.cluster.coordination.call_codec import MessageInvalid, decode
 from neuro.engine.cache.change_rates import ChangeRates
 from neuro.features.learning.stale.budget import CAPACITY_MIN, StalenessBudget, StalenessState
-from neuro.features.learning.stale.budget_pool import decode_balances
+from neuro.features.learning.stale.budget_pool import READ_BALANCES
 
 ONE_IN = 100
 NODES = st.integers(0, 2)
@@ -59,8 +60,9 @@ def test_cluster_saves_no_more_than_a_single_node() -> None:
 
 
 @pytest.mark.parametrize(
-    "message", [[1], {"a": 1}, {"a": [1]}, {"a": ["1", 1]}, {"a": [1, 1, math.inf]}, {"a": [-1, 1]}]
+    "message",
+    [[1], {"a": 1}, {"a": [1]}, {"a": ["1", 1]}, {"a": [1, 1, math.inf]}, {"a": [-1, 1, 0]}],
 )
 def test_malformed_balances_are_rejected(message: object) -> None:
-    with pytest.raises(ValueError, match="balance"):
-        decode_balances(msgpack.packb(message))
+    with pytest.raises(MessageInvalid):
+        decode(READ_BALANCES.reply_type, msgpack.packb(message))

@@ -10,18 +10,18 @@ from typing import Any
 
 import pytest
 
+from neuro.cluster.coordination.member_calls import Calls
 from neuro.config import Config, load_config
-from neuro.edge.peers.member_queries import MemberQueries
 from neuro.engine.settings import MODELS_DIRECTORY_NAME, PredictionSettings
 from neuro.features.learning.counts.table_file import FILE_NAME as TABLE_FILE_NAME
 from neuro.features.learning.gpt.model_file import hash_model
 from neuro.features.learning.gpt.model_store import ModelStore
 from neuro.features.learning.status.prediction import Prediction
-from neuro.features.learning.training_feature import LEARNING_PATH, TrainingFeature
+from neuro.features.learning.training_feature import READ_LEARNING, TrainingFeature
 from tests.features.learning.train.training_fakes import MemoryCluster
 from tests.support.edge import MIB, Edge, run_edge
 from tests.support.models import make_model
-from tests.support.waiting import DEADLINE_S, wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("host")
 
@@ -40,13 +40,12 @@ class Node:
     def __init__(self, config: Config, edge: Edge, cluster: MemoryCluster | None) -> None:
         control: Any = SimpleNamespace(plane=cluster.join(config.node.id)) if cluster else None
         self.learning = edge.service.learning
-        self._members = MemberQueries(1, None, lambda: [1])
-        self.feature = TrainingFeature(config, edge.service, control, self._members, self.learning)
+        self._calls = Calls(1)
+        self.feature = TrainingFeature(config, edge.service, control, Calls(1), self.learning)
 
-    async def query(self, path: bytes, **parameters: str) -> Any:
-        result, error = (await self._members.query(path, parameters, int(DEADLINE_S)))[1]
-        assert error is None
-        return result
+    async def read_learning(self, start: str = "") -> Any:
+        with self._calls.offer(READ_LEARNING, self.feature.read_learning):
+            return await self._calls.call(1, READ_LEARNING, start)
 
     def list_tasks(self) -> dict[str, str]:
         tasks = self.feature.describe_prediction().get("training", [])
@@ -99,7 +98,7 @@ async def test_settings_select_the_services_and_counts_are_kept_only_with_erasur
         is_enabled = settings != "prediction.enabled = false"
         assert ("eviction" in node.list_tasks()) == is_enabled
         assert (dict(node.feature.read_metrics())[Prediction] is not None) == is_enabled
-        report = await node.query(LEARNING_PATH)
+        report = await node.read_learning()
         assert (report["accuracy"] is not None) == (gpt_state is not None)
 
 
@@ -134,7 +133,7 @@ async def test_reloaded_policy_applies_at_its_commit(tmp_path: Path) -> None:
 
 async def test_graph_starts_at_the_requested_page_or_else_the_front_page(tmp_path: Path) -> None:
     async def list_links(**parameters: str) -> list[tuple[str, str]]:
-        report = await node.query(LEARNING_PATH, **parameters)
+        report = await node.read_learning(**parameters)
         return [(link["source"], link["target"]) for link in report["links"]]
 
     async with make_node(tmp_path) as node:
