@@ -123,12 +123,16 @@ class Slab:
 
         A purge records this value, so that it does not affect objects stored afterward.
         """
-    def begin_revalidation_round(self) -> None:
-        """Require one revalidation of each object stored so far, without changing the objects."""
-    def end_revalidation_rounds(self) -> None: ...
+    def set_purge_deadline(self, deadline_s: float, interval_s: float) -> None:
+        """Set the time of `CLOCK_BOOTTIME` after which this node may be missing purges.
+
+        From then on, each object must be revalidated once per `interval_s`, until a deadline in the
+        future is set.
+        """
+    def clear_purge_deadline(self) -> None: ...
     @property
     def is_revalidating(self) -> bool:
-        """Whether a revalidation round is in progress."""
+        """Whether the purge deadline has passed."""
     def set_policy(self, goal: str, weights: bytes | None) -> None:
         """Change the eviction policy, keeping all objects. Without weights, the formula decides.
 

@@ -61,7 +61,7 @@ cdef extern from "neurocache.h" nogil:
     nc_status nc_slab_watch(nc_slab *, uint32_t) noexcept
     uint32_t nc_slab_poll_changes(nc_slab *, nc_change *, uint32_t, uint64_t *) noexcept
     uint32_t nc_slab_generation(nc_slab *) noexcept
-    void nc_purge_set_revalidating(nc_slab *, uint32_t) noexcept
+    void nc_purge_set_deadline(nc_slab *, uint64_t, uint64_t) noexcept
     uint32_t nc_purge_is_revalidating(nc_slab *) noexcept
     uint32_t nc_object_needs_revalidation(nc_slab *, nc_object) noexcept
     nc_status nc_purge_enforce(nc_slab *, const nc_purge_rules *) noexcept
@@ -370,11 +370,13 @@ cdef class Slab:
     def generation(self):
         return nc_slab_generation(self.open_pointer())
 
-    def begin_revalidation_round(self):
-        nc_purge_set_revalidating(self.open_pointer(), 1)
+    def set_purge_deadline(self, double deadline_s, double interval_s):
+        nc_purge_set_deadline(
+            self.open_pointer(), <uint64_t>(max(deadline_s, 0) * 1e6), <uint64_t>(interval_s * 1e6)
+        )
 
-    def end_revalidation_rounds(self):
-        nc_purge_set_revalidating(self.open_pointer(), 0)
+    def clear_purge_deadline(self):
+        nc_purge_set_deadline(self.open_pointer(), <uint64_t>-1, 0)
 
     @property
     def is_revalidating(self):

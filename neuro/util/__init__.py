@@ -3,7 +3,8 @@
 No data passes through them as a whole, so they are listed by topic:
 
 - Background work: `service` and `tasks`. `tasks.run_in_slices` bounds the work between two
-  requests, and `tasks.Watcher` lets an idle node sleep. `token_bucket` limits a rate.
+  requests, and `tasks.Watcher` lets an idle node sleep. `token_bucket` limits a rate, and
+  `backoff` spaces retries.
 - Time: `clock`, and `scaled_clock` for replayed traffic. `deadlines` lets tests lengthen the time
   limits.
 - Connections: `listener` accepts them, `handshake_queue` schedules their handshakes, and

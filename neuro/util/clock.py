@@ -6,6 +6,7 @@ date, Unix seconds.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import Protocol
 
@@ -42,3 +43,12 @@ class SystemClock:
     def wall_ms(self) -> int:
         """Return Unix time in milliseconds."""
         return time.time_ns() // 1_000_000
+
+
+def read_boot_time_s() -> float:
+    """Return the event loop's time plus the time in which the host was suspended.
+
+    This is `CLOCK_BOOTTIME`, or slightly earlier, unless a test has replaced the loop's clock.
+    """
+    loop_s = asyncio.get_running_loop().time()
+    return loop_s + time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()

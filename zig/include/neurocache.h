@@ -376,11 +376,13 @@ nc_status nc_slab_detach(nc_slab *slab, uint64_t bytes_max, nc_detach_report *ou
 /* Return the generation of the newest fill. A purge issued now applies up to it. */
 uint32_t nc_slab_generation(nc_slab *slab);
 /*
- * Begin a new revalidation round, or end the current one. During a round, the engine does not serve
- * a site's object from before the round until it has revalidated the object. The
- * cache file is not written. Calls must not be concurrent.
+ * Set the purge deadline, a time of CLOCK_BOOTTIME, or UINT64_MAX for none. Once it has passed, a
+ * revalidation round begins every `interval_us`, until a deadline in the future is set. During a
+ * round, the engine does not serve a site's object from before the round until it has revalidated
+ * the object. The cache file is not written.
  */
-void nc_purge_set_revalidating(nc_slab *slab, uint32_t is_on);
+void nc_purge_set_deadline(nc_slab *slab, uint64_t deadline_us, uint64_t interval_us);
+/* Return 1 if the deadline has passed. */
 uint32_t nc_purge_is_revalidating(nc_slab *slab);
 /* Return 1 if the current round still applies to this pinned object. */
 uint32_t nc_object_needs_revalidation(nc_slab *slab, nc_object object);

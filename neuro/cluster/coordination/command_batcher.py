@@ -16,6 +16,7 @@ from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.raft import Busy
+from neuro.util.backoff import Backoff
 from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 BATCH_BYTES_MAX: Final = 64 << 10
 """About 500 messages, which a node applies in milliseconds. A larger message is sent alone."""
+FIRST_RETRY_S: Final = 0.05
 
 
 @dataclass(slots=True)
@@ -73,6 +75,8 @@ class CommandBatcher(Service):
             _fail(self._queue.popleft(), LogUnavailable("the node is stopping"))
 
     async def _send_all(self) -> None:
+        # Callers are waiting, so the pauses are short.
+        backoff = Backoff(FIRST_RETRY_S, self._settings.retry_s)
         while self._queue:
             batch = self._take_batch()
             body = b"".join(waiter.message for waiter in batch)
@@ -82,7 +86,7 @@ class CommandBatcher(Service):
                 )
             except (LogUnavailable, OutcomeUnknown, Busy) as error:
                 self._retry_later(batch, error)
-                await asyncio.sleep(self._settings.retry_s / 5)
+                await backoff.wait()
             except NeuroCacheError as error:
                 for waiter in batch:
                     _fail(waiter, error)
@@ -91,6 +95,7 @@ class CommandBatcher(Service):
                     _fail(waiter, OutcomeUnknown("the command was interrupted"))
                 raise
             else:
+                backoff.reset()
                 for later_count, waiter in enumerate(reversed(batch)):
                     if not waiter.result.done():
                         waiter.result.set_result((result, later_count))

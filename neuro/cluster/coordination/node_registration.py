@@ -18,6 +18,8 @@ from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
 from neuro.errors import NeuroCacheError
+from neuro.util.backoff import Backoff
+from neuro.util.clock import read_boot_time_s
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 
@@ -95,6 +97,8 @@ class NodeRegistration(Service):
         """Epoch of the current lease, or 0 if there is none."""
         self.renewed_at_s = 0.0
         """Event loop time at which the last successful lease request was sent."""
+        self.renewed_at_boot_s = 0.0
+        """`renewed_at_s` by `read_boot_time_s`, which also counts a suspend of the host."""
         self.batches_sent = 0
         self.changes_sent = 0
         self.changes_rejected = 0
@@ -146,11 +150,12 @@ class NodeRegistration(Service):
     # ------------------------------------------------------------- tasks
 
     async def _renew_lease(self) -> None:
+        backoff = self._settings.make_backoff()
         while True:
-            pause_s = self._settings.retry_s
             self._is_due.clear()
             epoch = self.epoch
             sent_s = asyncio.get_running_loop().time()
+            sent_boot_s = read_boot_time_s()
             try:
                 if epoch:
                     await self._channel.renew(epoch)
@@ -159,12 +164,15 @@ class NodeRegistration(Service):
                     self._has_lease.set()
                     self.on_epoch(self.epoch)
                 self.renewed_at_s = sent_s
+                self.renewed_at_boot_s = sent_boot_s
+                backoff.reset()
                 pause_s = self._settings.renew_s
             except LeaseLost:
                 self.lose_lease(epoch)
                 continue
             except NeuroCacheError as error:
                 _log.debug("lease renewal failed", extra={"reason": error.message})
+                pause_s = backoff.record_failure()
             if self.epoch and self.pending.pop_overflow():
                 # The queue overflowed. A new lease makes the cache announce everything again.
                 self.lose_lease(self.epoch)
@@ -175,6 +183,7 @@ class NodeRegistration(Service):
 
     async def _send_changes(self) -> None:
         settings = self._settings
+        backoff = settings.make_backoff()
         while True:
             await self._has_pending.wait()
             await self._has_lease.wait()
@@ -195,8 +204,9 @@ class NodeRegistration(Service):
                     self.lose_lease(epoch)
                 else:
                     _log.debug("object announcements deferred", extra={"reason": error.message})
-                    await asyncio.sleep(settings.retry_s)
+                    await backoff.wait()
                 continue
+            backoff.reset()
             self.batches_sent += 1
             self.changes_sent += len(changes)
 
@@ -321,6 +331,7 @@ class ControlPlaneSettings:
     counts_max: int = 1_024
     """Access counts per report: 20 KB per node every 10 s, since popularity changes slowly."""
     retry_s: float = 0.25
+    """Longest pause after a first failure."""
     propose_ms: int = scale_deadline(3_000)
     purge_attempt_ms: int = scale_deadline(1_000)
     purge_timeout_s: float = scale_deadline(4.0)
@@ -335,3 +346,7 @@ class ControlPlaneSettings:
         if self.purge_lag_max_ms:
             limit_ms = min(limit_ms, self.purge_lag_max_ms)
         return limit_ms / 3_000
+
+    def make_backoff(self) -> Backoff:
+        """Return a backoff that grows until a failing node sends about as much as an idle one."""
+        return Backoff(self.retry_s, self.renew_s)

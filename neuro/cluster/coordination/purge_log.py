@@ -96,6 +96,11 @@ class ClusterPurgeLog(Service):
         """Event loop time up to which all committed purges are known to be in the local replica."""
         return self._member.renewed_at_s
 
+    @property
+    def synced_at_boot_s(self) -> float:
+        """`synced_at_s` by `read_boot_time_s`, which also counts a suspend of the host."""
+        return self._member.renewed_at_boot_s
+
     async def append(self, purge: Purge) -> int:
         """Commit a purge to the cluster and return its sequence number."""
         message = purge.to_bytes()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +16,7 @@ from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.features.purge.purger import Purger
 from neuro.features.purge.status import PurgeStats
 from neuro.telemetry.alerts import make_alerts
+from neuro.util.clock import read_boot_time_s
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import run_tasks
 from neuro.util.tasks import wait_until
@@ -101,7 +101,7 @@ class PurgeFeature(Feature):
             edge.store.slab,
             lambda: control.has_peers,
             lag_max_s=config.cluster.purge_lag_max_ms / 1_000,
-            now_s=asyncio.get_running_loop().time(),
+            now_s=read_boot_time_s(),
         )
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -132,7 +132,7 @@ class PurgeFeature(Feature):
 
     def is_lagging(self) -> bool:
         """Whether cached objects are revalidated, because this node may be missing purges."""
-        return self._control is not None and self._lag.is_lagging
+        return self._control is not None and self._edge.store.slab.is_revalidating
 
     def get_position(self) -> int:
         """Return the sequence number of the cluster's last purge that this node has applied."""

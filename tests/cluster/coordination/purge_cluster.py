@@ -15,6 +15,7 @@ from neuro.cluster.metadata.commands import split_messages
 from neuro.cluster.metadata.node_registry import NodeRecord
 from neuro.engine.cache.purge_rule import Purge, parse_selector
 from neuro.kvstore.transport import TransportError
+from neuro.util.clock import read_boot_time_s
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -122,6 +123,10 @@ class Member:
     @property
     def renewed_at_s(self) -> float:
         return now_s() if self.is_connected else self._synced_at_s
+
+    @property
+    def renewed_at_boot_s(self) -> float:
+        return read_boot_time_s() - (now_s() - self.renewed_at_s)
 
     async def wait_for_lease(self) -> None:
         await self.has_lease.wait()

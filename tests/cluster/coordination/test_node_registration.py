@@ -237,11 +237,21 @@ async def test_failed_batch_is_retried_later_under_the_same_lease(
 ) -> None:
     channel.errors["send_changes"].append(LogUnavailable())
     member.withdraw(A)
-    await asyncio.sleep(SETTINGS.gather_s + SETTINGS.retry_s)
+    await asyncio.sleep(SETTINGS.gather_s + SETTINGS.retry_s / 2)
     assert not channel.changes
-    await asyncio.sleep(SETTINGS.gather_s + INSTANT_S)
+    await asyncio.sleep(SETTINGS.gather_s + SETTINGS.retry_s / 2 + INSTANT_S)
     assert channel.changes == [(1, {A: None})]
     assert member.batches_sent == 1
+
+
+@pytest.mark.parametrize("method", ["renew", "send_changes"])
+async def test_retries_slow_down_while_the_control_plane_fails(
+    channel: RecordingChannel, member: NodeRegistration, method: str
+) -> None:
+    channel.errors[method].extend([LogUnavailable()] * 100)
+    member.withdraw(A)
+    await asyncio.sleep(10 * SETTINGS.renew_s)
+    assert 10 < 100 - len(channel.errors[method]) <= 25
 
 
 async def test_batch_of_an_expired_lease_is_sent_under_the_next_one(
@@ -259,9 +269,12 @@ async def test_nothing_is_sent_without_a_lease(
     member.withdraw(A)
     member.counts.add(A, 1)
     await run_ready_tasks()
-    channel.errors["join"].extend([LogUnavailable()] * round(SETTINGS.counts_s / SETTINGS.retry_s))
+    channel.errors["join"].extend([LogUnavailable()] * 100)
     member.lose_lease(1)
     await asyncio.sleep(SETTINGS.counts_s + 1)
+    assert not channel.changes
+    channel.errors.clear()
+    await asyncio.sleep(SETTINGS.renew_s + SETTINGS.gather_s)
     assert channel.changes == [(2, {A: None})]
     assert not channel.counts
 

@@ -21,6 +21,7 @@ from tests.features.objects.memory_nodes import (
     cut_body,
     make_unreachable,
 )
+from tests.support.revalidation import begin_round
 
 pytestmark = pytest.mark.virtual_time
 
@@ -148,7 +149,7 @@ async def test_node_that_has_lost_contact_serves_its_copies_but_no_404(
     cluster: MemoryCluster,
 ) -> None:
     await cluster[1].upload(b"body")
-    cluster[1].store.slab.begin_revalidation_round()
+    begin_round(cluster[1].store.slab)
     assert (await cluster[1].get()).body == b"body"
     assert (await cluster[1].get(path=b"/cache/other")).status == 503
 

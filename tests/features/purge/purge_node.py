@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import math
 import os
 import time
 from collections import deque
@@ -23,6 +24,7 @@ from neuro.features.purge.feature import PurgeFeature
 from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.features.purge.purger import Purger, PurgeReport
 from neuro.native import SOFT_PURGED, TAGGED, TIME_NEVER, Slab, purge_enforce
+from neuro.util.clock import read_boot_time_s
 from tests.cluster.coordination.purge_cluster import Member, PurgeCluster, settle
 from tests.support.lifecycle import enter_service, exit_service
 from tests.support.manual_clock import ManualClock
@@ -112,7 +114,7 @@ class ScriptedSlab(Slab):  # type: ignore[misc]  # Only its stub is final.
     is_scanning = False
     is_sync_failing = False
     sync_count = 0
-    round_count = 0
+    deadline_s = math.inf
 
     def recovery(self) -> Any:
         return {**super().recovery(), "previous": self.previous, "is_scanning": self.is_scanning}
@@ -122,8 +124,17 @@ class ScriptedSlab(Slab):  # type: ignore[misc]  # Only its stub is final.
             raise OSError(errno.EIO, "Input/output error")
         self.sync_count += 1
 
-    def begin_revalidation_round(self) -> None:
-        self.round_count += 1
+    # The real deadline does not follow a virtual clock.
+
+    def set_purge_deadline(self, deadline_s: float, interval_s: float) -> None:
+        self.deadline_s = deadline_s
+
+    def clear_purge_deadline(self) -> None:
+        self.deadline_s = math.inf
+
+    @property
+    def is_revalidating(self) -> bool:
+        return read_boot_time_s() >= self.deadline_s
 
 
 class FakeEngine:

@@ -541,7 +541,7 @@ async def test_purge_is_uncertain_if_it_cannot_reach_a_node_that_has_just_joined
 
 
 @pytest.mark.parametrize("fault", ["isolated", "frozen disk"])
-async def test_node_that_misses_purges_revalidates_once_per_interval_until_it_recovers(
+async def test_node_that_misses_purges_revalidates_until_it_recovers(
     nodes: Nodes, fault: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     await nodes.start(1)
@@ -556,11 +556,10 @@ async def test_node_that_misses_purges_revalidates_once_per_interval_until_it_re
     nodes.cluster.commit(make_purge("a"))
 
     await asyncio.sleep(LAG_MAX_S - SLOW_POLL_S - POLL_S)
-    assert (node.slab.round_count, node.feature.find_lag_warnings()) == (0, [])
+    assert node.feature.find_lag_warnings() == []
     await asyncio.sleep(SLOW_POLL_S + 2 * POLL_S)
-    assert (node.slab.round_count, node.feature.find_lag_warnings()) == (1, ["purges_lagging"])
+    assert node.feature.find_lag_warnings() == ["purges_lagging"]
     await asyncio.sleep(LAG_MAX_S)
-    assert node.slab.round_count == 2
 
     release.set()
     node.member.connect()
@@ -578,7 +577,7 @@ async def test_lag_is_checked_rarely_while_it_is_far_from_the_limit(nodes: Nodes
         return True
 
     slab = nodes.create().slab
-    monitor = PurgeLagMonitor(member.purges, slab, has_peers, lag_max_s=LAG_MAX_S, now_s=now_s())
+    monitor = PurgeLagMonitor(member.purges, slab, has_peers, lag_max_s=LAG_MAX_S, now_s=0)
     async with run_tasks(monitor.run):
         await asyncio.sleep(3 * SLOW_POLL_S)
     assert checked_at_s[2] - checked_at_s[1] == pytest.approx(SLOW_POLL_S)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import signal
 import time
@@ -22,6 +23,7 @@ from tests.support.edge import poll_until, run_edge
 from tests.support.node_process import wait_until
 from tests.support.peer_cluster import run_cluster
 from tests.support.recording_origin import Handler, RecordedRequest, RecordingOrigin, build_response
+from tests.support.revalidation import ROUND_S, begin_round
 from tests.support.sharing import (
     get_body,
     make_sharing_cluster,
@@ -82,13 +84,13 @@ async def test_object_is_revalidated_once_per_round(
     await edge.get(b"/a")
     for count, (version, status) in enumerate([(b"1", 304), (b"1", 304), (b"2", 200)], 2):
         resource.version = version
-        edge.slab.begin_revalidation_round()
+        begin_round(edge.slab)
         replies = [await edge.get(b"/a") for _ in range(3)]
         assert b"fwd-status=%d" % status in replies[0].cache_status
         assert {reply.body for reply in replies} == {version}
         assert origin.counts[b"/a"] == count
-    edge.slab.begin_revalidation_round()
-    edge.slab.end_revalidation_rounds()
+    begin_round(edge.slab)
+    edge.slab.clear_purge_deadline()
     assert b"; hit" in (await edge.get(b"/a")).cache_status
 
 
@@ -97,7 +99,7 @@ async def test_concurrent_requests_share_one_revalidation(
 ) -> None:
     resource = Resource(origin)
     await edge.get(b"/a")
-    edge.slab.begin_revalidation_round()
+    begin_round(edge.slab)
     resource.gate.clear()
     begun = edge.begun_count
     replies = asyncio.gather(*(edge.get(b"/a") for _ in range(8)))
@@ -114,7 +116,7 @@ async def test_cached_response_is_served_if_the_origin_fails(
 ) -> None:
     resource = Resource(origin, b"Cache-Control: " + directives)
     await edge.get(b"/a")
-    edge.slab.begin_revalidation_round()
+    begin_round(edge.slab)
     resource.failure = failure
     reply = await edge.get(b"/a")
     assert (reply.body, b"detail=purge-lag" in reply.cache_status) == (b"1", True)
@@ -128,7 +130,7 @@ async def test_object_that_the_origin_removed_is_not_served(
 ) -> None:
     Resource(origin)
     await edge.get(b"/a")
-    edge.slab.begin_revalidation_round()
+    begin_round(edge.slab)
     origin.gives(b"/a", b"", b"Cache-Control: no-store", status=b"404 Not Found")
     assert [(await edge.get(b"/a")).status for _ in range(2)] == [404, 404]
 
@@ -149,7 +151,7 @@ async def test_sliced_object_is_revalidated_once_per_round(origin: ScriptedOrigi
 
     async with run_edge(origin.url, slice_bytes=size) as edge:
         for count, version in enumerate([b"1", b"1", b"2"], 1):
-            edge.slab.begin_revalidation_round()
+            begin_round(edge.slab)
             for _ in range(3):
                 reply = await edge.get(b"/video", b"Range: bytes=" + last_slice)
                 assert reply.body == version * size
@@ -158,7 +160,7 @@ async def test_sliced_object_is_revalidated_once_per_round(origin: ScriptedOrigi
 
 async def test_object_api_is_exempt(edge: Edge) -> None:
     await edge.request(b"PUT", b"/cache/a", body=b"1")
-    edge.slab.begin_revalidation_round()
+    begin_round(edge.slab)
     assert (await edge.get(b"/cache/a")).body == b"1"
 
 
@@ -169,7 +171,7 @@ async def test_a_peers_copy_from_before_the_round_is_not_used(origin: ScriptedOr
         owner, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         resource.version = b"2"
-        other.edge.slab.begin_revalidation_round()
+        begin_round(other.edge.slab)
         assert (await other.edge.get(b"/a")).body == b"2"
 
 
@@ -184,7 +186,7 @@ async def test_an_origin_failure_does_not_spread_an_old_copy(
         await owner.edge.get(b"/a")
         resource.failure = failure
         for member in (owner, other):
-            member.edge.slab.begin_revalidation_round()
+            begin_round(member.edge.slab)
         assert (await owner.edge.get(b"/a")).body == b"1"
         assert (await other.edge.get(b"/a")).status >= 500
 
@@ -197,7 +199,7 @@ async def test_responses_from_the_current_round_are_shared(origin: ScriptedOrigi
     origin.default = respond
     async with run_cluster(run_edge, origin.url, count=2) as cluster:
         for member in cluster.ranked(b"/"):
-            member.edge.slab.begin_revalidation_round()
+            begin_round(member.edge.slab)
         for target in (b"/%d" % number for number in range(600)):
             for member in cluster.ranked(target):
                 assert (await member.edge.get(target)).body == b"1"
@@ -210,33 +212,66 @@ async def test_responses_from_the_current_round_are_shared(origin: ScriptedOrigi
 # -- When rounds begin and end.
 
 
+def read_clock_s() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+async def test_engine_begins_each_round_without_the_control_plane(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
+    resource = Resource(origin)
+    await edge.get(b"/a")
+    interval_s = 0.01
+    edge.slab.set_purge_deadline(read_clock_s() + interval_s, interval_s)
+    for version in (b"2", b"3"):
+        resource.version = version
+        due_s = read_clock_s() + interval_s
+        await poll_until(lambda due_s=due_s: read_clock_s() > due_s)  # type: ignore[misc]
+        assert edge.slab.is_revalidating
+        assert (await edge.get(b"/a")).body == version
+
+
+async def test_only_a_deadline_in_the_future_changes_a_round(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
+    Resource(origin)
+    await edge.get(b"/a")
+    for _ in range(2):
+        edge.slab.set_purge_deadline(read_clock_s(), ROUND_S)
+        await edge.get(b"/a")
+    assert origin.counts[b"/a"] == 2
+    begin_round(edge.slab)
+    edge.slab.set_purge_deadline(read_clock_s() + ROUND_S, ROUND_S)
+    assert not edge.slab.is_revalidating
+    assert b"; hit" in (await edge.get(b"/a")).cache_status
+
+
 @dataclass
 class FakeNode:
     """The purge log and the slab, as the monitor uses them."""
 
     position: int = 0
     last_sequence: int = 0
-    synced_at_s: float = 0.0
-    round_count: int = 0
+    synced_at_boot_s: float = 0.0
+    deadline_s: float = math.inf
     is_revalidating: bool = False
 
-    def begin_revalidation_round(self) -> None:
-        self.round_count += 1
-        self.is_revalidating = True
+    def set_purge_deadline(self, deadline_s: float, interval_s: float) -> None:
+        assert interval_s == 15
+        self.deadline_s = deadline_s
 
-    def end_revalidation_rounds(self) -> None:
-        self.is_revalidating = False
+    def clear_purge_deadline(self) -> None:
+        self.deadline_s = math.inf
 
 
-def test_one_round_begins_per_interval_until_the_leader_is_back() -> None:
+def test_deadline_counts_from_the_last_read_of_the_log() -> None:
     node = FakeNode()
     monitor = PurgeLagMonitor(node, node, lambda: True, lag_max_s=15, now_s=0)
-    for now_s in range(61):
-        monitor.check(now_s)
-        assert node.round_count == now_s // 15
-    node.synced_at_s = 61
-    monitor.check(61)
-    assert not node.is_revalidating
+    monitor.update_deadline(60)
+    assert node.deadline_s == 15
+    node.synced_at_boot_s = 61
+    monitor.update_deadline(70)
+    assert node.deadline_s == 76
 
 
 @pytest.mark.parametrize("is_applying", [False, True])
@@ -245,16 +280,25 @@ def test_received_purges_count_only_once_they_are_applied(is_applying: bool) -> 
     monitor = PurgeLagMonitor(node, node, lambda: True, lag_max_s=15, now_s=0)
     for now_s in range(20):
         node.position = node.last_sequence if is_applying else 0
-        node.synced_at_s, node.last_sequence = now_s, now_s + 1
-        monitor.check(now_s)
-    assert node.is_revalidating != is_applying
+        node.synced_at_boot_s, node.last_sequence = now_s, now_s + 1
+        monitor.update_deadline(now_s)
+    assert (node.deadline_s > 20) == is_applying
 
 
-@pytest.mark.parametrize(("has_peers", "lag_max_s"), [(False, 15), (True, 0)])
-def test_single_node_and_interval_0_never_revalidate(has_peers: bool, lag_max_s: int) -> None:
+def test_node_has_a_deadline_only_while_it_has_peers() -> None:
     node = FakeNode()
-    PurgeLagMonitor(node, node, lambda: has_peers, lag_max_s=lag_max_s, now_s=0).check(60)
-    assert node.round_count == 0
+    peers: list[int] = []
+    monitor = PurgeLagMonitor(node, node, lambda: bool(peers), lag_max_s=15, now_s=0)
+    for now_s, members, deadline_s in ((60, [], math.inf), (62, [2], 75), (64, [], math.inf)):
+        peers[:] = members
+        monitor.update_deadline(now_s)
+        assert node.deadline_s == deadline_s
+
+
+async def test_limit_of_0_sets_no_deadline() -> None:
+    node = FakeNode()
+    await PurgeLagMonitor(node, node, lambda: True, lag_max_s=0, now_s=0).run()
+    assert node.deadline_s == math.inf
 
 
 # -- Real clusters.

@@ -25,7 +25,7 @@ const Link = @import("../net/transport_interface.zig").Link;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
-const StallMeter = @import("../shared/stall_meter.zig").StallMeter;
+const stall_meter = @import("../shared/stall_meter.zig");
 
 /// Size of the output buffer. It fits the largest response head plus a small body.
 const out_bytes = 131072;
@@ -87,7 +87,7 @@ pub const LoopContext = struct {
     now_ms: u64 = 0,
     /// Monotonic time in microseconds, updated at the start of an iteration and by each flush.
     now_us: u64 = 0,
-    stalls: StallMeter = .{},
+    stalls: stall_meter.StallMeter = .{},
     iteration_us: u64 = 0,
     wall_iteration_us: u64 = 0,
     wall_s: u64 = 0,
@@ -122,13 +122,18 @@ pub const LoopContext = struct {
         self.wall_iteration_us = sys.wallMicroseconds();
         self.now_ms = self.iteration_us / 1000;
         self.wall_s = self.wall_iteration_us / 1_000_000;
-        wall_clock_offset.record(self.wall_iteration_us, sys.bootMicroseconds());
+        const boot_us = sys.bootMicroseconds();
+        wall_clock_offset.record(self.wall_iteration_us, boot_us);
+        self.slab.enforcePurgeDeadline(boot_us);
         self.slab.eviction.policy.clock.setWall(@intCast(self.wall_s));
     }
 
     pub fn readMonotonicClock(self: *LoopContext) void {
         const now_us = sys.monotonicMicroseconds();
-        self.stalls.recordGap(now_us -| self.now_us);
+        const gap_us = now_us -| self.now_us;
+        self.stalls.recordGap(gap_us);
+        // The process may have been paused in the middle of an iteration.
+        if (gap_us > stall_meter.gap_us_max) self.slab.enforcePurgeDeadline(sys.bootMicroseconds());
         self.now_us = now_us;
     }
 

@@ -6,7 +6,7 @@
 const std = @import("std");
 
 pub const heartbeat_ms = 50;
-const gap_us_max = (heartbeat_ms + 25) * std.time.us_per_ms;
+pub const gap_us_max = (heartbeat_ms + 25) * std.time.us_per_ms;
 
 pub const StallMeter = struct {
     /// The sum of all long gaps. Only its increase during a fetch has a meaning.

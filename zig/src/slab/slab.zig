@@ -365,6 +365,7 @@ pub const Slab = struct {
     pub const checkpoint = maintenance_thread.checkpoint;
     pub const rate = admission.rate;
     pub const findMany = batched_lookup.findMany;
+    pub const enforcePurgeDeadline = revalidation_rounds.enforceDeadline;
     pub const needsRevalidation = revalidation_rounds.isDue;
     pub const markRevalidated = revalidation_rounds.markRevalidated;
 

@@ -3,6 +3,7 @@
 //! It validates rule offsets and parent chains before passing them to purge.zig.
 
 const std = @import("std");
+const sys = @import("../../sys.zig");
 const slab_abi = @import("../slab_abi.zig");
 const purge = @import("purge.zig");
 const purge_by_key = @import("purge_by_key.zig");
@@ -62,12 +63,16 @@ export fn nc_slab_generation(slab: *Slab) u32 {
     return slab.generation.load(.monotonic);
 }
 
-export fn nc_purge_set_revalidating(slab: *Slab, is_on: u32) void {
-    slab.revalidation.advance(if (is_on == 0) null else slab.generation.load(.monotonic));
+export fn nc_purge_set_deadline(slab: *Slab, deadline_us: u64, interval_us: u64) void {
+    const boot_us = sys.bootMicroseconds();
+    slab.revalidation.setDeadline(deadline_us, interval_us, boot_us);
+    slab.enforcePurgeDeadline(boot_us);
 }
 
 export fn nc_purge_is_revalidating(slab: *Slab) u32 {
-    return @intFromBool(slab.revalidation.isActive());
+    // An idle engine begins the round only when it wakes up.
+    const rounds = &slab.revalidation;
+    return @intFromBool(rounds.hasDeadlinePassed(sys.bootMicroseconds()) or rounds.isActive());
 }
 
 export fn nc_purge_enforce(slab: *Slab, given: *const PurgeRules) slab_abi.Status {
