@@ -10,6 +10,7 @@ Other entry points:
 - `stress` has the workloads for the cache: faulty traffic, the disk, ranges, sharing and bursts.
 - `objects`, `join` and `zone` test the object API, node joins and DNS in network namespaces.
 - `scaling` removes, adds and rebuilds nodes while clients upload objects.
+- `etcd_overload` makes 100 members log in to an etcd that has little CPU time.
 
 The KV soak, `objects`, `scaling`, `sites` and `stress sharing` accept `--control-plane etcd`.
 """

@@ -71,6 +71,9 @@ objects) # check histories of PUT, DELETE and GET on 3 nodes under kills, pauses
 scaling) # under traffic, scale 5 nodes to 3 and back and rebuild each, without losing an upload (3 minutes); SOAK_ARGS="--control-plane etcd" uses etcd
     $python -m tests.soak.scaling ${SOAK_ARGS:-}
     ;;
+etcd-overload) # start 100 members on an etcd with authentication and a tenth of a core, restart it, and expect all to become ready both times (10 minutes)
+    $python -m tests.soak.etcd_overload ${SOAK_ARGS:-}
+    ;;
 join) # run the guide's `up` and `join` commands in network namespaces, expect HTTPS on all 3 nodes within 1 minute, then inject failures; needs root
     $python -m tests.soak.join
     ;;

@@ -15,6 +15,7 @@ from tests.support.ports import reserve_port
 from tests.support.programs import find_program
 
 DEADLINE_S = 30.0
+USER, PASSWORD = "neurocache", "example"
 FAST_ELECTION = ("--heartbeat-interval", "20", "--election-timeout", "100")
 """etcd serves only after an election, which takes up to 1 s by default. A sole member cannot lose
 its leadership, so a short timeout is safe on a busy host.
@@ -126,6 +127,19 @@ class EtcdServer:
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
+
+    def enable_authentication(self, *options: str) -> None:
+        """Create `USER` as docs/guides/cluster/etcd.md does. `options` are those of `etcdctl`."""
+        for command in (
+            f"role add {USER}",
+            f"role grant-permission {USER} --prefix=true readwrite /neurocache/",
+            f"user add {USER}:{PASSWORD}",
+            f"user grant-role {USER} {USER}",
+            f"user add root:{PASSWORD}",
+            "user grant-role root root",
+            "auth enable",
+        ):
+            self.control(*options, *command.split())
 
     def revision(self) -> int:
         """Return the current revision."""

@@ -8,7 +8,6 @@ so only the beginning and the end of a lease are in the log.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
@@ -19,6 +18,7 @@ from neuro.cluster.metadata import NodeRecord, Op, make_command
 from neuro.cluster.metadata.member_reports import MemberRecords
 from neuro.errors import NeuroCacheError
 from neuro.raft import NotLeader
+from neuro.util.backoff import Backoff
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import Changes, Watcher
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 _IDENTITY_BYTES = 16
 MEMBERSHIP_POLL_S = 1.0
 CURRENT_RETRY_S = 0.05
+CURRENT_RETRY_S_MAX = 0.2
 EXPIRY_CHECKS = 20
 """How often the leader looks for silent members during the TTL of a lease."""
 _NEEDS_SPACE = (Op.CHANGES, Op.PATTERNS)
@@ -108,11 +109,12 @@ class RaftLog(Service):
 
     async def wait_current(self) -> None:
         """Wait until a read barrier succeeds, so the local replica is up to date."""
+        backoff = Backoff(CURRENT_RETRY_S, CURRENT_RETRY_S_MAX)
         while True:
             try:
                 await self._replica.read_barrier()
             except NeuroCacheError:
-                await asyncio.sleep(CURRENT_RETRY_S)
+                await backoff.wait()
             else:
                 return
 

@@ -22,6 +22,7 @@ from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.cluster.metadata.owners import ACME_LOCK, OWNERS, get_owner
 from neuro.cluster.system.table import SystemTable
 from neuro.errors import NeuroCacheError
+from neuro.util.backoff import Backoff
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 
@@ -38,6 +39,7 @@ _UPLOAD_LOCK_S: Final = 60
 _BOOTSTRAP_WAIT_S: Final = 2.0
 """Seconds to wait in an empty cluster, in case another initial member uploads its files."""
 _RETRY_S: Final = 1.0
+_RETRY_S_MAX: Final = 8.0
 _log = logging.getLogger("neuro.server")
 
 
@@ -267,9 +269,10 @@ def _is_copied(name: str) -> bool:
 
 async def _retry_forever(work: Callable[[], Awaitable[None]]) -> None:
     """Retry `work` until the cluster accepts it."""
+    backoff = Backoff(_RETRY_S, _RETRY_S_MAX)
     while True:
         try:
             return await work()
         except NeuroCacheError as error:
             _log.debug("secret not replicated yet", extra={"reason": error.message})
-            await asyncio.sleep(_RETRY_S)
+            await backoff.wait()

@@ -25,6 +25,7 @@ import msgpack
 from neuro.engine.cache.purge_rule import MESSAGE_BYTES_MAX, PurgeInvalid, Selector, SelectorKind
 from neuro.errors import NeuroCacheError
 from neuro.util.atomic_files import replace_file
+from neuro.util.backoff import Backoff
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import find_tick_delay_s, finish_in_thread
 
@@ -37,7 +38,9 @@ _log = logging.getLogger("neuro.edge")
 DIRECTORY_NAME: Final = "purge-outbox"
 """The directory of all outboxes inside the data directory."""
 INTERVAL_S: Final = 0.5
-"""Time between two attempts, between two periodic snapshots, and between two searches for files."""
+"""Time between two batches, between two periodic snapshots, and between two searches for files."""
+RETRY_S_MAX: Final = 2.0
+"""Short, because other nodes serve the old pages until an attempt succeeds."""
 BATCH_MAX: Final = 500
 BATCH_BYTES_MAX: Final = MESSAGE_BYTES_MAX // 2
 PENDING_MAX: Final = 50_000
@@ -102,6 +105,7 @@ class Outbox(Service):
     async def send(self, commit: Commit, *, pause_s: float = INTERVAL_S) -> None:
         """Commit batches until canceled. Successful ones start at least `pause_s` apart."""
         now_s = asyncio.get_running_loop().time
+        backoff = Backoff(INTERVAL_S, RETRY_S_MAX)
         while True:
             self._has_additions.clear()
             await self._adopt_files()
@@ -112,8 +116,11 @@ class Outbox(Service):
                 continue
             started_s = now_s()
             attempts = [self._try_commit(commit, *each) for each in self._make_batches().items()]
-            has_succeeded = all(await asyncio.gather(*attempts))
-            await asyncio.sleep(started_s + (pause_s if has_succeeded else INTERVAL_S) - now_s())
+            if all(await asyncio.gather(*attempts)):
+                backoff.reset()
+                await asyncio.sleep(started_s + pause_s - now_s())
+            else:
+                await backoff.wait()
 
     async def save(self) -> None:
         """Make the pending purges durable. After a disk error, they are kept only in memory."""

@@ -33,6 +33,7 @@ from neuro.features.rollout.report_exchange import ReportExchange
 from neuro.features.rollout.revision_store import RevisionStore, write_files
 from neuro.features.rollout.state_machine import Counts, Report
 from neuro.util.atomic_files import replace_file
+from neuro.util.backoff import Backoff
 from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
 
 INTERVAL_S: Final = 1.0
 """Interval of the loop during a rollout or after a failure."""
+BACKOFF_S_MAX: Final = 4.0
 RETRY_INTERVAL_S: Final = 10.0
 """Delay before retrying an active revision that this node failed to apply."""
 SILENCE_S: Final = scale_deadline(15.0)
@@ -110,6 +112,8 @@ class Reconciler:
             self._directory.mkdir(mode=0o700, exist_ok=True)
         self.revision_store = RevisionStore(parts.plane.system)
         self.reports = ReportExchange(parts.plane, node.id)
+        self._backoff = Backoff(INTERVAL_S, BACKOFF_S_MAX)
+        self._retry_at_s = 0.0
         self._changed = asyncio.Event()
         self.importer = FileImporter(
             parts.reloader, self.revision_store, parts.has_peers, self._changed.set
@@ -206,7 +210,7 @@ class Reconciler:
                 if await self._reconcile():
                     due_s = self._baseline_due_s if self._parts.has_peers() else None
                 else:
-                    due_s = self._counted_s + INTERVAL_S
+                    due_s = max(self._counted_s + INTERVAL_S, self._retry_at_s)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(due_s):
                         await changed_event.wait()
@@ -243,7 +247,9 @@ class Reconciler:
             await self._purge_everywhere()
         except NeuroCacheError as error:
             _log.debug("revision sync deferred", extra={"reason": error.message})
+            self._retry_at_s = self._now_s() + self._backoff.record_failure()
             return False
+        self._backoff.reset()
         is_busy = state.next or self.apply_error or self._dropped or self._canary_run
         return not is_busy and self.importer.is_settled.is_set()
 

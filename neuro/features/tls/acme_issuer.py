@@ -33,6 +33,7 @@ from neuro.features.tls.acme_challenges import DNS_01, METHODS, AcmeFailed
 from neuro.features.tls.certificate_cleanup import encode_host
 from neuro.features.tls.dns_challenge import publish_record
 from neuro.features.tls.pem import make_server_certificate
+from neuro.util.backoff import Backoff
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -54,8 +55,8 @@ holder's lease expires.
 _LOCK_RETRY_S: Final = 5.0
 _RENEWAL_INFO_INTERVAL: Final = timedelta(hours=6)
 """Polling interval for ACME renewal information (RFC 9773 section 4.3.3)."""
-_STORE_RETRY_S: Final = 5.0
-_LEADER_RETRY_S: Final = 1.0
+_TABLE_RETRY_S: Final = 1.0
+_TABLE_RETRY_S_MAX: Final = 8.0
 _PUBLISH_TIMEOUT_S: Final = 30.0
 _REASON_LENGTH_MAX: Final = 1_000
 _log = logging.getLogger("neuro.server")
@@ -255,12 +256,13 @@ class AcmeIssuer(Service):
 
     async def _acquire_lock(self) -> bool:
         """Try to take the issuance lock; False if it is held. Retries while there is no leader."""
+        backoff = Backoff(_TABLE_RETRY_S, _TABLE_RETRY_S_MAX)
         while True:
             try:
                 return await self._table.try_lock(LOCK_TTL_S)
             except (OSError, NeuroCacheError) as error:
                 _log.debug("acme lock unavailable", extra={"reason": str(error)})
-                await asyncio.sleep(_LEADER_RETRY_S)
+                await backoff.wait()
 
     async def _release_lock(self) -> None:
         with contextlib.suppress(OSError, NeuroCacheError):  # The lock expires anyway.
@@ -311,12 +313,13 @@ class AcmeIssuer(Service):
 
     async def _store_certificate(self, store_key: str, value: bytes) -> None:
         """Store a certificate, retrying until it succeeds, because issuance is rate limited."""
+        backoff = Backoff(_TABLE_RETRY_S, _TABLE_RETRY_S_MAX)
         while True:
             try:
                 await self._table.put(store_key, value)
             except (OSError, NeuroCacheError) as error:
                 _log.warning("storing certificate failed, retrying", extra={"reason": str(error)})
-                await asyncio.sleep(_STORE_RETRY_S)
+                await backoff.wait()
             else:
                 return
 

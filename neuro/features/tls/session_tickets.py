@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.metadata import owners
 from neuro.errors import NeuroCacheError
+from neuro.util.backoff import Backoff
 from neuro.util.service import run_tasks
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 KEY_BYTES: Final = 48
 ROTATE_S: Final = 12 * 3_600
 RETRY_INTERVAL_S: Final = 5.0
+RETRY_INTERVAL_S_MAX: Final = 30.0
 KEY_COUNT: Final = 3
 """Keys retained. The newest encrypts and all decrypt, so a ticket is valid for at least a day."""
 _NAME: Final = "tickets"
@@ -109,6 +111,7 @@ class TicketKeys:
         self.install_initial()
         # Catch up first, so that this node does not overwrite the cluster's keys.
         await self._table.wait_current()
+        backoff = Backoff(RETRY_INTERVAL_S, RETRY_INTERVAL_S_MAX)
         while True:
             now_s = _now_s()
             # After a backward clock step, a key from the future also counts as old.
@@ -119,8 +122,10 @@ class TicketKeys:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(ROTATE_S - age_s):
                         await self._has_changed.wait()
-            elif not await self._rotate(now_s, generation):
-                await asyncio.sleep(RETRY_INTERVAL_S)
+            elif await self._rotate(now_s, generation):
+                backoff.reset()
+            else:
+                await backoff.wait()
 
     def _find_new_generation(self) -> bytes | None:
         """Return the cluster's generation if the stored keys are from another one."""

@@ -23,6 +23,7 @@ from neuro.kvstore.transport.codec import encode_message, estimate_size
 from neuro.kvstore.transport.frames import MESSAGES_PER_FRAME_MAX, ChannelType
 from neuro.kvstore.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.raft import Message, NodeId
+from neuro.util.backoff import Backoff
 
 _log = logging.getLogger("neuro.kvstore.transport")
 
@@ -55,7 +56,10 @@ class PeerLink:
         self._connection: OutboundHandshake | None = None
         self._task: asyncio.Task[None] | None = None
         self._retry_at_s = 0.0
-        self._backoff_ms = 0
+        limits = hub.limits
+        self._backoff = Backoff(
+            limits.backoff_ms_min / 1_000, limits.backoff_ms_max / 1_000, hub.rng
+        )
         self._last_reason = ""
         self._is_closed = False
 
@@ -151,7 +155,7 @@ class PeerLink:
             connection.abort()
             raise
         self.state = DialState.OPEN
-        self._backoff_ms = 0
+        self._backoff.reset()
         if self._last_reason:
             _log.info("peer reachable again", extra={"peer": self._peer})
             self._last_reason = ""
@@ -168,16 +172,12 @@ class PeerLink:
 
     def _back_off(self, reason: str) -> None:
         """Drop the queue and back off exponentially, with jitter."""
-        limits = self._hub.limits
         self._connection = None
         self.state = DialState.WAITING
         lost = len(self._queue)
         self._queue.clear()
         self._queue_bytes = 0
-        self._backoff_ms = min(
-            max(2 * self._backoff_ms, limits.backoff_ms_min), limits.backoff_ms_max
-        )
-        wait_s = self._backoff_ms * self._hub.rng.uniform(0.5, 1.0) / 1_000
+        wait_s = self._backoff.record_failure()
         self._retry_at_s = asyncio.get_running_loop().time() + wait_s
         if self._is_closed:
             return

@@ -18,6 +18,7 @@ import neuro
 from neuro.cluster.metadata.member_reports import MemberRecord, MemberReport
 from neuro.errors import NeuroCacheError
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
+from neuro.util.backoff import Backoff
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from neuro.util.clock import Clock
 
 POLL_S: Final = 0.5
+RETRY_S_MAX: Final = 4.0
 SILENT_MS_MAX: Final = 10_000
 """Time without a Raft message after which a member is down instead of behind: one lease."""
 LOG_LAG_MAX: Final = 10_000
@@ -260,11 +262,12 @@ class MemberMonitor(Service):
 
     async def _record_forever(self, plane: ClusterControlPlane) -> None:
         """Keep this node's record current. One node also records when the others went down."""
+        backoff = Backoff(POLL_S, RETRY_S_MAX)
         while True:
             await sleep_until_tick(POLL_S)
             if plane.own is None or not self._is_current():
                 continue
-            with contextlib.suppress(NeuroCacheError):  # Retried after the next poll.
+            try:
                 if plane.read_records().get(self._node) != self._record:
                     await plane.write_record(self._node, self._record)
                 self._has_reported = True
@@ -273,3 +276,6 @@ class MemberMonitor(Service):
                     node = min(self._unrecorded)
                     await plane.record_down(node, self._down_since_ms[node] // _MS_PER_S)
                     self._unrecorded.discard(node)
+                backoff.reset()
+            except NeuroCacheError:
+                await backoff.wait()

@@ -167,7 +167,7 @@ async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: Etc
         await wait_for(lambda: log.last_error)
         await asyncio.to_thread(server.start)
         await wait_for(lambda: not log.last_error)
-        log._client._token = "expired.1"
+        log._client._login.token = "expired.1"
         await log.propose(Op.JOIN, 0, b"a:1 a:2", timeout_ms=60_000)
         await log.renew(timeout_ms=60_000)
 

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from neuro.cluster.backends.etcd import client as client_module
+from neuro.cluster.backends.etcd import login
 from neuro.cluster.backends.etcd.client import (
     DENIED,
     IDLE_COUNT_MAX,
@@ -202,13 +203,93 @@ async def test_alarm_is_unknown_to_a_user_without_permission(network: MemoryNetw
 # -- Authentication.
 
 
+class Accounts:
+    """A server that accepts only its newest token."""
+
+    def __init__(self, network: MemoryNetwork) -> None:
+        self.login_s = 0.0
+        self.login_count = 0
+        self.token = ""
+        self.password = "pw"
+        self.access = EtcdAccess((network.serve(self._respond),), None, "edge", Secret("pw"))
+
+    async def _respond(self, request: Request, connection: Connection) -> None:
+        if request.path != "/v3/auth/authenticate":
+            connection.send(OK if request.token == self.token else TOKEN_EXPIRED)
+            return
+        self.login_count += 1
+        await asyncio.sleep(self.login_s)
+        if request.body == {"name": "edge", "password": self.password}:
+            self.token = f"token-{self.login_count}"
+            connection.send(encode_response({"token": self.token}))
+        else:
+            connection.send(encode_error(3, "wrong"))
+
+
 async def test_expired_token_is_replaced_and_the_request_repeated(network: MemoryNetwork) -> None:
-    first, second = (encode_response({"token": token}) for token in ("first", "second"))
-    client = connect(script(network, first, TOKEN_EXPIRED, second), has_password=True)
-    await client.authenticate()
+    accounts = Accounts(network)
+    client = EtcdClient(accounts.access)
+    await client.read(b"k")
+    network.requests.clear()
+    accounts.token = ""
     assert await client.put(b"k", b"v") == 5
-    assert [request.token for request in network.requests] == [None, "first", None, "second"]
-    assert network.requests[2].body == {"name": "edge", "password": "pw"}
+    assert [request.token for request in network.requests] == ["token-1", None, "token-2"]
+
+
+async def test_requests_of_all_clients_of_a_node_share_one_login(network: MemoryNetwork) -> None:
+    accounts = Accounts(network)
+    accounts.login_s = 1
+    clients = [EtcdClient(accounts.access) for _ in range(2)]
+    await asyncio.gather(*(client.read(b"k") for client in clients * 3))
+    assert accounts.login_count == 1
+
+
+async def test_slow_login_continues_after_its_requests_have_failed(network: MemoryNetwork) -> None:
+    accounts = Accounts(network)
+    accounts.login_s = 100
+    client = EtcdClient(accounts.access)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(client.read(b"k"), 1)
+    with pytest.raises(LogUnavailable, match="has not completed the login"):
+        await client.put(b"k", b"v")
+    await asyncio.sleep(accounts.login_s)
+    assert await client.put(b"k", b"v") == 5
+    assert (accounts.login_count, len(network.requests)) == (1, 3)
+
+
+async def test_late_rejection_of_an_old_token_keeps_the_new_one(network: MemoryNetwork) -> None:
+    accounts = Accounts(network)
+    client = EtcdClient(accounts.access)
+    await client.read(b"k")
+    accounts.access.login.replace("an old token", lambda: pytest.fail("another login"))
+    await client.read(b"k")
+    assert accounts.login_count == 1
+
+
+async def test_failed_logins_are_repeated_less_and_less_often(network: MemoryNetwork) -> None:
+    accounts = Accounts(network)
+    accounts.password = "other"
+    client = EtcdClient(accounts.access)
+    for _ in range(60):
+        with pytest.raises(EtcdRejected, match="authentication failed"):
+            await client.read(b"k")
+        await asyncio.sleep(1)
+    assert 5 <= accounts.login_count <= 9
+    accounts.password = "pw"
+    await asyncio.sleep(login.RETRY_S_MAX)
+    assert await client.put(b"k", b"v") == 5
+
+
+async def test_closing_the_client_ends_its_login(network: MemoryNetwork) -> None:
+    accounts = Accounts(network)
+    accounts.login_s = 100
+    client = EtcdClient(accounts.access)
+    reading = asyncio.create_task(client.read(b"k"))
+    await run_ready_tasks()
+    client.close()
+    with pytest.raises(LogUnavailable):
+        await reading
+    assert network.count_open() == 0
 
 
 @pytest.mark.parametrize(
@@ -223,15 +304,16 @@ async def test_missing_or_wrong_password_is_named(
         await connect(server, has_password=has_password).read(b"k")
 
 
-async def test_watch_keeps_its_token_until_it_is_rejected(network: MemoryNetwork) -> None:
-    first, second = (encode_response({"token": token}) for token in ("first", "second"))
-    server = script(network, first, encode_stream(), TOKEN_EXPIRED, second, encode_stream())
+async def test_failed_watch_keeps_the_token(network: MemoryNetwork) -> None:
+    token = encode_response({"token": "first"})
+    server = script(network, TOKEN_EXPIRED, token, OK, encode_stream(), encode_error(DENIED))
     client = connect(server, has_password=True)
-    for kind in (LogUnavailable, EtcdRejected, LogUnavailable):
+    await client.read(b"k")
+    for kind in (LogUnavailable, EtcdRejected):
         with pytest.raises(kind):
             await read_watch(client)
-    tokens = [request.token for request in network.requests]
-    assert tokens == [None, "first", "first", None, "second"]
+    await client.read(b"k")
+    assert [request.token for request in network.requests[2:]] == ["first"] * 4
 
 
 # -- Paging.

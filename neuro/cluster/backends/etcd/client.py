@@ -15,11 +15,13 @@ import asyncio
 import contextlib
 import json
 from base64 import b64decode, b64encode
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import httptools
 
+from neuro.cluster.backends.etcd.login import Login
 from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError
 from neuro.util.deadlines import scale_deadline
@@ -31,8 +33,10 @@ if TYPE_CHECKING:
     from neuro.config.secret import Secret
     from neuro.util.units import Address
 
-CONNECT_S: Final = scale_deadline(2.0)
 REQUEST_S: Final = scale_deadline(3.0)
+CONNECT_S: Final = REQUEST_S
+LOGIN_S: Final = 300.0
+"""Time limit of a login. It must exceed the time that etcd needs for the logins of all nodes."""
 VERSION_MIN: Final = (3, 4)
 """First etcd version with `/v3/` paths, watch fragments and lease comparisons."""
 PAGE_BYTES: Final = 1 << 20
@@ -78,6 +82,7 @@ class EtcdAccess:
     tls: ssl.SSLContext | None = None
     user: str = ""
     password: Secret | None = None
+    login: Login = field(default_factory=Login)
 
 
 class Item(NamedTuple):
@@ -119,7 +124,7 @@ class EtcdClient:
         self._access = access
         self._timeout_s = timeout_s
         self._endpoints = [Endpoint(address, access.tls) for address in access.endpoints]
-        self._token = ""
+        self._login = access.login
         self.is_healthy = False
         """Whether the last request got a response. Callers avoid starting writes while False."""
         self.request_count = 0
@@ -131,7 +136,8 @@ class EtcdClient:
         return str(self._endpoints[0].address)
 
     def close(self) -> None:
-        """Close the idle connections."""
+        """Close the idle connections, and abandon a login."""
+        self._login.cancel()
         for endpoint in self._endpoints:
             endpoint.close()
 
@@ -144,7 +150,9 @@ class EtcdClient:
             LogUnavailable: No member responds.
             EtcdRejected: The server is not etcd, or is too old.
         """
-        status, response = await self._send("GET", "/version", b"", is_read=True)
+        status, response = await self._send(
+            "GET", "/version", b"", "", self._timeout_s, is_read=True
+        )
         version = str(response.get("etcdserver", "")) if status == _HTTP_OK else ""
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
         if len(numbers) < len(VERSION_MIN) or numbers < VERSION_MIN:
@@ -184,15 +192,22 @@ class EtcdClient:
             limit = max(1, min(2 * limit, PAGE_COUNT_MAX, PAGE_BYTES // largest_bytes))
 
     async def txn(
-        self, compare: Sequence[dict[str, Any]], success: Sequence[dict[str, Any]]
+        self,
+        compare: Sequence[dict[str, Any]],
+        success: Sequence[dict[str, Any]],
+        *,
+        timeout_s: float = 0.0,
     ) -> tuple[bool, int]:
         """Run `success` if all comparisons hold; return whether it ran, and the revision.
+
+        `timeout_s` applies if it is longer than the client's timeout.
 
         Raises:
             LogUnavailable, EtcdRejected: The transaction had no effect.
             OutcomeUnknown: It may have been applied, or may still be.
         """
-        response = await self._call("/v3/kv/txn", {"compare": compare, "success": success})
+        request = {"compare": compare, "success": success}
+        response = await self._call("/v3/kv/txn", request, timeout_s=timeout_s)
         return bool(response.get("succeeded")), int(response["header"]["revision"])
 
     async def read_and_count(
@@ -278,6 +293,9 @@ class EtcdClient:
     async def watch(self, key: bytes, end: bytes, start: int) -> AsyncGenerator[Events, None]:
         """Yield the changes to a key range from revision `start`. The first batch is empty.
 
+        A watch does not log in, because etcd reports an invalid token as a missing permission.
+        Make a read before it.
+
         Raises:
             LogUnavailable, OutcomeUnknown: The connection broke; resume from the last event.
             EtcdCompacted: `start` was compacted or is in the future.
@@ -289,22 +307,18 @@ class EtcdClient:
             "start_revision": start,
         }
         body = json.dumps({"create_request": {**request, "fragment": True}}).encode()
-        if not self._token:
-            await self.authenticate()
         endpoint = self._endpoints[0]
         try:
-            async with asyncio.timeout(CONNECT_S):
-                connection = await endpoint.acquire()
-        except (TimeoutError, LogUnavailable) as error:
+            connection = await endpoint.acquire()
+        except LogUnavailable:
             self._fail_over(endpoint)
-            raise LogUnavailable(f"etcd at {endpoint.address} does not respond") from error
+            raise
         try:
-            async for line in connection.listen("/v3/watch", body, self._headers()):
+            async for line in connection.listen(
+                "/v3/watch", body, _make_headers(self._login.token)
+            ):
                 if line:
                     yield _parse_events(_parse(line), start)
-        except EtcdRejected:
-            self._token = ""  # The token may have expired; watches report that in many forms.
-            raise
         except (OutcomeUnknown, asyncio.CancelledError):
             self._fail_over(endpoint)
             raise
@@ -320,48 +334,50 @@ class EtcdClient:
             self._endpoints.remove(endpoint)
             self._endpoints.append(endpoint)
 
-    async def authenticate(self) -> None:
-        """Obtain an auth token, if a password is configured.
-
-        Raises:
-            LogUnavailable: No member responds.
-            EtcdRejected: The credentials are wrong.
-        """
-        access = self._access
-        if access.password is None:
-            return
-        body = json.dumps({"name": access.user, "password": access.password.reveal()}).encode()
-        self._token = ""  # etcd rejects even this request if it has an invalid token.
-        status, response = await self._send("POST", "/v3/auth/authenticate", body, is_read=True)
-        if status != _HTTP_OK:
+    async def _request_token(self, password: Secret) -> str:
+        user = self._access.user
+        body = json.dumps({"name": user, "password": password.reveal()}).encode()
+        # etcd rejects even this request if it has an invalid token.
+        status, response = await self._send(
+            "POST", "/v3/auth/authenticate", body, "", LOGIN_S, is_read=True
+        )
+        if status != _HTTP_OK or "token" not in response:
             raise EtcdRejected(
-                f"etcd authentication failed for user `{access.user}`: {_reason(response)}",
-                status=DENIED,
+                f"etcd authentication failed for user `{user}`: {_reason(response)}",
+                status=_UNAUTHENTICATED,
             )
-        self._token = str(response["token"])
-
-    def _headers(self) -> dict[str, str]:
-        return {"Authorization": self._token} if self._token else {}
+        return str(response["token"])
 
     async def _call(
-        self, path: str, message: dict[str, Any], *, is_read: bool = False
+        self, path: str, message: dict[str, Any], *, is_read: bool = False, timeout_s: float = 0.0
     ) -> dict[str, Any]:
         body = json.dumps(message).encode()
-        status, response = await self._send("POST", path, body, is_read=is_read)
+        timeout_s = max(timeout_s, self._timeout_s)
+        login = self._login
+        if login.is_running:
+            await login.wait(self._timeout_s)
+        token = login.token
+        status, response = await self._send("POST", path, body, token, timeout_s, is_read=is_read)
         if status != _HTTP_OK and any(phrase in _reason(response) for phrase in _TOKEN_ERRORS):
-            # A token expires after a while, and is lost with the member that issued it.
-            if self._access.password is None:
+            # A token expires after a while, and is lost when etcd restarts.
+            password = self._access.password
+            if password is None:
                 raise EtcdRejected(
-                    "etcd requires a user name and a password", status=_UNAUTHENTICATED
+                    "etcd requires a user name and a password: "
+                    "set `etcd.user` and `etcd.password_file`",
+                    status=_UNAUTHENTICATED,
                 )
-            await self.authenticate()
-            status, response = await self._send("POST", path, body, is_read=is_read)
+            login.replace(token, partial(self._request_token, password))
+            await login.wait(self._timeout_s)
+            status, response = await self._send(
+                "POST", path, body, login.token, timeout_s, is_read=is_read
+            )
         if status != _HTTP_OK:
             raise _failure(status, response, self.endpoint)
         return response
 
     async def _send(
-        self, method: str, path: str, body: bytes, *, is_read: bool
+        self, method: str, path: str, body: bytes, token: str, timeout_s: float, *, is_read: bool
     ) -> tuple[int, dict[str, Any]]:
         """Try each member until one responds. Stop after a write whose outcome is unknown."""
         self.request_count += 1
@@ -369,8 +385,8 @@ class EtcdClient:
         for _ in self._endpoints:
             endpoint = self._endpoints[0]
             try:
-                async with asyncio.timeout(self._timeout_s):
-                    status, data = await endpoint.request(method, path, body, self._headers())
+                async with asyncio.timeout(timeout_s):
+                    status, data = await endpoint.request(method, path, body, _make_headers(token))
                 response = _parse(data)
                 if status == _HTTP_OK or _is_rejection(status, response):
                     self.is_healthy = True
@@ -389,6 +405,10 @@ class EtcdClient:
             if isinstance(failure, OutcomeUnknown) and not is_read:
                 raise failure
         raise LogUnavailable(failure.message) from failure
+
+
+def _make_headers(token: str) -> dict[str, str]:
+    return {"Authorization": token} if token else {}
 
 
 def _parse(data: bytes) -> dict[str, Any]:
@@ -469,9 +489,12 @@ class HttpConnection:
             LogUnavailable: The connection or the TLS handshake failed.
         """
         try:
-            reader, writer = await asyncio.open_connection(
-                address.host, address.port, ssl=tls, limit=READ_BYTES
-            )
+            async with asyncio.timeout(CONNECT_S):
+                reader, writer = await asyncio.open_connection(
+                    address.host, address.port, ssl=tls, limit=READ_BYTES
+                )
+        except TimeoutError as error:
+            raise LogUnavailable(f"etcd at {address} does not respond") from error
         except OSError as error:  # Includes TLS errors.
             reason = error.strerror or str(error)
             raise LogUnavailable(f"cannot connect to etcd at {address}: {reason}") from error

@@ -38,6 +38,7 @@ from neuro.kvstore.replica.feature_versions import (
     get_required_version,
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
+from neuro.util.backoff import Backoff
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import run_in_slices
 
@@ -50,6 +51,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.cluster")
 
 RETRY_S: Final = 0.25
+RETRY_S_MAX: Final = 4.0
+TIMEOUT_FACTOR_MAX: Final = 8
+"""Limit for the growth of the timeout of registrations and announcements."""
 ALARM_INTERVAL_S: Final = 9.0
 """Interval at which a node checks whether etcd would accept a write."""
 KEY_COST_BYTES: Final = 256
@@ -92,11 +96,13 @@ class EtcdLog(Service):
         self._is_complete = True
         self._done: set[bytes] = set()  # Keys applied at the newest revision.
         self._command_count = 0
+        self._timeout_factor = 1
         self._writer = b"%d-%s" % (node, secrets.token_hex(4).encode())
         self._waiting: dict[bytes, asyncio.Future[CommandResult]] = {}
         self._on_applied: Signal[[]] = Signal()
         self._is_current = asyncio.Event()
         self._head_moved = asyncio.Event()
+        self._watch_backoff = Backoff(RETRY_S, RETRY_S_MAX)
         self._watch_timeout: asyncio.Timeout | None = None
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -144,9 +150,26 @@ class EtcdLog(Service):
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
         """Commit a command and return its result. Lease commands map to etcd leases."""
+        timeout_s = timeout_ms / _MS_PER_S
+        if op not in (Op.JOIN, Op.CHANGES):
+            return await self._propose(op, epoch, body, timeout_s)
+        # These are repeated until they succeed, and no client waits for them. With a fixed timeout,
+        # a slow etcd would commit every attempt, and none would be confirmed.
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        try:
+            result = await self._propose(op, epoch, body, timeout_s * self._timeout_factor)
+        except OutcomeUnknown:
+            self._timeout_factor = min(2 * self._timeout_factor, TIMEOUT_FACTOR_MAX)
+            raise
+        if loop.time() - began_s < timeout_s:
+            self._timeout_factor = 1
+        return result
+
+    async def _propose(self, op: Op, epoch: int, body: bytes, timeout_s: float) -> dict[str, Any]:
         is_begun = False
         try:
-            async with asyncio.timeout(timeout_ms / _MS_PER_S):
+            async with asyncio.timeout(timeout_s):
                 if not self._client.is_healthy:
                     # Probe with a read first, to avoid a write with an unknown outcome.
                     await self._client.read(self.layout.head)
@@ -156,8 +179,8 @@ class EtcdLog(Service):
                     return {}
                 if op is Op.JOIN:
                     with self._record_write_error():
-                        return await self._join(body)
-                return await self._append(op, epoch, body)
+                        return await self._join(body, timeout_s)
+                return await self._append(op, epoch, body, timeout_s)
         except EtcdRejected:
             self._has_rejected_write = True
             raise
@@ -195,14 +218,14 @@ class EtcdLog(Service):
             raise
         self.write_error = ""
 
-    async def _join(self, body: bytes) -> dict[str, Any]:
+    async def _join(self, body: bytes, timeout_s: float) -> dict[str, Any]:
         if self._lease:
             with contextlib.suppress(EtcdRejected):  # The lease has already expired.
                 await self._client.revoke_lease(self._lease)
         self._lease = await self._client.grant_lease(self._lease_ttl_s)
         own = put(self.layout.node(self.node), b"", self._lease)
         # Attach the command to the lease, so that a later replay finds only live nodes.
-        return await self._append(Op.JOIN, 0, body, lease=self._lease, others=[own])
+        return await self._append(Op.JOIN, 0, body, timeout_s, lease=self._lease, others=[own])
 
     async def _wait_for_tail(self) -> None:
         """Wait until the newest command and all ends of leases have been applied."""
@@ -221,6 +244,7 @@ class EtcdLog(Service):
         while not self._has_caught_up(page, lease_count):
             self._has_events.clear()
             await self._has_events.wait()
+        self._watch_backoff.reset()
         self._restart_watch_in(self._lease_ttl_s)
 
     def _has_caught_up(self, tail: Page, lease_count: int) -> bool:
@@ -249,7 +273,14 @@ class EtcdLog(Service):
                 self._watch_timeout.reschedule(asyncio.get_running_loop().time() + delay_s)
 
     async def _append(
-        self, op: Op, epoch: int, body: bytes, *, lease: int = 0, others: Sequence[Any] = ()
+        self,
+        op: Op,
+        epoch: int,
+        body: bytes,
+        timeout_s: float,
+        *,
+        lease: int = 0,
+        others: Sequence[Any] = (),
     ) -> dict[str, Any]:
         command = make_command(op, self.node, epoch, body)
         if get_required_version(command) > FIRST_VERSION:
@@ -267,7 +298,7 @@ class EtcdLog(Service):
             if epoch:
                 compare.append(has_lease(self.layout.node(self.node), self._lease))
             writes = put(key, command, lease), put(self.layout.tail, key), *others
-            outcome = await self._write(key, compare, *writes)
+            outcome = await self._write(key, compare, writes, timeout_s)
             if outcome is not None:
                 return unwrap_result(op, outcome)
             page = await self._client.read(self.layout.head)
@@ -279,13 +310,13 @@ class EtcdLog(Service):
         )
 
     async def _write(
-        self, key: bytes, compare: Sequence[Any], *writes: dict[str, Any]
+        self, key: bytes, compare: Sequence[Any], writes: Sequence[Any], timeout_s: float
     ) -> CommandResult | None:
         """Write, and wait until the watch delivers `key`. Return None if a comparison failed."""
         result: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
         self._waiting[key] = result
         try:
-            is_written, _ = await self._client.txn(compare, writes)
+            is_written, _ = await self._client.txn(compare, writes, timeout_s=timeout_s)
             if not is_written:
                 return None
             return await result
@@ -317,7 +348,7 @@ class EtcdLog(Service):
             except (KeyError, ValueError, TypeError) as error:
                 self._record_error(f"the data in etcd is not in NeuroCache's format: {error!r}")
                 self._is_loaded = False
-            await asyncio.sleep(RETRY_S)
+            await self._watch_backoff.wait()
 
     def _record_error(self, last_error: str) -> None:
         if last_error != self.last_error:
