@@ -73,7 +73,7 @@ class ObjectFeature(Feature):
             return
         replica = cluster.replica
         loops = replica.run_checks, replica.run_moves, replica.run_cancellations, self._repair.run
-        async with replica, cluster, run_tasks(*loops, cluster.reachability.run):
+        async with replica, cluster, run_tasks(*loops):
             yield
 
     async def leave(self) -> None:
@@ -93,7 +93,7 @@ class ObjectFeature(Feature):
         if (cluster := self._api.cluster) is not None:
             count, nodes = (
                 self._repair.underreplicated_count,
-                cluster.reachability.list_unreachable(),
+                cluster.list_unreachable(),
             )
             yield UploadStats, {"underreplicated": count, "unreachable": len(nodes)}
 

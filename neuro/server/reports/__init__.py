@@ -4,6 +4,6 @@
 `health` defines a healthy cluster, `alerts` derives alerts, and
  `readiness` decides whether the node should receive traffic.
 `stats_sampler` and `capacity_monitor` collect data in the background. `request_summary` merges the
-members' traffic statistics, which `member_queries` collects.
+members' traffic statistics.
 `object_search` finds cached objects by URL.
 """

@@ -1,7 +1,7 @@
 """The one definition of a healthy cluster: `list_problems` finds nothing.
 
 `ctl health --cluster`, `ctl status`, the warnings of `/readyz`, the alerts, the dashboard and the
-metric `neurocache_cluster_problems` all show this list. A node without a cluster is its only member.
+metric `neurocache_cluster_problems` all show this list. A single node is a cluster of one.
 
 Readiness is a narrower question: whether one node should get traffic. An unready member is a
 problem, but a problem does not make a node unready, or one fault would take all out of rotation.

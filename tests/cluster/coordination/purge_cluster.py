@@ -10,11 +10,13 @@ from neuro.cluster.backends.replicated_log import NO_IDENTITY, LogUnavailable
 from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from neuro.cluster.coordination.purge_log import ClusterPurgeLog
+from neuro.cluster.coordination.responsiveness import Responsiveness
 from neuro.cluster.metadata import MetadataStateMachine, Op
 from neuro.cluster.metadata.commands import split_messages
 from neuro.cluster.metadata.node_registry import NodeRecord
 from neuro.engine.cache.purge_rule import Purge, parse_selector
 from neuro.kvstore.transport import TransportError
+from neuro.util.clock import read_boot_time_s
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -65,7 +67,8 @@ class Member:
         self.call_handler: Callable[[int, Any], Awaitable[object]]
         self._synced_at_s = 0.0
         parts: Any = self
-        self.purges = ClusterPurgeLog(parts, parts, MemberCalls(parts, parts), SETTINGS)
+        calls = MemberCalls(parts, parts, Responsiveness(list))
+        self.purges = ClusterPurgeLog(parts, parts, calls, SETTINGS)
 
     def connect(self) -> None:
         """Follow the cluster's log from now on, and take a lease."""
@@ -122,6 +125,10 @@ class Member:
     @property
     def renewed_at_s(self) -> float:
         return now_s() if self.is_connected else self._synced_at_s
+
+    @property
+    def renewed_at_boot_s(self) -> float:
+        return read_boot_time_s() - (now_s() - self.renewed_at_s)
 
     async def wait_for_lease(self) -> None:
         await self.has_lease.wait()
