@@ -114,9 +114,8 @@ class Run:
     ) -> Reply:
         method, path = request.split()
         port = ADMIN_PORT if path.startswith("/api/") else EDGE_PORT
-        headers = {"Host": host} if port == EDGE_PORT else {"X-NeuroCache-Action": "1"}
-        if path not in PAGES:
-            headers["Authorization"] = f"Bearer {TOKEN}"
+        operator = {"Authorization": f"Bearer {TOKEN}", "X-NeuroCache-Action": "1"}
+        headers = {"Host": host} if path in PAGES else operator
         connection = http.client.HTTPConnection(self.network.hosts(node)[0], port, timeout=wait_s)
         try:
             connection.request(method, path, body, headers)

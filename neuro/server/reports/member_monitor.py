@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 import neuro
+from neuro.cluster.coordination.responsiveness import LASTING_S, Link
 from neuro.cluster.metadata.member_reports import MemberRecord, MemberReport
 from neuro.errors import NeuroCacheError
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
@@ -209,11 +210,19 @@ class MemberMonitor(Service):
             region=self._region,
             reasons=self._list_reasons(),
             unresponsive=() if self._plane is None else self._plane.health.list_unresponsive(),
+            unresponsive_peer_ports=self._list_unresponsive_peer_ports(),
             down_sites=tuple(sorted(self._list_down_sites())[:SITES_REPORTED_MAX]),
             origins_down=tuple(sorted(self._origins.down)[:ORIGINS_REPORTED_MAX]),
             origins_up=tuple(sorted(self._origins.confirmed_up)[:ORIGINS_REPORTED_MAX]),
             has_no_origin=self._origins.are_all_down,
             behind=tuple(peer.node for peer in responding if peer.lag > LOG_LAG_MAX),
+        )
+
+    def _list_unresponsive_peer_ports(self) -> tuple[int, ...]:
+        if self._plane is None:
+            return ()
+        return tuple(
+            sorted(self._plane.responsiveness.list_unresponsive(Link.PEER_PORT, LASTING_S))
         )
 
     def _on_members_changed(self) -> None:

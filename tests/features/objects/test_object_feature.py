@@ -28,8 +28,8 @@ pytestmark = pytest.mark.virtual_time
 COMPARED_S = object_repair.POLL_S + MOMENT_S
 
 
-def list_alerts(node: Node) -> list[str]:
-    return [alert["text"] for alert in node.feature.list_alerts(None)]
+def list_problems(node: Node) -> list[str]:
+    return [problem.code for problem in node.feature.find_problems()]
 
 
 def set_role(node: Node, role: str) -> None:
@@ -43,24 +43,23 @@ async def test_node_without_a_control_plane_or_a_peer_port_reports_nothing(
     node = (await start_cluster(1, leaves_on_shutdown=True, **{part: False}))[1]
     await node.feature.leave()
     assert node.controls == {Control.SET_STANDALONE: 1}
-    assert (node.read_metrics(), node.feature.find_warnings(), list_alerts(node)) == ({}, [], [])
+    assert (node.read_metrics(), node.feature.find_warnings(), list_problems(node)) == ({}, [], [])
 
 
 async def test_health_check_fails_until_the_copies_are_counted_and_complete(
     cluster: MemoryCluster,
 ) -> None:
     node = cluster[1]
-    assert node.log.objects.list_problems() == []
+    assert list_problems(node) == []
     await node.upload(b"body")
     await asyncio.sleep(COMPARED_S)
-    assert (node.log.objects.list_problems(), node.feature.find_warnings()) == ([], [])
+    assert list_problems(node) == []
     await cluster.stop(2)
-    (problem,) = node.log.objects.list_problems()
-    assert "are being counted" in problem
+    assert list_problems(node) == ["uploads_uncounted"]
     await asyncio.sleep(COMPARED_S)
-    assert node.log.objects.list_problems() == ["uploads with too few copies: 1"]
-    assert list_alerts(node) == ["uploads with too few copies: 1"]
-    assert node.feature.find_warnings() == ["uploads_underreplicated"]
+    assert [each.text for each in node.feature.find_problems()] == [
+        "uploads with too few copies: 1"
+    ]
 
 
 async def test_only_a_leaving_node_warns_of_its_mark(cluster: MemoryCluster) -> None:
@@ -77,12 +76,11 @@ async def test_unreachable_peer_is_reported_once_and_until_it_responds(
 ) -> None:
     await make_unreachable(cluster, 2)
     await asyncio.sleep(PROBE_S)
-    assert cluster[1].feature.find_warnings() == ["peer_unreachable"]
-    assert list_alerts(cluster[1]) == ["nodes whose peer port is unreachable: 2"]
+    assert cluster[1].read_metrics()["unreachable"] == 1
     assert caplog.messages == ["peer unresponsive"] * 2  # One for each port.
     cluster[2].is_blocked = False
     await asyncio.sleep(PROBE_S)
-    assert cluster[1].feature.find_warnings() == []
+    assert cluster[1].read_metrics()["unreachable"] == 0
     cluster.requests.clear()
     await asyncio.sleep(2 * PROBE_S)
     assert cluster.requests == []

@@ -34,8 +34,8 @@ def serves_without(node: ServedNode, fault: str) -> None:
     node.wait_until_ready()
     wait_until(lambda: "purges_lagging" in node.get_json("/readyz")[1]["warnings"], "the warning")
     _, readiness = node.get_json("/readyz")
-    # This warning depends on which leases of the dead peers the node has replayed from its log.
-    readiness["warnings"] = [code for code in readiness["warnings"] if code != "peer_unreachable"]
+    # What it knows of its dead peers depends on what it has replayed from its log.
+    readiness["warnings"] = [code for code in readiness["warnings"] if "member_" not in code]
     assert readiness == {"ready": True, "reasons": [], "warnings": [fault, "purges_lagging"]}
 
 
@@ -65,7 +65,7 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
         wait_until(lambda: not read_shared(cluster, 2)["purge_revalidating"], "the lag has ended")
         status, readiness = cluster.nodes[2].get_json("/readyz")
         # Node 1 may still be starting, and node 3 is unreachable until its lease ends.
-        about_others = {"member_lagging", "member_down", "peer_unreachable"}
+        about_others = {"member_lagging", "member_down", "member_unknown"}
         assert set(readiness.pop("warnings", ())) <= about_others
         assert (status, readiness) == (200, {"ready": True, "reasons": []})
         assert get_body(cluster, 2, "/b") == "/b 2"

@@ -20,7 +20,7 @@ THIRD = MemberReport(epoch=33, version="1.0", region="asia")
 VIEW = ClusterView(
     own=2,
     roles={1: "leader", 2: "voter", 3: "voter", 4: "learner"},
-    reports={1: LEADER, 2: MemberReport(), 3: THIRD},
+    reports={1: LEADER, 2: MemberReport(), 3: THIRD, 4: MemberReport(epoch=44)},
     epochs={1: 11, 2: 22, 3: 33, 4: 44},
 )
 
@@ -33,6 +33,7 @@ def evaluate(leader: MemberReport = LEADER, third: MemberReport = THIRD, **chang
 def test_a_member_that_is_behind_is_lagging() -> None:
     assert evaluate() == "up up up up"
     assert evaluate(leader=replace(LEADER, unresponsive=(3,))) == "up up lagging up"
+    assert evaluate(leader=replace(LEADER, unresponsive_peer_ports=(3,))) == "up up lagging up"
     assert evaluate(leader=replace(LEADER, behind=(3,))) == "up up lagging up"
     assert evaluate(third=replace(THIRD, reasons=("config_behind",))) == "up up lagging up"
 
@@ -42,7 +43,7 @@ def test_a_report_from_an_earlier_lease_is_ignored() -> None:
         VIEW, reports={**VIEW.reports, 3: replace(THIRD, epoch=7, reasons=("draining",))}
     )
     member = evaluate_members(view)[2]
-    assert (member["state"], member["version"], member["region"]) == ("up", None, "asia")
+    assert (member["state"], member["version"], member["region"]) == ("unknown", None, "asia")
 
 
 def test_an_origin_that_is_down_for_all_members_is_not_the_fault_of_one() -> None:

@@ -828,9 +828,9 @@ export interface MemberHealth {
   node: number;
   /** The Raft role, or `node` in a cluster without Raft */
   role: "leader" | "voter" | "learner" | "node";
-  /** `down`: its lease has ended. `draining`: drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it reaches no origin, or not one that another member reaches. `unknown`: the responding node has no current information */
+  /** `down`: its lease has ended. `draining`: drained or shutting down. `lagging`: not ready, behind or unreachable. `no_origin`: it reaches no origin, or not one that another member reaches. `unknown`: the responding node has no current information */
   state: "up" | "down" | "draining" | "lagging" | "no_origin" | "unknown";
-  /** Why it is draining or lagging: codes of `/readyz`, `purges_behind`, `log_behind` or `cluster_port_unreachable` */
+  /** Why it is draining or lagging: codes of `/readyz`, `purges_behind`, `log_behind`, `cluster_port_unreachable` or `peer_port_unreachable` */
   reasons: string[];
   /** The origins that cause `no_origin`, at most 32 */
   unreachable_origins: string[];
@@ -1908,6 +1908,8 @@ export interface Status {
   ready: boolean;
   /** Why the node is not ready, as in `/readyz` */
   reasons: string[];
+  /** Why the cluster is not healthy; empty if it is */
+  problems: string[];
   /** All members of the cluster, including this node */
   members: MemberHealth[];
   /** Whether the cluster has yet to store this node's region and version */
