@@ -235,7 +235,7 @@ class Run:
         for node, (host, exists) in itertools.product(NODES, self._sites.items()):
             if self._has_site(node, host) != exists:
                 faults.append(f"site {host} is {'lost' if exists else 'back'} on node {node}")
-        if (health := self.check_health(reader)).returncode:
+        if not faults and (health := self.check_health(reader)).returncode:
             faults.append(f"the health check fails without a fault: {health.stdout}{health.stderr}")
         return faults
 
