@@ -23,6 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord
 from neuro.engine.abi_constants import Control
@@ -105,6 +106,8 @@ class ObjectReplica(Service):
         self._needs_check = asyncio.Event()
         self.gap_count = 0
         """How often the node could not follow the table write by write."""
+        self.on_change: Signal[[]] = Signal()
+        """Called whenever the log has changed, and when `position` or a flag has."""
         self.position = 0
         """The sequence number of the last decision that has been applied to the cache."""
         self.is_current = False
@@ -367,6 +370,7 @@ class ObjectReplica(Service):
     def _notify(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
+        self.on_change()
 
     async def _check_copies(self) -> bool:
         """Write newer copies back, and delete outdated ones. Returns False if a commit failed."""
