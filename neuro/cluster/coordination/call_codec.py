@@ -149,7 +149,8 @@ def _make_class_reader(kind: Any) -> _Reader:
     hints = get_type_hints(kind, include_extras=True)
     readers = {name: make_reader(hint) for name, hint in hints.items()}
     if is_typeddict(kind):
-        return partial(_read_fields, dict, readers, kind.__required_keys__)
+        required = [name for name, hint in hints.items() if get_origin(hint) is not NotRequired]
+        return partial(_read_fields, dict, readers, required)
     if dataclasses.is_dataclass(kind):
         required = [field.name for field in dataclasses.fields(kind) if _lacks_default(field)]
         return partial(_read_fields, kind, readers, required)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
+from neuro.util.backoff import Backoff
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import Changes
 
@@ -136,21 +137,20 @@ class Confirmations(Service):
 
     async def _call(self, node: int) -> None:
         """Request confirmations from a member until no write waits for it."""
-        retry_s = RETRY_S_MIN
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         try:
             while sequences := self._list_unconfirmed(node):
                 awaited = Awaited(min(sequences), max(sequences))
                 try:
                     reply = await self._calls.call(node, self._procedure, awaited)
                 except CallFailed:
-                    retry_s = min(2 * retry_s, RETRY_S_MAX)
-                    await asyncio.sleep(retry_s)
+                    await backoff.wait()
                     continue
-                retry_s = RETRY_S_MIN
+                backoff.reset()
                 if reply.sequence >= awaited.first and reply == self._identify(reply.sequence):
                     self._record(node, reply.sequence, self._waits)
                 else:
-                    await asyncio.sleep(retry_s)
+                    await asyncio.sleep(RETRY_S_MIN)
         finally:
             del self._callers[node]
 

@@ -106,7 +106,7 @@ class ClusterConfig:
     )
     raft_bind: Address = option(
         ADDRESS,
-        "Listen address for Raft traffic, confirmations and health reports from other members. "
+        "Listen address for Raft traffic and for calls from other members. "
         "A node on etcd needs it too",
         reason="the address that other members use, or loopback",
         default_text="this node's address in `cluster.peers`, else 127.0.0.1:(7000 + id)",

@@ -330,7 +330,8 @@ class ObjectCluster(Service):
         holders = list(holders)
         tried = set(holders)
         leaving = self._log.table.leaving
-        avoided = leaving | {outage.node for outage in self._peers.responsiveness.list_outages()}
+        unresponsive = self._peers.responsiveness.list_unresponsive
+        avoided = leaving | unresponsive(Link.PEER_PORT) | unresponsive(Link.CLUSTER_PORT)
         source = Copy(self._log.node, key, version)
 
         async def add_one(candidates: Iterable[int]) -> None:

@@ -19,7 +19,7 @@ from neuro.raft import NodeId
 
 CallHandler = Callable[[NodeId, Any], Awaitable[object]]
 """Returns the reply to a peer's request. It must not raise."""
-CALLS_MAX: Final = 1_024
+CALLS_MAX: Final = 2_048
 """Concurrent calls that a member accepts from one peer."""
 IDLE_S: Final = 60.0
 

@@ -165,8 +165,8 @@ async def test_malformed_reply_is_no_confirmation(cluster: PurgeCluster, reply: 
     first, second = await cluster.start(2)
     second.call_handler = send_reply
     cluster.commit(make_purge("a"))
-    assert 2 in (await first.purges.wait_applied(1, 2.5 * RETRY_S_MIN)).pending
-    assert 2 <= len(first.sent_calls) <= 3
+    assert 2 in (await first.purges.wait_applied(1, 1.4 * RETRY_S_MIN)).pending
+    assert len(first.sent_calls) == 2
 
 
 async def test_lagging_node_holds_each_call_and_is_called_again(cluster: PurgeCluster) -> None:
@@ -189,8 +189,8 @@ async def test_unreachable_node_is_called_with_backoff_until_it_confirms(
     second.is_reachable = True
     assert (await waiting).applied == (1, 2)
     intervals_s = list_call_intervals_s(first)
-    assert intervals_s[:2] == pytest.approx([2 * RETRY_S_MIN, 4 * RETRY_S_MIN])
-    assert max(intervals_s) == pytest.approx(RETRY_S_MAX)
+    assert intervals_s[0] <= RETRY_S_MIN
+    assert all(RETRY_S_MAX / 2 <= each <= RETRY_S_MAX for each in intervals_s[4:])
 
 
 async def test_calls_end_with_the_wait_and_resume_for_the_next(cluster: PurgeCluster) -> None:

@@ -72,6 +72,39 @@ async def test_calls_are_independent_and_recover_from_a_timeout_or_a_flood(net: 
     assert await one.call(2, "", b"b", 60) == [1, b"b"]
 
 
+async def test_canceled_call_ends_its_handler_and_no_other_call(net: Net) -> None:
+    one, _, two, _ = await net.pair()
+    replies: dict[object, asyncio.Future[object]] = {}
+
+    async def wait(_peer: int, request: object) -> object:
+        replies[request] = asyncio.Future()
+        return await replies[request]
+
+    two.call_handler = wait
+    canceled, kept = (asyncio.create_task(one.call(2, "", name, 60)) for name in "ab")
+    await wait_for(lambda: len(replies) == 2)
+    canceled.cancel()
+    await wait_for(replies["a"].cancelled)
+    replies["b"].set_result(7)
+    assert await kept == 7
+
+
+@pytest.mark.slow
+async def test_call_behind_a_large_reply_waits_instead_of_closing_the_connection(net: Net) -> None:
+    one, _, two, _ = await net.pair()
+    is_sending = asyncio.Event()
+
+    async def send_bytes(_peer: int, count: int) -> bytes:
+        is_sending.set()
+        return bytes(count)
+
+    two.call_handler = send_bytes
+    large = asyncio.create_task(one.call(2, "", 8 << 20, 60))
+    await is_sending.wait()
+    assert await one.call(2, "", 1, 60) == bytes(1)
+    assert len(await large) == 8 << 20
+
+
 async def test_nothing_is_connected_before_there_is_something_to_say(net: Net) -> None:
     one, _, two, driver = await net.pair()
     assert one.peers() == ()

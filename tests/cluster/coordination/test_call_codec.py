@@ -1,0 +1,172 @@
+"""The encoding of calls accepts only the declared types, whatever a peer sends."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import math
+import random
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from typing_extensions import TypedDict
+
+from neuro.cluster.coordination.call_codec import (
+    MESSAGE_BYTES_MAX,
+    MessageInvalid,
+    Unsigned,
+    at_most,
+    decode,
+    encode,
+    make_reader,
+)
+from neuro.cluster.coordination.member_calls import CONCURRENT_CALLS_MAX, Procedure
+from neuro.framing import DEPTH_MAX, ITEM_COUNT_MAX
+from neuro.kvstore.transport.calls import CALLS_MAX
+from tests.support.repository import ROOT
+
+
+class Color(IntEnum):
+    RED = 1
+
+
+class Point(NamedTuple):
+    x: float
+    color: Color | None
+
+
+class Labels(TypedDict):
+    kind: Literal["a", "b"]
+    note: NotRequired[Annotated[str, "A description"]]
+
+
+@dataclass
+class Drawing:
+    points: Annotated[tuple[Point, ...], at_most(2)]
+    labels: dict[str, Labels]
+    count: Unsigned = 0
+
+
+DRAWING = Drawing((Point(0.5, Color.RED), Point(1, None)), {"top": {"kind": "a"}}, 3)
+
+
+@pytest.fixture(scope="module")
+def procedures() -> list[Procedure[Any, Any]]:
+    """All procedures that a module of the product declares."""
+    found: dict[int, Procedure[Any, Any]] = {}
+    for file in (ROOT / "neuro").rglob("*.py"):
+        if "Procedure" in (text := file.read_text()) or "declare_confirmation" in text:
+            module = importlib.import_module(".".join(file.relative_to(ROOT).with_suffix("").parts))
+            found |= {id(each): each for each in vars(module).values() if type(each) is Procedure}
+    return list(found.values())
+
+
+def test_value_keeps_its_types() -> None:
+    decoded = decode(Drawing, encode(DRAWING))
+    assert decoded == DRAWING
+    assert decoded.points[0].color is Color.RED
+
+
+def test_unknown_fields_are_ignored_and_defaults_apply() -> None:
+    data = encode({"points": [], "labels": {"top": {"kind": "b", "new": 1}}, "new": 1})
+    assert decode(Drawing, data) == Drawing((), {"top": {"kind": "b"}})
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (None, 0),
+        (int, True),
+        (int, 1.0),
+        (bytes, "text"),
+        (float, math.nan),
+        (float, math.inf),
+        (Unsigned, -1),
+        (Color, True),
+        (Color, 2),
+        (Point, [1]),
+        (Point, [1, 1, 1]),
+        (Point, [1, "red"]),
+        (list[str], "ab"),
+        (Labels, {}),
+        (Labels, {"kind": []}),
+        (Drawing, {"points": []}),
+        (Drawing, {"points": [[1, 1]] * 3, "labels": {}}),
+        (dict[str, int], {b"a": 1}),
+        (Any, msgpack.ExtType(1, b"")),
+    ],
+    ids=str,
+)
+def test_value_of_another_type_is_rejected(kind: object, value: object) -> None:
+    with pytest.raises(MessageInvalid):
+        decode(kind, encode(value))
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(b"", id="empty"),
+        pytest.param(b"\x01\x01", id="two values"),
+        pytest.param(b"\xdd\xff\xff\xff\xff", id="truncated"),
+        pytest.param(b"\x91" * (DEPTH_MAX + 1) + b"\x01", id="deep"),
+        pytest.param(msgpack.packb([None] * (ITEM_COUNT_MAX + 1)), id="many items"),
+    ],
+)
+def test_malformed_or_excessive_data_is_rejected(data: bytes) -> None:
+    with pytest.raises(MessageInvalid):
+        decode(Any, data)
+
+
+def test_large_message_is_neither_sent_nor_accepted() -> None:
+    value = bytes(MESSAGE_BYTES_MAX)
+    with pytest.raises(MessageInvalid, match="larger than"):
+        encode(value)
+    with pytest.raises(MessageInvalid, match="larger than"):
+        decode(bytes, msgpack.packb(value))
+
+
+def test_procedures_have_unique_names_and_supported_types_and_share_a_connection(
+    procedures: list[Procedure[Any, Any]],
+) -> None:
+    names = [procedure.name for procedure in procedures]
+    assert len(set(names)) == len(names) > 10
+    assert len(names) * CONCURRENT_CALLS_MAX <= CALLS_MAX
+    for procedure in procedures:
+        make_reader(procedure.request_type)
+        make_reader(procedure.reply_type)
+
+
+def test_damaged_message_is_decoded_or_rejected() -> None:
+    rng = random.Random(1)
+    for _ in range(1_000):
+        data = bytearray(encode(DRAWING))
+        for _ in range(rng.randint(1, 3)):
+            data[rng.randrange(len(data))] = rng.randrange(256)
+        with contextlib.suppress(MessageInvalid):
+            decoded = decode(Drawing, bytes(data))
+            assert decode(Drawing, encode(decoded)) == decoded
+
+
+_KEYS = st.sampled_from(["epoch", "sites", "samples", "observations", "node", "a"])
+_SCALARS = st.none() | st.booleans() | st.floats() | st.integers(-1, 2**63) | _KEYS
+_VALUES = st.recursive(
+    _SCALARS | st.binary(max_size=4) | st.just(b"http://site.test/"),
+    lambda inner: st.lists(inner, max_size=6) | st.dictionaries(_KEYS, inner),
+    max_leaves=16,
+)
+
+
+@pytest.mark.slow
+@given(data=st.binary() | _VALUES.map(msgpack.packb))
+def test_every_procedure_decodes_or_rejects_any_data(
+    procedures: list[Procedure[Any, Any]], data: bytes
+) -> None:
+    for procedure in procedures:
+        for kind in procedure.request_type, procedure.reply_type:
+            with contextlib.suppress(MessageInvalid):
+                decode(kind, data)
