@@ -190,15 +190,15 @@ def _find_etcd_errors(values: Values, *, format_error: Any) -> Iterator[str]:
         if values[given] is not None and values[other] is None:
             yield format_error(other, f"not set, but required by `{given}`")
     content, cluster = values["sharing.content_bind"], values["cluster.raft_bind"]
-    for path in ("cluster.raft_bind", "sharing.content_bind"):
-        if values[path].host in ("0.0.0.0", "::"):  # noqa: S104
-            yield format_error(
-                path,
-                f"`{values[path]}` is advertised to other nodes, which cannot connect to it; use "
-                "this node's own IP address",
-            )
-            return
-    if cluster.is_loopback and not content.is_loopback:
+    advertised = ("cluster.raft_bind", "sharing.content_bind")
+    wildcards = [path for path in advertised if values[path].host in ("0.0.0.0", "::")]  # noqa: S104
+    for path in wildcards:
+        yield format_error(
+            path,
+            f"`{values[path]}` is advertised to other nodes, which cannot connect to it; use "
+            "this node's own IP address",
+        )
+    if not wildcards and cluster.is_loopback and not content.is_loopback:
         yield format_error(
             "cluster.raft_bind",
             f"other hosts cannot connect to `{cluster}` to confirm purges; set it to "

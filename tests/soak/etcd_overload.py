@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import logging
 import multiprocessing
 import os
 import re
@@ -103,7 +104,7 @@ async def wait_until_ready(members: Sequence[EtcdControlPlane]) -> int:
 
 
 async def check_purge(members: Sequence[EtcdControlPlane]) -> None:
-    purge = Purge((Selector(SelectorKind.TAG, b"tag"),))
+    purge = Purge(0, 0, False, "soak", (Selector(SelectorKind.TAG, b"tag"),))
     sequence = 0
     async with asyncio.timeout(STABLE_S):
         while not sequence:
@@ -158,6 +159,7 @@ def main() -> None:
     parser.add_argument("--members", type=int, default=100)
     parser.add_argument("--cpu-share", type=float, default=0.1, help="etcd's share of one core")
     arguments = parser.parse_args()
+    logging.disable(logging.WARNING)  # Each member logs each of its errors.
     raise_limit(FILES_PER_MEMBER * arguments.members)
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
         directory = Path(name)

@@ -28,7 +28,7 @@ from neuro.cluster.pki.peer_tls_contexts import (
 )
 from neuro.config.secret import read_secret
 from neuro.errors import StartError
-from neuro.kvstore.mtls.certificates import CertificateError, make_server_context
+from neuro.kvstore.mtls.certificates import CertificateError, check_readable, make_server_context
 from neuro.kvstore.transport import (
     Member,
     MemberTransport,
@@ -145,7 +145,8 @@ class EtcdControlPlane(Service):
             tls = self.content_tls = ContentTls.make(files)
         except CertificateError as error:
             raise StartError(
-                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
+                error.message,
+                hint=error.hint or "issue the node's certificate with `neurocache ctl ca issue`",
             ) from error
         watch = watch_certificates(
             files, (context, tls.client), [tls.trust.reload, self._reload_transport]
@@ -188,7 +189,8 @@ class EtcdControlPlane(Service):
             except CertificateError as error:
                 raise StartError(
                     error.message,
-                    hint="check the files given with `etcd.tls_ca_file`, "
+                    hint=error.hint
+                    or "check the files given with `etcd.tls_ca_file`, "
                     "`etcd.tls_certificate_file` and `etcd.tls_key_file`",
                 ) from error
             files = (config.tls_ca_file, config.tls_certificate_file, config.tls_key_file)
@@ -243,7 +245,9 @@ def _load_etcd_files(context: ssl.SSLContext, config: EtcdConfig) -> None:
     Raises:
         CertificateError: A file cannot be loaded.
     """
+    files = (config.tls_ca_file, config.tls_certificate_file, config.tls_key_file)
     try:
+        check_readable(*filter(None, files))
         context.load_verify_locations(config.tls_ca_file)
         if config.tls_certificate_file is not None:
             context.load_cert_chain(config.tls_certificate_file, config.tls_key_file)

@@ -249,7 +249,8 @@ class RaftControlPlane(Service):
             raise
         except CertificateError as error:
             raise StartError(
-                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
+                error.message,
+                hint=error.hint or "issue the node's certificate with `neurocache ctl ca issue`",
             ) from error
         except DiskFull as error:
             raise StartError(f"cannot write to `{directory}`: {error.message}") from error

@@ -222,7 +222,8 @@ class EtcdConfig:
     )
     tls_certificate_file: Path | None = option(
         PATH,
-        "Client certificate for etcd, if etcd requires mutual TLS",
+        "Client certificate for etcd, if etcd requires mutual TLS. With `etcd.user`, it must not "
+        "have a common name (CN)",
         is_public=True,
     )
     tls_key_file: Path | None = option(

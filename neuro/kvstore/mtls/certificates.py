@@ -10,6 +10,7 @@ Source: RFC 5280 section 4.2.1.6 (alternative names).
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import ssl
 from dataclasses import dataclass
@@ -38,6 +39,7 @@ class CertificateError(NeuroCacheError):
 
     code = "certificate_error"
     path: str = ""
+    hint: str = ""
 
 
 class IdentityKind(StrEnum):
@@ -160,10 +162,24 @@ def reload(context: ssl.SSLContext, files: TlsFiles) -> None:
     _load(context, files)
 
 
+def check_readable(*files: Path) -> None:
+    """Raise `CertificateError` for a file that this user may not read. OpenSSL names no file."""
+    for file in files:
+        try:
+            file.open("rb").close()
+        except PermissionError as error:
+            raise CertificateError(
+                f"cannot read `{file}` as the user with ID {os.geteuid()}: {error.strerror}",
+                path=str(file),
+                hint=f"run `chown {os.geteuid()} {file}`, and let that user enter its directory",
+            ) from error
+
+
 def _load(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
     try:
+        check_readable(files.ca, files.certificate, files.key)
         context.load_verify_locations(files.ca)
         # Without a callback, OpenSSL would block on a passphrase prompt.
         context.load_cert_chain(files.certificate, files.key, password=lambda: "")

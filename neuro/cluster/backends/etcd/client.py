@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import ssl
 from base64 import b64decode, b64encode
 from dataclasses import dataclass, field
 from functools import partial
@@ -27,7 +28,6 @@ from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError
 from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
-    import ssl
     from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 
     from neuro.config.secret import Secret
@@ -42,6 +42,7 @@ VERSION_MIN: Final = (3, 4)
 PAGE_BYTES: Final = 1 << 20
 """Target page size, about 10 ms of event loop time. Some gateway versions fail above 4 MiB."""
 PAGE_COUNT_MAX: Final = 4_096
+_JSON: Final = "application/json"
 _HTTP_OK: Final = 200
 _HTTP_NOT_FOUND: Final = 404
 DENIED: Final = 7
@@ -54,6 +55,23 @@ _REJECTION_CODES: Final = frozenset(
 )
 """gRPC status codes which guarantee that the request had no effect."""
 _TOKEN_ERRORS: Final = ("invalid auth token", "user name is empty", "auth store is old")
+_COMMON_NAME_ERROR: Final = "CommonName of client"
+_CLIENT_CERTIFICATE_CAUSE: Final = (
+    "it requires a client certificate from a CA that it trusts; set `etcd.tls_certificate_file` "
+    "and `etcd.tls_key_file`"
+)
+_CAUSES: Final = {
+    "page not found": "its JSON gateway is disabled; set `enable-grpc-gateway: true` in its "
+    "configuration file",
+    _COMMON_NAME_ERROR: "with authentication, its JSON gateway accepts no client certificate with "
+    "a common name (CN); issue `etcd.tls_certificate_file` without one",
+    "connection error: desc": "its JSON gateway cannot connect to etcd itself; with "
+    "`--client-cert-auth`, etcd's own certificate must also be valid for client authentication",
+    "ALERT_BAD_CERTIFICATE": _CLIENT_CERTIFICATE_CAUSE,
+    "ALERT_CERTIFICATE_REQUIRED": _CLIENT_CERTIFICATE_CAUSE,
+    "ALERT_UNKNOWN_CA": _CLIENT_CERTIFICATE_CAUSE,
+}
+"""Explanations of the errors of an etcd with unsuitable settings, by a phrase in the error."""
 READ_BYTES: Final = 256 << 10
 RESPONSE_BYTES_MAX: Final = 64 << 20
 """Response size limit. Pages are kept below 4 MiB, so a larger response is not from etcd."""
@@ -428,12 +446,19 @@ def _reason(response: dict[str, Any]) -> str:
     return str(response.get("message") or response.get("error") or "no reason given")
 
 
+def _explain(reason: str) -> str:
+    """Return the cause of a known error, or else `reason`."""
+    return next((cause for phrase, cause in _CAUSES.items() if phrase in reason), reason)
+
+
 def _is_rejection(status: int, response: dict[str, Any]) -> bool:
+    if _COMMON_NAME_ERROR in _reason(response):
+        return True
     return status == _HTTP_NOT_FOUND or response.get("code") in _REJECTION_CODES
 
 
 def _failure(status: int, response: dict[str, Any], endpoint: str) -> ReplicaError:
-    reason = _reason(response)
+    reason = _explain(_reason(response))
     code = response.get("code", 0)
     if code == _OUT_OF_RANGE:
         return EtcdCompacted(reason)
@@ -471,8 +496,14 @@ class HttpConnection:
     """One HTTP/1.1 connection to etcd, carrying one request at a time."""
 
     def __init__(
-        self, address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        address: Address,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        *,
+        has_tls: bool,
     ) -> None:
+        self._has_tls = has_tls
         self._address = address
         self._reader = reader
         self._writer = writer
@@ -496,9 +527,15 @@ class HttpConnection:
         except TimeoutError as error:
             raise LogUnavailable(f"etcd at {address} does not respond") from error
         except OSError as error:  # Includes TLS errors.
-            reason = error.strerror or str(error)
+            reason = _explain(error.strerror or str(error))
+            if isinstance(error, ssl.SSLCertVerificationError):
+                reason = f"its certificate is not trusted ({error.verify_message}); check "
+                reason += "`etcd.tls_ca_file`, and that the certificate names this address"
+            elif tls is not None and isinstance(error, ConnectionResetError):
+                reason = "the TLS handshake was closed; if etcd does not use TLS, remove "
+                reason += "`etcd.tls_ca_file`"
             raise LogUnavailable(f"cannot connect to etcd at {address}: {reason}") from error
-        return cls(address, reader, writer)
+        return cls(address, reader, writer, has_tls=tls is not None)
 
     @property
     def is_reusable(self) -> bool:
@@ -560,7 +597,9 @@ class HttpConnection:
         self._keeps_alive = self._parser.should_keep_alive()
 
     def _begin(self, method: str, path: str, body: bytes, headers: dict[str, str]) -> None:
-        fields = {"Host": self._address, "Content-Type": "application/json", **headers}
+        # Without `Accept`, etcd takes the CN of its own certificate as the user, instead of
+        # requesting a token.
+        fields = {"Host": self._address, "Content-Type": _JSON, "Accept": _JSON, **headers}
         lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         head = f"{method} {path} HTTP/1.1\r\n{lines}Content-Length: {len(body)}\r\n\r\n"
         if self._writer.is_closing():
@@ -582,7 +621,10 @@ class HttpConnection:
         return body
 
     def _broken(self, error: Exception | None) -> OutcomeUnknown:
-        reason = str(error or "") or "closed"
+        reason = _explain(str(error or "")) or "closed"
+        has_responded = self._parser.get_status_code() != 0
+        if not has_responded and not self._has_tls:
+            reason += "; if etcd uses TLS, set `etcd.tls_ca_file`"
         return OutcomeUnknown(f"lost the connection to etcd at {self._address}: {reason}")
 
 
