@@ -192,6 +192,13 @@ class ObjectTable:
         """Return the outcome of a recent write."""
         return self._by_version.get(version)
 
+    def digest(self, sequence: int) -> bytes | None:
+        """Return the version of the decision with this number, or None if it is not retained."""
+        later_count = self.last_sequence - sequence
+        if not 0 <= later_count < len(self._decisions):
+            return None
+        return self._decisions[-1 - later_count].version
+
     def list_decisions(self, after: int) -> list[Decision] | None:
         """Return the decisions numbered above `after`, or None if some are no longer retained."""
         count = self.last_sequence - after

@@ -128,7 +128,7 @@ class ObjectRepair:
         members = self._log.cache_nodes
         table = self._log.table
         live = self._list_live()
-        lost = self._find_lost(members, live)
+        lost = self._find_lost([*members, *self._log.left_nodes], live)
         return _Situation(
             members=members,
             live=live.intersection(members),

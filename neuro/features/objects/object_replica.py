@@ -32,6 +32,7 @@ from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_ru
 from neuro.engine.storage import StoredObject
 from neuro.errors import ObjectCorrupt, SlabFull
 from neuro.features.objects.stored_objects import ObjectUnavailable, read_version
+from neuro.util.backoff import Backoff
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service
 from neuro.util.tasks import Changes, Watcher, finish_in_thread
@@ -54,6 +55,7 @@ STAGED_SHARE_DIVISOR: Final = 4
 KEYS_PER_STEP: Final = 256
 """Objects that are examined in one event loop iteration, which takes about 2 ms."""
 RETRY_S: Final = 0.25
+RETRY_S_MAX: Final = 4.0
 CANCEL_POLL_S: Final = 0.5
 ABANDONED_MAX: Final = 1_024
 """Abandoned writes that wait for their cancellation. Peers cancel any others after a timeout."""
@@ -150,12 +152,14 @@ class ObjectReplica(Service):
             self._publish_standalone()
             await watcher.wait(is_busy=is_scanning)
         self._publish_standalone()
+        backoff = Backoff(RETRY_S, RETRY_S_MAX)
         while True:
             gap_count = self.gap_count
             self._needs_check.clear()
             if not await self._check_copies():
-                await asyncio.sleep(RETRY_S)
+                await backoff.wait()
             elif gap_count == self.gap_count:
+                backoff.reset()
                 self.is_checked = True
                 self._publish_position()
                 self._notify()

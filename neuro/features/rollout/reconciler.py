@@ -119,6 +119,7 @@ class Reconciler:
         self.importer = FileImporter(
             parts.reloader, self.revision_store, parts.has_peers, self._changed.set
         )
+        self._backoff = Backoff(INTERVAL_S, RETRY_INTERVAL_S)
         self._recovery = RevisionRecovery(
             self.revision_store, parts.reloader, parts.plane.rewind_alert
         )
@@ -270,6 +271,9 @@ class Reconciler:
             await self._recovery.step(version, state, self._now_s() - self._step[1])
         except NeuroCacheError as error:
             _log.debug("revision sync deferred", extra={"reason": error.message})
+            await self._backoff.wait()
+        else:
+            self._backoff.reset()
 
     def _publish_report(self) -> None:
         silent_s = self._now_s() - self._parts.plane.purges.synced_at_s

@@ -82,6 +82,30 @@ async def is_current(table: MirroredTable) -> bool:
     return not waiting.cancel()
 
 
+@pytest.mark.parametrize(("own", "shared"), [(b"1", b"2"), (b"2", b"1")])
+async def test_newer_of_a_file_and_an_entry_of_the_log_replaces_the_other(
+    node: Node, own: bytes, shared: bytes
+) -> None:
+    await node.files.put(KEY, own)
+    node.group.put(KEY, shared)
+    write_backs: list[str] = []
+    table = MirroredTable(
+        node.files,
+        node.shared,
+        None,
+        is_newer=lambda _, one, other: one > other,
+        on_write_back=lambda: write_backs.append(KEY),
+    )
+    async with table:
+        await asyncio.sleep(LONG_S)
+        assert node.files.get(KEY) == node.shared.get(KEY) == b"2"
+        assert bool(write_backs) is (own > shared)
+        node.group.put(KEY, b"0")  # As after a restore.
+        assert (table.get(KEY), table.items("account/")) == (b"2", {KEY: b"2"})
+        await asyncio.sleep(LONG_S)
+        assert node.files.get(KEY) == node.shared.get(KEY) == b"2"
+
+
 # -- A single node.
 
 

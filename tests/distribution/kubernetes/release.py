@@ -106,7 +106,7 @@ class Release:
             status, pods = found["status"], self.list_pods()
             return (
                 status.get("observedGeneration") == found["metadata"]["generation"]
-                and len(pods) == status.get("updatedReplicas") == found["spec"]["replicas"]
+                and len(pods) == status.get("updatedReplicas", 0) == found["spec"]["replicas"]
                 and all(map(_is_ready, pods))
             )
 
@@ -136,12 +136,15 @@ class Release:
             wait_until(is_hit, f"a hit on {pod}")
         return path
 
+    def read_secret(self, key: str) -> str:
+        """Return a value of the release's Secret."""
+        secret = self.get("secret", self.values.get("existingSecret", NAME))
+        return base64.b64decode(secret["data"][key]).decode()
+
     def purge(self, path: str) -> dict[str, list[int]]:
         """Change the origin's content, send one purge to the Service, and return its `nodes`."""
         self.version += 1
-        secret = self.get("secret", self.values.get("existingSecret", NAME))
-        token = base64.b64decode(secret["data"]["purge-token"]).decode()
-        headers = HOST | {"Authorization": f"Bearer {token}"}
+        headers = HOST | {"Authorization": f"Bearer {self.read_secret('purge-token')}"}
         status, _, body = request(self._find_service(), "PURGE", path, None, headers)
         assert status == 200, body
         return dict(json.loads(body)["nodes"])

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import itertools
 import json
 import secrets
 import subprocess
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.features.objects.object_repair import DOWN_S_MIN
 from tests.distribution.kubernetes.release import HOST, NAME, NODE_IP, Release, run, wait_until
 from tests.support.node_process import request
 from tests.support.program import SOURCES
@@ -35,6 +38,15 @@ origins = ["{origin}"]
 [[site.access]]
 password_file = "/etc/neurocache/secrets/users/passwords"
 """
+ADDED_SITE = """
+[[site]]
+hosts = ["added.example.org"]
+origins = ["{origin}"]
+[[site.respond]]
+path = ["/"]
+body = "added"
+"""
+OBJECTS_HOST = {"Host": "objects.example.org"}
 IMAGE_SITE = """
 [[site]]
 hosts = ["images.example.org"]
@@ -50,7 +62,8 @@ def create_volumes(release: Release) -> None:
     """Create what a storage provisioner would. Unlike `hostPath`, `local` applies `fsGroup`."""
     on_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
     for number in range(6):
-        directory = Path(f"/var/lib/volumes/{number}")
+        name = f"{release.namespace}-{number}"
+        directory = Path(f"/var/lib/volumes/{name}")
         directory.mkdir(parents=True)
         spec = {
             "capacity": {"storage": "8Gi"},
@@ -58,7 +71,7 @@ def create_volumes(release: Release) -> None:
             "local": {"path": str(directory)},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
         }
-        volume = {"kind": "PersistentVolume", "metadata": {"name": f"v{number}"}, "spec": spec}
+        volume = {"kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}
         release.kubectl("create", "--filename=-", stdin=json.dumps({"apiVersion": "v1", **volume}))
 
 
@@ -111,7 +124,11 @@ def release(
         stack.callback(made.kubectl, "delete", "namespace", made.namespace)
         stack.callback(save_logs, made, "end")
         put_secret(made, "users", {"passwords": "ada:the-first-password\n"})
-        made.upgrade(secrets=["users"], config=IMAGE_SITE.format(origin=origin.url))
+        made.upgrade(
+            secrets=["users"],
+            config=IMAGE_SITE.format(origin=origin.url),
+            extraArgs=[f"--set=objects.hosts={OBJECTS_HOST['Host']}"],
+        )
         yield made
 
 
@@ -249,6 +266,47 @@ def test_pod_renews_its_certificate(release: Release) -> None:
     wait_until(lambda: read_certificate() != before, "a new certificate")
     wait_until(lambda: event in release.kubectl("logs", f"{NAME}-0"), event)
     check_cluster(release, 3)
+
+
+def test_uploads_and_sites_outlast_scaling_to_zero(release: Release) -> None:
+    """This is the last test, because it gives the pods on etcd volumes."""
+
+    def is_intact() -> bool:
+        for pod in release.list_addresses():
+            for path, body in uploads.items():
+                if request(pod, "GET", path, None, OBJECTS_HOST)[::2] != (200, body):
+                    return False
+        return True
+
+    def has_site() -> bool:
+        headers = {"Host": "added.example.org"}
+        replies = (request(pod, "GET", "/", None, headers) for pod in release.list_addresses())
+        return all(reply[::2] == (200, b"added") for reply in replies)
+
+    if not release.values.get("persistence", {}).get("enabled", True):
+        create_volumes(release)
+        release.kubectl("delete", "statefulset", NAME, "--cascade=foreground")  # It is immutable.
+        release.upgrade(persistence={"enabled": True})
+    check_cluster(release, 3)
+    # The site is not in the ConfigMap, so only the cluster has it.
+    text = release.ctl("config", "get") + ADDED_SITE.format(origin=release.origin.url)
+    push = "cat >/tmp/added.toml && neurocache ctl config push /tmp/added.toml --yes --canary 0s"
+    release.kubectl("exec", "--stdin", f"{NAME}-0", "--", "sh", "-c", push, stdin=text)
+    wait_until(has_site, "the added site")
+    # They are not read yet, because a read can leave a further copy.
+    uploads = {f"/cache/file-{number}": b"body %d" % number for number in range(30)}
+    headers = OBJECTS_HOST | {"Authorization": f"Bearer {release.read_secret('token')}"}
+    for pod, (path, body) in zip(itertools.cycle(release.list_addresses()), uploads.items()):
+        assert request(pod, "PUT", path, body, headers)[0] == 201
+
+    release.scale(0)
+    if release.namespace == "etcd":  # With Raft, one pod has no quorum.
+        release.scale(1)
+        time.sleep(2 * DOWN_S_MIN)  # The others' copies count as lost after half of this.
+    release.scale(3)
+    check_cluster(release, 3)
+    wait_until(is_intact, "all uploads on all pods")
+    assert has_site()
 
 
 def list_pod_ids(release: Release) -> set[str]:

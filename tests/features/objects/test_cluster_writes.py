@@ -450,7 +450,7 @@ async def test_concurrent_writes_share_their_confirmations(cluster: MemoryCluste
 async def test_position_in_another_log_is_no_confirmation(cluster: MemoryCluster) -> None:
     await cluster[1].upload(b"old")
     cluster[3].log.is_lagging = True
-    cluster.log.replace()
+    cluster.log.rewind(0)
     await asyncio.sleep(MOMENT_S)
     assert 3 in (await cluster[1].put(b"new")).pending
 

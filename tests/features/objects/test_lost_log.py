@@ -16,7 +16,7 @@ from neuro.cluster.metadata.object_table import (
 )
 from neuro.edge.peers.settings import Handling
 from neuro.features.objects.object_repair import DOWN_S_MIN, POLL_S
-from tests.features.objects.memory_nodes import KEY, MOMENT_S, MemoryCluster, StartCluster
+from tests.features.objects.memory_nodes import KEY, MOMENT_S, MemoryCluster
 
 pytestmark = pytest.mark.virtual_time
 
@@ -167,7 +167,7 @@ async def test_nodes_that_have_left_stay_holders_until_they_return(cluster: Memo
     await leave(cluster, 1, 2)
     await asyncio.sleep(LOST_S)
     assert await read_everywhere(cluster) == {503}
-    assert cluster[3].feature.find_warnings() == ["uploads_underreplicated"]
+    assert cluster[3].read_metrics()["underreplicated"] == 1
     await cluster.start(2)
     assert (await read_everywhere(cluster), list_alerting(cluster)) == ({b"body"}, [])
 
@@ -182,14 +182,14 @@ async def test_node_that_has_left_is_dropped_once_its_copy_is_replaced(
 
 
 async def test_upload_of_forgotten_nodes_is_gone_unless_one_returns(
-    start_cluster: StartCluster,
+    cluster: MemoryCluster,
 ) -> None:
-    cluster = await start_cluster(3)
     await cluster[1].upload(b"body")
     await leave(cluster, 1, 2)
     await asyncio.sleep(LOST_S)
     cluster.log.left.clear()
     await asyncio.sleep(REPAIRED_S)
-    assert (await read_everywhere(cluster), cluster[3].feature.find_warnings()) == ({404}, [])
+    assert await read_everywhere(cluster) == {404}
+    assert cluster[3].read_metrics()["underreplicated"] == 0
     await cluster.start(2)
     assert await read_everywhere(cluster) == {b"body"}

@@ -17,7 +17,7 @@ from neuro.cluster.system.table import is_cluster_traffic_private
 from neuro.config import load_config
 from neuro.features.tls.acme_challenges import AcmeFailed, ChallengeResponses
 from neuro.features.tls.acme_issuer import AcmeIssuer
-from neuro.features.tls.certificate_cleanup import CertificateCleanup
+from neuro.features.tls.certificate_cleanup import CertificateCleanup, is_newer_certificate
 from neuro.features.tls.pem import ServerCertificate
 from neuro.util.service import cancel_tasks
 from tests.cluster.backends.cluster_fixtures import (
@@ -189,6 +189,14 @@ def make_cleanup(directory: Path, *hosts: str) -> CertificateCleanup:
     cleanup = CertificateCleanup()
     cleanup.configure(load_config({}, {}, directory=directory).config)
     return cleanup
+
+
+def test_certificate_that_was_issued_later_is_newer() -> None:
+    new, old = (each.key_pem() + each.pem for each in (issue("a"), issue("a", days=-30)))
+    assert is_newer_certificate("certificate/ca/a.test", new, old)
+    for one, other in (old, new), (new, new), (b"corrupt", old):
+        assert not is_newer_certificate("certificate/ca/a.test", one, other)
+    assert not is_newer_certificate("account/ca", new, old)
 
 
 async def test_only_expired_entries_of_names_without_a_site_are_deleted(tmp_path: Path) -> None:
