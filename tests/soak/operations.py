@@ -103,7 +103,8 @@ class Run:
     def stop(self, *nodes: int) -> None:
         """Stop nodes gracefully, in this order."""
         for node in nodes:
-            assert not [each for each in self.cluster.nodes[node].log() if "exception" in each]
+            errors = [each for each in self.cluster.nodes[node].log() if "exception" in each]
+            assert not errors, errors[0]
             self.cluster.stop(node)
 
     def shuffle(self, nodes: Collection[int] = NODES) -> list[int]:

@@ -221,9 +221,8 @@ class MemberMonitor(Service):
     def _list_unresponsive_peer_ports(self) -> tuple[int, ...]:
         if self._plane is None:
             return ()
-        return tuple(
-            sorted(self._plane.responsiveness.list_unresponsive(Link.PEER_PORT, LASTING_S))
-        )
+        nodes = self._plane.responsiveness.list_unresponsive(Link.PEER_PORT, LASTING_S)
+        return tuple(sorted(nodes))
 
     def _on_members_changed(self) -> None:
         self._have_members_changed = True
