@@ -65,4 +65,4 @@ class ClusterPort:
             raise TransportError("no reply in time")
         if receiver.is_closed or node not in self._network.list_live():
             raise TransportError("connection refused")
-        return await asyncio.create_task(receiver.call_handler(self.node, message))
+        return await asyncio.ensure_future(receiver.call_handler(self.node, message))

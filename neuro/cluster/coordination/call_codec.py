@@ -114,7 +114,7 @@ def make_reader(kind: Any) -> _Reader:
     if kind is Any:
         return lambda value: value
     if kind is None:
-        return make_reader(NoneType)
+        return partial(_read_exactly, NoneType)
     if kind is float:
         return _read_number
     if kind in (NoneType, bool, int, str, bytes):
@@ -149,14 +149,19 @@ def _make_class_reader(kind: Any) -> _Reader:
     hints = get_type_hints(kind, include_extras=True)
     readers = {name: make_reader(hint) for name, hint in hints.items()}
     if is_typeddict(kind):
-        required = [name for name, hint in hints.items() if get_origin(hint) is not NotRequired]
+        required = [name for name, hint in hints.items() if not _is_optional(hint)]
         return partial(_read_fields, dict, readers, required)
-    if dataclasses.is_dataclass(kind):
+    if isinstance(kind, type) and dataclasses.is_dataclass(kind):
         required = [field.name for field in dataclasses.fields(kind) if _lacks_default(field)]
         return partial(_read_fields, kind, readers, required)
     if hasattr(kind, "_make"):
         return partial(_read_row, kind._make, [*readers.values()])
     raise TypeError(f"calls do not support the type {kind}")
+
+
+def _is_optional(hint: Any) -> bool:
+    origin: object = get_origin(hint)
+    return origin is NotRequired
 
 
 def _lacks_default(field: dataclasses.Field[Any]) -> bool:

@@ -114,6 +114,7 @@ class Calls:
         self, node: int, procedure: Procedure[Request, Reply], request: Request
     ) -> Reply:
         """Call a procedure on a live member or on this node. Raises `CallFailed`."""
+        response: object
         try:
             data = encode(request)
             if node == self.node:

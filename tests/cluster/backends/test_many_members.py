@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from neuro.cluster.coordination.call_codec import encode
 from neuro.cluster.coordination.health_gossip import SOURCE_COUNT, HealthGossip, choose_sources
 from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
@@ -90,10 +91,13 @@ async def test_reports_pass_dead_nodes_and_wait_for_a_replica_that_is_behind() -
         assert 7 not in network[2].gossip.read()
 
 
-@pytest.mark.parametrize("request_", [None, [], [[]], ["other"], ["health"], ["health", "x"]])
+@pytest.mark.parametrize(
+    "request_", [None, [], [[]], ["other", b""], ["poll-health"], ["poll-health", encode("x")]]
+)
 async def test_malformed_calls_and_those_of_non_members_get_no_result(request_: object) -> None:
     member = Member(1, register(1), {})
     async with member.gossip:
-        assert await member.call_handler(2, request_) is None
-        assert await member.call_handler(1_000, ["health", 0]) is None
-        assert await member.call_handler(2, ["health", 0])
+        valid = ["poll-health", encode(0)]
+        assert isinstance(await member.call_handler(2, request_), str)
+        assert isinstance(await member.call_handler(1_000, valid), str)
+        assert isinstance(await member.call_handler(2, valid), bytes)

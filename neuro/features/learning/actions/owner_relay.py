@@ -51,6 +51,8 @@ def _is_site_key(key: bytes) -> bool:
 
 
 _SiteKey = Annotated[bytes, Require(_is_site_key, "the cache key of a site")]
+_Probability = Annotated[float, Require(lambda p: 0 <= p <= 1, "a probability")]
+_Count = Annotated[int, Require(lambda count: 0 < count <= _COUNT_MAX, "a request count")]
 
 
 class Offer(NamedTuple):
@@ -76,7 +78,7 @@ class PackedOffer(NamedTuple):
     """An `Offer` in a message."""
 
     key: _SiteKey
-    p: Annotated[float, Require(lambda p: 0 <= p <= 1, "a probability")]
+    p: _Probability
     size_bytes: Unsigned
     client: Unsigned
     source: str
@@ -87,7 +89,7 @@ class Hits(NamedTuple):
     """The requests that a node has served from its copy of an object."""
 
     key: _SiteKey
-    requests: Annotated[int, Require(lambda count: 0 < count <= _COUNT_MAX, "a request count")]
+    requests: _Count
 
 
 class RemoteRequest(NamedTuple):
