@@ -168,3 +168,6 @@ def test_options_that_conflict_with_etcd_are_reported(tmp_path: Path) -> None:
     assert errors_of(tmp_path, cluster__control_plane=etcd, **everywhere) == [
         "sharing.content_bind"
     ]
+    assert errors_of(
+        tmp_path, cluster__control_plane=etcd, raft_bind="0.0.0.0:7001", **everywhere
+    ) == ["cluster.raft_bind", "sharing.content_bind"]

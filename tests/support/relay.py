@@ -18,7 +18,8 @@ class Relay:
     """A TCP or UDP proxy to one address."""
 
     def __init__(self, target: tuple[str, int], *, is_udp: bool) -> None:
-        self._target = target
+        self.target = target
+        """Where new TCP connections and all datagrams go."""
         self._is_udp = is_udp
         self._is_open = asyncio.Event()
         self._is_open.set()
@@ -38,7 +39,7 @@ class Relay:
         loop = asyncio.get_running_loop()
         if self._is_udp:
             self._server, _ = await loop.create_datagram_endpoint(
-                lambda: _UdpFront(self, self._target), local_addr=(_HOST, 0)
+                lambda: _UdpFront(self), local_addr=(_HOST, 0)
             )
             port = self._server.get_extra_info("sockname")[1]
         else:
@@ -76,7 +77,7 @@ class Relay:
         self._writers.add(writer)
         upstream: asyncio.StreamWriter | None = None
         try:
-            upstream_reader, upstream = await asyncio.open_connection(*self._target)
+            upstream_reader, upstream = await asyncio.open_connection(*self.target)
             self._writers.add(upstream)
             await asyncio.gather(self._pump(reader, upstream), self._pump(upstream_reader, writer))
         except (OSError, asyncio.CancelledError):
@@ -99,9 +100,8 @@ class Relay:
 class _UdpFront(asyncio.DatagramProtocol):
     """The listening side of a UDP relay. It opens one upstream socket per source address."""
 
-    def __init__(self, relay: Relay, target: tuple[str, int]) -> None:
+    def __init__(self, relay: Relay) -> None:
         self._relay = relay
-        self._target = target
         self._backs: dict[Any, _UdpBack] = {}
         self._transport: Any = None
 
@@ -113,9 +113,10 @@ class _UdpFront(asyncio.DatagramProtocol):
             back.close()
 
     def datagram_received(self, data: bytes, addr: Any) -> None:
-        back = self._backs.get(addr)
+        target = self._relay.target
+        back = self._backs.get((addr, target))
         if back is None:
-            back = self._backs[addr] = _UdpBack(self, addr, self._target)
+            back = self._backs[addr, target] = _UdpBack(self, addr, target)
         if self._relay.is_cut:
             return
         self._relay.passed_bytes += len(data)

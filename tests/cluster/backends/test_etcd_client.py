@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
@@ -23,9 +24,10 @@ from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.cluster.metadata import Op
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
 from neuro.config.secret import Secret
+from neuro.kvstore.mtls.certificates import TlsFiles
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.units import Address, parse_address
-from tests.support.etcd_server import EtcdServer
+from tests.support.etcd_server import PASSWORD, USER, EtcdServer
 from tests.support.ports import reserve_port
 from tests.support.waiting import wait_for
 
@@ -187,6 +189,9 @@ async def test_both_sides_show_certificates(tmp_path: Path) -> None:
         foreign = EtcdClient(EtcdAccess((parse_address(server.address),), context))
         with pytest.raises(LogUnavailable):
             await foreign.check_version()
+        distrusting = EtcdAccess((parse_address(server.address),), ssl.create_default_context())
+        with pytest.raises(LogUnavailable, match="its certificate is not trusted"):
+            await EtcdClient(distrusting).check_version()
         context = ssl.create_default_context(cafile=str(ours.ca))
         context.load_cert_chain(ours.certificate, ours.key)
         client = EtcdClient(EtcdAccess((parse_address(server.address),), context))
@@ -194,6 +199,40 @@ async def test_both_sides_show_certificates(tmp_path: Path) -> None:
         await client.put(b"k", b"v")
         assert (await client.read(b"k")).items[0].value == b"v"
         client.close()
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.needs("etcd", "etcdctl", "openssl")
+async def test_password_works_with_a_client_certificate_only_without_a_common_name(
+    tmp_path: Path,
+) -> None:
+    own = issue_node(init_ca(tmp_path).parent, 1, hosts=["127.0.0.1"])
+    nameless = TlsFiles(own.ca, tmp_path / "nameless.pem", tmp_path / "nameless.key")
+    command = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /O=neurocache "
+        "-CA ca.pem -CAkey ca.key -keyout nameless.key -out nameless.pem"
+    )
+    await asyncio.to_thread(subprocess.run, command.split(), cwd=tmp_path, check=True)
+    words = ("--cert-file", str(own.certificate), "--key-file", str(own.key), "--bcrypt-cost=4")
+    trust = ("--client-cert-auth", "--trusted-ca-file", str(own.ca))
+    server = EtcdServer(tmp_path / "etcd", *words, *trust, scheme="https")
+
+    async def write(files: TlsFiles) -> None:
+        context = ssl.create_default_context(cafile=files.ca)
+        context.load_cert_chain(files.certificate, files.key)
+        access = EtcdAccess((parse_address(server.address),), context, USER, Secret(PASSWORD))
+        with closing(EtcdClient(access, timeout_s=60)) as client:
+            await client.put(b"/neurocache/k", b"v")
+
+    server.start()
+    try:
+        options = f"--cacert={own.ca}", f"--cert={own.certificate}", f"--key={own.key}"
+        await asyncio.to_thread(server.enable_authentication, *options)
+        await write(nameless)
+        with pytest.raises(EtcdRejected, match="no client certificate with a common name"):
+            await write(own)
     finally:
         server.kill()
 

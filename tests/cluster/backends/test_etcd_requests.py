@@ -159,6 +159,21 @@ async def test_rejection_is_final(
     assert (client.is_healthy, list_ports(network)) == (True, [1])
 
 
+@pytest.mark.parametrize(
+    ("response", "cause"),
+    [
+        (encode_response("404 page not found", 404), "enable-grpc-gateway"),
+        (encode_error(UNAVAILABLE, 'connection error: desc = "transport"'), "own certificate"),
+        (CLOSE, "if etcd uses TLS"),
+    ],
+)
+async def test_unsuitable_setting_of_etcd_is_named(
+    network: MemoryNetwork, response: bytes, cause: str
+) -> None:
+    with pytest.raises((EtcdRejected, LogUnavailable), match=cause):
+        await connect(script(network, response)).read(b"k")
+
+
 async def test_concurrent_failures_skip_only_one_member(network: MemoryNetwork) -> None:
     client = connect(script(network, CLOSE, CLOSE), script(network), script(network))
     await asyncio.gather(client.read(b"k"), client.read(b"k"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import ssl
 from pathlib import Path
 from typing import Any
@@ -119,3 +120,23 @@ async def test_unusable_key_prevents_the_start(tmp_path: Path, section: str) -> 
     with pytest.raises(StartError):
         async with plane:
             pass
+
+
+@pytest.mark.parametrize("section", ["cluster", "etcd"])
+async def test_key_that_the_user_may_not_read_is_named_with_a_fix(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, section: str
+) -> None:
+    files = issue_files(tmp_path / "tls")
+    plane = make_plane(tmp_path, **make_tls_flags(files, section))
+    real_open = Path.open
+
+    def open_file(path: Path, *arguments: Any, **options: Any) -> Any:
+        if path == files.key:  # Permissions would not stop root.
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return real_open(path, *arguments, **options)
+
+    monkeypatch.setattr(Path, "open", open_file)
+    with pytest.raises(StartError, match=f"cannot read `{files.key}`") as raised:
+        async with plane:
+            pass
+    assert "chown" in raised.value.hint

@@ -72,6 +72,23 @@ async def test_calls_are_independent_and_recover_from_a_timeout_or_a_flood(net: 
     assert await one.call(2, "", b"b", 60) == [1, b"b"]
 
 
+async def test_call_after_a_reset_does_not_use_the_connection_to_a_killed_peer(net: Net) -> None:
+    one, _ = await net.member(1)
+    killed, _ = await net.member(2)
+    relay = await net.relay(killed)
+    assert await one.call(2, relay.address, "no handler", 60) is None
+    restarted, _ = await net.member(2, incarnation=2)
+
+    async def reply(_peer: int, _request: object) -> str:
+        return "restarted"
+
+    restarted.call_handler = reply
+    # Nothing closes the old connection, as after the kill of a QUIC peer.
+    relay.target = restarted.address.host, restarted.address.port
+    one.reset_calls(2)
+    assert await one.call(2, relay.address, "request", 60) == "restarted"
+
+
 async def test_nothing_is_connected_before_there_is_something_to_say(net: Net) -> None:
     one, _, two, driver = await net.pair()
     assert one.peers() == ()
