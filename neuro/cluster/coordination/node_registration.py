@@ -166,7 +166,8 @@ class NodeRegistration(Service):
                 self.renewed_at_s = sent_s
                 self.renewed_at_boot_s = sent_boot_s
                 backoff.reset()
-                pause_s = self._settings.renew_s
+                # The lease counts from the request, however long the response took.
+                pause_s = sent_s + self._settings.renew_s - asyncio.get_running_loop().time()
             except LeaseLost:
                 self.lose_lease(epoch)
                 continue

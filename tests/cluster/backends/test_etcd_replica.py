@@ -9,7 +9,12 @@ import pytest
 
 from neuro.cluster.backends.etcd.client import DENIED, EtcdRejected
 from neuro.cluster.backends.etcd.key_layout import Head
-from neuro.cluster.backends.etcd.replicated_log import ALARM_INTERVAL_S, RETRY_S, EtcdLog
+from neuro.cluster.backends.etcd.replicated_log import (
+    ALARM_INTERVAL_S,
+    RETRY_S,
+    RETRY_S_MAX,
+    EtcdLog,
+)
 from neuro.cluster.backends.replicated_log import NO_IDENTITY, LeaseLost, LogUnavailable
 from neuro.cluster.metadata import Op, commands, make_command
 from neuro.cluster.metadata.member_reports import MemberRecord
@@ -36,7 +41,8 @@ from tests.cluster.replica_group import now_s, run_ready_tasks
 
 pytestmark = pytest.mark.virtual_time
 
-RECOVERY_S = 3 * RETRY_S
+RECOVERY_S = 3.5 * RETRY_S
+"""Longer than the pauses after two failures."""
 
 
 @pytest.fixture
@@ -278,6 +284,18 @@ async def test_renewal_with_a_stalled_watch_fails_and_restarts_it(group: EtcdGro
     assert now_s() - started_s < RECOVERY_S
 
 
+async def test_slow_watch_is_not_restarted(group: EtcdGroup) -> None:
+    log = await group.start_member(1)
+    group.etcd.watch_delay_s = 0.75 * TIMEOUT_MS / 1_000
+    for node in (2, 3, 4):
+        group.etcd.write(LAYOUT.node(node), b"")
+    list_methods(group)
+    with pytest.raises(LogUnavailable):
+        await renew(log)
+    await asyncio.sleep(RECOVERY_S)
+    assert "watch" not in list_methods(group)
+
+
 async def test_full_etcd_is_noticed_by_its_alarm_and_logged_once(
     group: EtcdGroup, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -398,7 +416,7 @@ async def test_foreign_data_is_reported_until_it_is_deleted(
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(log.wait_current(), RECOVERY_S)
     group.etcd.write(key, None)
-    await asyncio.wait_for(log.wait_current(), RECOVERY_S)
+    await asyncio.wait_for(log.wait_current(), RETRY_S_MAX)
 
 
 @pytest.mark.parametrize("status", [DENIED, EXHAUSTED])

@@ -3,8 +3,8 @@
 Each node watches the keys and applies them to its own state machine; etcd does not interpret them.
 When a lease expires its key is deleted, which all nodes see at the same point in the order.
 
-A command's result is known when the watch delivers it. If a written command does not arrive, the
-watch is considered dead and is restarted. An idle node writes nothing: it extends its etcd lease,
+A command's result is known when the watch delivers it. If neither it nor another change arrives in
+time, the watch is restarted. An idle node writes nothing: it extends its etcd lease,
 and reads the `tail` key to verify that its watch has missed no command.
 """
 
@@ -196,6 +196,7 @@ class EtcdLog(Service):
 
     async def renew(self, *, timeout_ms: int) -> None:
         """Extend this node's etcd lease, and wait until the watch has delivered every change."""
+        revision = self.revision
         try:
             async with asyncio.timeout(timeout_ms / _MS_PER_S):
                 with self._record_write_error():
@@ -205,7 +206,7 @@ class EtcdLog(Service):
                     await self._check_writable()
         except TimeoutError as error:
             self._client.is_healthy = False
-            self._restart_watch_in(0)  # This also makes the client use another member of etcd.
+            self._restart_silent_watch(revision)
             raise LogUnavailable("the request to etcd timed out") from error
 
     def is_member(self, node: int) -> bool:
@@ -272,6 +273,14 @@ class EtcdLog(Service):
             key = self.layout.node(self.node)
             await self._client.txn([has_lease(key, self._lease)], [put(key, b"", self._lease)])
 
+    def _restart_silent_watch(self, revision: int) -> None:
+        """Move the watch to another member, unless it has delivered a change after `revision`.
+
+        Restarting a watch that is only slow would add to the load of etcd.
+        """
+        if self.revision == revision:
+            self._restart_watch_in(0)
+
     def _restart_watch_in(self, delay_s: float) -> None:
         if self._watch_timeout is not None:
             with contextlib.suppress(RuntimeError):  # The timeout has already ended.
@@ -320,6 +329,7 @@ class EtcdLog(Service):
         """Write, and wait until the watch delivers `key`. Return None if a comparison failed."""
         result: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
         self._waiting[key] = result
+        revision = self.revision
         try:
             is_written, _ = await self._client.txn(compare, writes, timeout_s=timeout_s)
             if not is_written:
@@ -328,8 +338,8 @@ class EtcdLog(Service):
         finally:
             del self._waiting[key]
             if result.cancelled():
-                # The write was committed but not delivered, so the watch is dead.
-                self._restart_watch_in(0)
+                # The write was committed but not delivered.
+                self._restart_silent_watch(revision)
 
     # ------------------------------------------------------------- replica
 
