@@ -98,6 +98,7 @@ class ListLog:
     """The `ReplicatedLog` of one member of a `ReplicaGroup`."""
 
     identity = b"i" * 16
+    left_nodes = ()
 
     def __init__(self, group: ReplicaGroup, node: int) -> None:
         self.node = node

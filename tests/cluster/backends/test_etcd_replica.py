@@ -212,10 +212,11 @@ async def test_starting_node_frees_the_slots_of_expired_leases_before_later_join
 
 async def test_cache_nodes_include_stopped_ones_unless_they_are_forgotten(group: EtcdGroup) -> None:
     log = await group.start_member(1)
-    for node, record in ((2, MemberRecord()), (3, MemberRecord(is_forgotten=True))):
+    left = MemberRecord(is_forgotten=True, may_return=True)
+    for node, record in ((2, MemberRecord()), (3, MemberRecord(is_forgotten=True)), (4, left)):
         body = commands.pack_system_value(f"member/{node}", record.to_bytes(), 0)
         await log.propose(Op.SYSTEM, 0, body, timeout_ms=TIMEOUT_MS)
-    assert log.cache_nodes == {1, 2}
+    assert (log.cache_nodes, log.left_nodes) == ({1, 2}, {4})
 
 
 # -- Renewals.

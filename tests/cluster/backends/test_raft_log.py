@@ -196,12 +196,12 @@ async def test_cache_nodes_are_registered_members_except_learners_that_left(
 ) -> None:
     member.members = Configuration(voters=(1, 2), learners=(3, 4))
     member.join(2, 3, 4, 5)
-    forgotten = MemberRecord(is_forgotten=True).to_bytes()
+    forgotten = MemberRecord(is_forgotten=True, may_return=True).to_bytes()
     for node in (2, 3):
         member.apply(make_command(Op.LEAVE, node, member.log.machine.registry.leases[node].epoch))
         body = commands.pack_system_value(f"member/{node}", forgotten, 0)
         await member.log.propose(Op.SYSTEM, 0, body, timeout_ms=1)
-    assert member.log.cache_nodes == {2, 4}
+    assert (member.log.cache_nodes, member.log.left_nodes) == ({2, 4}, {3})
     assert [node for node in range(1, 6) if member.log.is_member(node)] == [1, 2, 3, 4]
 
 

@@ -30,6 +30,7 @@ class FakePlane:
         self.node = 1
         self.table = ObjectTable()
         self.cache_nodes = [1, 2, 3, 4]
+        self.left_nodes: list[int] = []
         self.committed: list[bytes] = []
         self.error: NeuroCacheError | None = None
 
@@ -43,7 +44,7 @@ class FakePlane:
         if self.error is not None:
             raise self.error
         if record.is_forgotten:
-            self.cache_nodes.remove(node)
+            (self.left_nodes if node in self.left_nodes else self.cache_nodes).remove(node)
 
     async def commit(self, change: bytes) -> None:
         if self.error is not None:
@@ -111,6 +112,13 @@ async def test_removal_and_transfer_are_forwarded_and_logged_with_their_requeste
         ("transfer", {"target": 2}),
     ]
     assert [event["by"] for event in list_events(caplog, CHANGED)] == ["alice", "bob"]
+
+
+async def test_node_that_has_left_can_be_forgotten_as_a_holder() -> None:
+    control = FakeEtcdControl()
+    control.plane.left_nodes.append(5)
+    await make_admin(control).forget(5, by="alice")
+    assert control.plane.left_nodes == []
 
 
 async def test_failed_removal_reports_whether_it_may_have_happened(

@@ -24,7 +24,7 @@ class CountingTable(ClusterTable):
 
 
 async def test_an_edit_writes_few_entries_and_old_parts_are_removed() -> None:
-    log: Any = SimpleNamespace(machine=SimpleNamespace(system=SystemValues()))
+    log: Any = SimpleNamespace(identity=b"log", machine=SimpleNamespace(system=SystemValues()))
     table, rng = CountingTable(log, propose_ms=1), random.Random(1)
     store, files = RevisionStore(table), {"page.html": rng.randbytes(300_000)}
     sites = [f'[[site]]\nhosts = ["s{number}.test"]\n' for number in range(3_000)]
