@@ -15,6 +15,7 @@ type, and builds that type:
 from __future__ import annotations
 
 import dataclasses
+import sys
 from enum import Enum
 from functools import cache, partial
 from types import NoneType, UnionType
@@ -146,7 +147,8 @@ def _make_generic_reader(origin: Any, arguments: tuple[Any, ...]) -> _Reader:
 def _make_class_reader(kind: Any) -> _Reader:
     if issubclass(kind, Enum):
         return partial(_read_choice, [(member.value, member) for member in kind])
-    hints = get_type_hints(kind, include_extras=True)
+    # Without explicit globals, a lambda in an annotation cannot see the names of its module.
+    hints = get_type_hints(kind, vars(sys.modules[kind.__module__]), include_extras=True)
     readers = {name: make_reader(hint) for name, hint in hints.items()}
     if is_typeddict(kind):
         required = [name for name, hint in hints.items() if not _is_optional(hint)]

@@ -7,28 +7,41 @@ import importlib
 import math
 import random
 from dataclasses import dataclass
-from enum import IntEnum
-from typing import Annotated, Any, Literal, NamedTuple, NotRequired
+from enum import Enum, IntEnum
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, Union, get_args, get_origin
 
 import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from typing_extensions import TypedDict
+from typing_extensions import TypedDict, get_type_hints
 
 from neuro.cluster.coordination.call_codec import (
     MESSAGE_BYTES_MAX,
     MessageInvalid,
+    Require,
     Unsigned,
     at_most,
     decode,
     encode,
-    make_reader,
 )
 from neuro.cluster.coordination.member_calls import CONCURRENT_CALLS_MAX, Procedure
 from neuro.framing import DEPTH_MAX, ITEM_COUNT_MAX
 from neuro.kvstore.transport.calls import CALLS_MAX
 from tests.support.repository import ROOT
+
+X_MAX = 10
+SCALARS = {
+    Any: 1,
+    None: None,
+    NoneType: None,
+    bool: True,
+    int: 1,
+    float: 0.5,
+    str: "text",
+    bytes: b"http://site.test/",
+}
 
 
 class Color(IntEnum):
@@ -36,7 +49,7 @@ class Color(IntEnum):
 
 
 class Point(NamedTuple):
-    x: float
+    x: Annotated[float, Require(lambda x: x <= X_MAX, "a small number")]
     color: Color | None
 
 
@@ -66,6 +79,36 @@ def procedures() -> list[Procedure[Any, Any]]:
     return list(found.values())
 
 
+def make_examples(kind: Any) -> list[Any]:
+    """Return values of a type that together contain all of its fields and alternatives."""
+    origin: object = get_origin(kind)
+    arguments = get_args(kind)
+    if origin in (Annotated, NotRequired):
+        return make_examples(arguments[0])
+    if origin is Literal:
+        return list(arguments)
+    if origin in (Union, UnionType):
+        return [value for each in arguments for value in make_examples(each)]
+    if origin is list:
+        return [[value] for value in make_examples(arguments[0])]
+    if origin is tuple:
+        return make_rows([each for each in arguments if each is not ...])
+    if origin is dict:
+        return [{"name": value} for value in make_examples(arguments[1])]
+    if kind in SCALARS:
+        return [SCALARS[kind]]
+    if issubclass(kind, Enum):
+        return list(kind)
+    hints = get_type_hints(kind)
+    return [kind(**dict(zip(hints, row, strict=True))) for row in make_rows([*hints.values()])]
+
+
+def make_rows(kinds: list[Any]) -> list[tuple[Any, ...]]:
+    columns = [make_examples(kind) for kind in kinds]
+    count = max(map(len, columns), default=1)
+    return [tuple(values[index % len(values)] for values in columns) for index in range(count)]
+
+
 def test_value_keeps_its_types() -> None:
     decoded = decode(Drawing, encode(DRAWING))
     assert decoded == DRAWING
@@ -90,6 +133,7 @@ def test_unknown_fields_are_ignored_and_defaults_apply() -> None:
         (Color, True),
         (Color, 2),
         (Point, [1]),
+        (Point, [X_MAX + 1, 1]),
         (Point, [1, 1, 1]),
         (Point, [1, "red"]),
         (list[str], "ab"),
@@ -130,15 +174,21 @@ def test_large_message_is_neither_sent_nor_accepted() -> None:
         decode(bytes, msgpack.packb(value))
 
 
-def test_procedures_have_unique_names_and_supported_types_and_share_a_connection(
+def test_procedures_have_unique_names_and_share_a_connection(
     procedures: list[Procedure[Any, Any]],
 ) -> None:
     names = [procedure.name for procedure in procedures]
     assert len(set(names)) == len(names) > 10
     assert len(names) * CONCURRENT_CALLS_MAX <= CALLS_MAX
+
+
+def test_every_procedure_accepts_valid_requests_and_replies(
+    procedures: list[Procedure[Any, Any]],
+) -> None:
     for procedure in procedures:
-        make_reader(procedure.request_type)
-        make_reader(procedure.reply_type)
+        for kind in procedure.request_type, procedure.reply_type:
+            for value in make_examples(kind):
+                assert decode(kind, encode(value)) == value, procedure.name
 
 
 def test_damaged_message_is_decoded_or_rejected() -> None:
