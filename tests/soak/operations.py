@@ -47,6 +47,7 @@ BOUND_S = 15 + 1
 """The default of `cluster.purge_lag_max`, and the time for a request to reach its node."""
 FAULT_S = BOUND_S + 3
 """How long a fault lasts after a purge. That is also enough for the cluster to notice it."""
+ALONE_S = 20
 RECOVERY_S = 180
 READERS_PER_NODE = 2
 UPLOADS_MAX, SITES_MAX = 40, 4
@@ -90,7 +91,7 @@ class Run:
     # -- Nodes.
 
     def start(self, *nodes: int) -> None:
-        """Start nodes in this order. Some are alone for a while, as after a power failure."""
+        """Start nodes in this order. The first is alone for a while, as after a power failure."""
         for node in nodes:
             host = self.network.hosts(node)[0]
             table = f'[[site]]\nhosts = ["{HOST}"]\norigins = ["{self.cluster.origin.url}"]\n'
@@ -98,7 +99,7 @@ class Run:
             addresses = ("--edge", f"{host}:{EDGE_PORT}", "--admin", f"{host}:{ADMIN_PORT}")
             self.cluster.spawn(node, *addresses).wait_until_listening()
             if node != nodes[-1]:
-                time.sleep(self.random.choice((0, 5, 20)))
+                time.sleep(ALONE_S if node == nodes[0] else 0)
 
     def stop(self, *nodes: int) -> None:
         """Stop nodes gracefully, in this order."""
@@ -137,7 +138,7 @@ class Run:
         self.purge(nodes)
         existing = [key for key, body in self._uploads.items() if body is not None]
         self.random.shuffle(existing)
-        for key in (*existing[:5], *(f"file-{next(self._numbers)}" for _ in range(5))):
+        for key in (*existing[:5], *(f"file-{next(self._numbers)}" for _ in range(15))):
             self._upload(nodes, key, b"%d" % next(self._numbers))
         # If etcd loses a deletion, a node that has missed it may undo it.
         for key in existing[UPLOADS_MAX:] if len(nodes) == len(NODES) else ():
