@@ -79,7 +79,7 @@ async def test_purge_succeeds_although_the_current_member_is_frozen(nodes: Nodes
 
     nodes.etcd.intercept = freeze
     nodes.etcd.stall_watches()
-    assert await plane.purges.append(purge_of("a")) >= 1
+    assert await plane.purges.append(purge_of(b"a")) >= 1
 
 
 async def test_node_that_keeps_its_lease_without_a_watch_reports_that_to_the_others(
