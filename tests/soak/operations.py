@@ -46,7 +46,9 @@ PAGES = tuple(f"/page/{number}" for number in range(4))
 BOUND_S = 15 + 1
 """The default of `cluster.purge_lag_max`, and the time for a request to reach its node."""
 FAULT_S = BOUND_S + 3
-"""How long a fault lasts after a purge. That is also enough for the cluster to notice it."""
+"""How long a fault lasts after a purge. That is also enough for a lease to end."""
+BLOCKED_PORT_S = 40
+"""The additional time to notice a blocked port, which an idle node uses only every 30 s."""
 ALONE_S = 20
 RECOVERY_S = 180
 READERS_PER_NODE = 2
@@ -296,12 +298,15 @@ def _fail_one_node(fault: NodeFault) -> Callable[[Run], None]:
         with fault(run, node):
             run.purge(others)
             time.sleep(FAULT_S)
-            # The supervisor soon ends a pause of the control thread by itself.
-            if fault is not pause_control_thread:
-                health = run.check_health(others[0])
-                text = f"the health check misses the fault of node {node}: {health.stdout}"
-                assert health.returncode == exit_codes.UNHEALTHY, text
-                run.change(others)
+            if fault is pause_control_thread:
+                return  # The supervisor is about to end this fault by itself.
+            wait_until(
+                lambda: run.check_health(others[0]).returncode == exit_codes.UNHEALTHY,
+                f"the health check reports the fault of node {node}",
+                poll_s=1,
+                deadline_s=BLOCKED_PORT_S if fault is block_cluster_port else 0,
+            )
+            run.change(others)
 
     return inject
 
