@@ -46,7 +46,10 @@ PAGES = tuple(f"/page/{number}" for number in range(4))
 BOUND_S = 15 + 1
 """The default of `cluster.purge_lag_max`, and the time for a request to reach its node."""
 FAULT_S = BOUND_S + 3
-"""How long a fault lasts after a purge. That is also enough for the cluster to notice it."""
+"""How long a fault lasts after a purge. That is also enough for a lease to end."""
+BLOCKED_PORT_S = 40
+"""The additional time to notice a blocked port, which an idle node uses only every 30 s."""
+ALONE_S = 20
 RECOVERY_S = 180
 READERS_PER_NODE = 2
 UPLOADS_MAX, SITES_MAX = 40, 4
@@ -90,7 +93,7 @@ class Run:
     # -- Nodes.
 
     def start(self, *nodes: int) -> None:
-        """Start nodes in this order. Some are alone for a while, as after a power failure."""
+        """Start nodes in this order. The first is alone for a while, as after a power failure."""
         for node in nodes:
             host = self.network.hosts(node)[0]
             table = f'[[site]]\nhosts = ["{HOST}"]\norigins = ["{self.cluster.origin.url}"]\n'
@@ -98,7 +101,7 @@ class Run:
             addresses = ("--edge", f"{host}:{EDGE_PORT}", "--admin", f"{host}:{ADMIN_PORT}")
             self.cluster.spawn(node, *addresses).wait_until_listening()
             if node != nodes[-1]:
-                time.sleep(self.random.choice((0, 5, 20)))
+                time.sleep(ALONE_S if node == nodes[0] else 0)
 
     def stop(self, *nodes: int) -> None:
         """Stop nodes gracefully, in this order."""
@@ -137,7 +140,7 @@ class Run:
         self.purge(nodes)
         existing = [key for key, body in self._uploads.items() if body is not None]
         self.random.shuffle(existing)
-        for key in (*existing[:5], *(f"file-{next(self._numbers)}" for _ in range(5))):
+        for key in (*existing[:5], *(f"file-{next(self._numbers)}" for _ in range(15))):
             self._upload(nodes, key, b"%d" % next(self._numbers))
         # If etcd loses a deletion, a node that has missed it may undo it.
         for key in existing[UPLOADS_MAX:] if len(nodes) == len(NODES) else ():
@@ -295,12 +298,15 @@ def _fail_one_node(fault: NodeFault) -> Callable[[Run], None]:
         with fault(run, node):
             run.purge(others)
             time.sleep(FAULT_S)
-            # The supervisor soon ends a pause of the control thread by itself.
-            if fault is not pause_control_thread:
-                health = run.check_health(others[0])
-                text = f"the health check misses the fault of node {node}: {health.stdout}"
-                assert health.returncode == exit_codes.UNHEALTHY, text
-                run.change(others)
+            if fault is pause_control_thread:
+                return  # The supervisor is about to end this fault by itself.
+            wait_until(
+                lambda: run.check_health(others[0]).returncode == exit_codes.UNHEALTHY,
+                f"the health check reports the fault of node {node}",
+                poll_s=1,
+                deadline_s=BLOCKED_PORT_S if fault is block_cluster_port else 0,
+            )
+            run.change(others)
 
     return inject
 
