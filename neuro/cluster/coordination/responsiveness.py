@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.cluster.backends.callback_list import Signal
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
 PROBE_INTERVAL_S: Final = 1.0
 FAILURES_MIN: Final = 2
@@ -99,6 +99,10 @@ class Responsiveness:
         """Return the members whose port has been reached, and is not unresponsive."""
         return self._reached[port] - self.list_unresponsive(port)
 
+    def list_down(self, nodes: Iterable[int], for_s: float) -> set[int]:
+        """Return those of `nodes` that have had no lease for `for_s`, even if they have left."""
+        return set(self._find_lease_ends(nodes, for_s))
+
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` when an outage may have begun or ended, until the result is called."""
         return self._on_change.watch(listener)
@@ -106,14 +110,17 @@ class Responsiveness:
     def _find_starts(self, link: Link, for_s: float) -> dict[int, float]:
         """Return when each outage on a link began, if it has lasted for `for_s`."""
         if link is Link.LEASE:
-            down = (node for node in self._list_members() if node not in self._epochs)
-            ends_s = {node: self._lease_ends_s.get(node, self._started_s) for node in down}
-            return {node: at_s for node, at_s in ends_s.items() if self._now_s() - at_s >= for_s}
+            return self._find_lease_ends(self._list_members(), for_s)
         return {
             node: failures.first_s
             for node, failures in self._failures[link].items()
             if failures.count >= self._get_failures_min(node, link) and failures.span_s >= for_s
         }
+
+    def _find_lease_ends(self, nodes: Iterable[int], for_s: float) -> dict[int, float]:
+        down = (node for node in nodes if node not in self._epochs)
+        ends_s = {node: self._lease_ends_s.get(node, self._started_s) for node in down}
+        return {node: at_s for node, at_s in ends_s.items() if self._now_s() - at_s >= for_s}
 
     def _get_failures_min(self, node: int, port: Link) -> int:
         is_starting = port is Link.PEER_PORT and node not in self._reached[port]

@@ -82,8 +82,6 @@ class ObjectRepair:
         self._replica = cluster.replica
         self._log = log
         self._peers = peers
-        self._started_s = time.monotonic()
-        self._seen_s: dict[int, float] = {}  # When each node last had a lease.
         self._eviction_count: int | None = None  # At the start of the last comparison.
         self._compared_with: _Situation | None = None
         self._are_entries_correct = False
@@ -107,7 +105,6 @@ class ObjectRepair:
             if own in self._log.table.leaving - table.leaving:
                 has_returned = True  # A restored log has brought back an old mark.
             table = self._log.table
-            self._record_leases()
             situation = self._observe()
             is_due = time.monotonic() >= due_s or situation != self._compared_with
             if is_due and self._replica.is_checked and self._replica.is_imported:
@@ -120,9 +117,6 @@ class ObjectRepair:
 
     def _list_live(self) -> frozenset[int]:
         return frozenset((self._log.node, *self._peers.list_members()))
-
-    def _record_leases(self) -> None:
-        self._seen_s.update(dict.fromkeys(self._list_live(), time.monotonic()))
 
     def _observe(self) -> _Situation:
         members = self._log.cache_nodes
@@ -140,11 +134,8 @@ class ObjectRepair:
         )
 
     def _find_lost(self, nodes: Iterable[int], live: Collection[int]) -> frozenset[int]:
-        before_s = time.monotonic() - DOWN_S_MIN
         down = (node for node in nodes if node not in live)
-        return frozenset(
-            node for node in down if self._seen_s.get(node, self._started_s) < before_s
-        )
+        return frozenset(self._peers.responsiveness.list_down(down, DOWN_S_MIN))
 
     async def _compare_all(self, situation: _Situation) -> float:
         """Correct all records, and return the seconds until that is due again."""
