@@ -169,8 +169,6 @@ class Node(Service):
             await self._start_features(control, calls, preloaded)
             preloaded.clear()  # Later reloads replace this data.
             self.services = await self._start_monitors(control, calls, capacity, listener)
-            if control is not None:
-                control.kv_api.extensions.find_problems = self._describe_problems
             await self._changes.repeat_drain(self.services.cluster.membership)
             admin = self._admin.serve(
                 listener, self.services, tokens.for_purges, lambda: self._admin_names
@@ -262,7 +260,7 @@ class Node(Service):
 
         listener = PeerListener(self._config)
         self._service_stack.callback(listener.close)
-        control = _make_control(self._config, listener.address)
+        control = _make_control(self._config, listener.address, self._describe_problems)
         await self._service_stack.enter_async_context(control)
         parts = replace(
             listener.make_parts(control),
@@ -369,9 +367,6 @@ class Node(Service):
         if (shared := self.services.cluster.shared) is not None:
             await self._service_stack.enter_async_context(shared)
 
-    def _describe_problems(self) -> list[str]:
-        return [problem.text for problem in list_problems(self.services)]
-
     def _make_identity(self, admin_port: int) -> Identity:
         return Identity(
             id=self._config.node.id,
@@ -382,6 +377,12 @@ class Node(Service):
         )
 
     # ------------------------- what early services need to know of later ones
+
+    def _describe_problems(self) -> list[str]:
+        """Return why `ctl health --cluster` must fail."""
+        if not self._edge.is_serving.is_set():
+            return [f"node {self._config.node.id} is not serving"]
+        return [problem.text for problem in list_problems(self.services)]
 
     def _list_unready_reasons(self) -> list[str]:
         """Return why DNS, peers and the health checks on the edge port should avoid this node."""
@@ -486,15 +487,17 @@ def _preload_features(config: Config, *, has_data_directory: bool) -> dict[type[
     return {kind: kind.preload(config, has_data_directory=has_data_directory) for kind in FEATURES}
 
 
-def _make_control(config: Config, content_address: str) -> Control:
+def _make_control(
+    config: Config, content_address: str, find_problems: Callable[[], list[str]]
+) -> Control:
     """Create the etcd or Raft control plane. Imports are lazy, so only one of them is loaded."""
     if config.cluster.control_plane:
         from neuro.cluster.lifecycle.etcd_control_plane import EtcdControlPlane  # noqa: PLC0415
 
-        return EtcdControlPlane(config, content_address)
+        return EtcdControlPlane(config, content_address, find_problems=find_problems)
     from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane  # noqa: PLC0415
 
-    return RaftControlPlane(config, content_address)
+    return RaftControlPlane(config, content_address, find_problems=find_problems)
 
 
 def import_lazy_modules(config: Config) -> None:

@@ -19,7 +19,6 @@ from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.backends.etcd.snapshots import EtcdMaintenance
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
-from neuro.cluster.lifecycle.kv_extensions import report_starting
 from neuro.cluster.metadata.limits import NODE_COUNT_MAX
 from neuro.cluster.pki.peer_tls_contexts import (
     CertificateWatch,
@@ -43,7 +42,7 @@ from neuro.util.service import Service
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
 
     from neuro.cluster.lifecycle.status import StoreStatus
     from neuro.config import Config
@@ -66,9 +65,16 @@ class EtcdControlPlane(Service):
     """Always True, because other nodes can join and purge without contacting this one."""
     company = None
 
-    def __init__(self, config: Config, content_address: str = "") -> None:
+    def __init__(
+        self,
+        config: Config,
+        content_address: str = "",
+        *,
+        find_problems: Callable[[], list[str]] = list,
+    ) -> None:
         self._config = config
         self._content_address = content_address
+        self._find_problems = find_problems
         self._client: EtcdClient | None = None
         self._log: EtcdLog | None = None
         self._transport: MemberTransport | None = None
@@ -167,7 +173,7 @@ class EtcdControlPlane(Service):
         api = self.kv_api = EtcdKvProxy(
             client, config.cluster.name, config.node.id, bind=bind, tls=context, trust=trust
         )
-        api.extensions.find_problems = report_starting
+        api.extensions.find_problems = self._find_problems
         try:
             await stack.enter_async_context(api)
         except OSError as error:

@@ -23,13 +23,7 @@ def make_extensions() -> Extensions:
             "client_revoke": _reject_client_certificate_op,
         },
         node_id_max=NODE_ID_MAX,
-        find_problems=report_starting,
     )
-
-
-def report_starting() -> list[str]:
-    """Return the problems of a node that cannot judge the cluster's health yet."""
-    return ["the node is starting"]
 
 
 def _reject_join_token_op(*_arguments: object) -> NoReturn:

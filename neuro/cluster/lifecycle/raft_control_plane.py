@@ -65,7 +65,7 @@ from neuro.util.units import format_address
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
     from pathlib import Path
 
     from neuro.cluster.pki.peer_tls_contexts import CertificateWatch
@@ -99,11 +99,13 @@ class RaftControlPlane(Service):
         config: Config,
         content_address: str = "",
         *,
+        find_problems: Callable[[], list[str]] = list,
         clock: Clock | None = None,
         options: Options = OPTIONS,
     ) -> None:
         self._config = config
         self._content_address = content_address
+        self._find_problems = find_problems
         self.content_tls: ContentTls | None = None
         self._clock = clock or SystemClock()
         self._options = options
@@ -174,6 +176,7 @@ class RaftControlPlane(Service):
         trust = tls.trust if tls else None
         bind = config.client_bind
         extensions.guard_change = partial(guard_removals, plane)
+        extensions.find_problems = self._find_problems
         api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
         try:
             self.kv_api = await enter(api)

@@ -119,7 +119,6 @@ class Reconciler:
         self.importer = FileImporter(
             parts.reloader, self.revision_store, parts.has_peers, self._changed.set
         )
-        self._backoff = Backoff(INTERVAL_S, RETRY_INTERVAL_S)
         self._recovery = RevisionRecovery(
             self.revision_store, parts.reloader, parts.plane.rewind_alert
         )
