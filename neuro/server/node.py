@@ -269,9 +269,9 @@ class Node(Service):
             find_public_url_problem=self._find_public_url_problem,
             get_unready_reasons=self._list_unready_reasons,
             read_reports=self._read_origin_reports,
+            log_source=partial(serve_log, follow_log=self._access_log.follow),
         )
-        peers = self._edge.enable_peer_sharing(parts)
-        peers.log_source = partial(serve_log, follow_log=self._access_log.follow)
+        self._edge.enable_peer_sharing(parts)
         return control
 
     async def _start_features(

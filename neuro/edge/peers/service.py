@@ -102,6 +102,8 @@ class PeerServiceParts:
     get_unready_reasons: Callable[[], Sequence[str]] = tuple
     read_reports: Callable[[Iterable[int]], Mapping[int, MemberReport]] = lambda _: {}
     """Returns the current health reports of the given nodes."""
+    log_source: Callable[[bytes], AsyncGenerator[bytes, None]] | None = None
+    """Yields the reply to a request for the access log; see `access_log_relay`."""
 
 
 class PeerService(Service):
@@ -152,8 +154,6 @@ class PeerService(Service):
         self._log_streams: set[ClientExchange] = set()
         self.port: int = parts.listener.getsockname()[1]
         self.is_alone = parts.is_alone
-        self.log_source: Callable[[bytes], AsyncGenerator[bytes, None]] | None = None
-        """Yields the reply to a request for the access log; see `access_log_relay`."""
         self.send_upload: Callable[[ClientExchange], Awaitable[None]] | None = None
         """Responds to a request for `DOWNLOAD_PATH`."""
         queries.register("directory", self._look_up_directory)
@@ -424,14 +424,14 @@ class PeerService(Service):
             exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
         elif path == DOWNLOAD_PATH and self.send_upload is not None:
             await self.send_upload(exchange)
-        elif path != ACCESS_LOG_PATH or self.log_source is None:
+        elif path != ACCESS_LOG_PATH or self._parts.log_source is None:
             exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
         elif self._parts.tls_files is None and not exchange.request.peer_is_loopback:
             # The log has client addresses, which `--insecure` alone must not expose to the network.
             text = b"following the log of another host requires cluster certificates\n"
             exchange.send_bytes(403, Headers(), text, outcome=Outcome.ERROR)
         else:
-            await self._stream_log(exchange, self.log_source(query))
+            await self._stream_log(exchange, self._parts.log_source(query))
 
     async def _stream_log(
         self, exchange: ClientExchange, blocks: AsyncGenerator[bytes, None]
