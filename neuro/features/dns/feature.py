@@ -37,6 +37,7 @@ from neuro.features.dns.zone.node_health import LIVE, Host, Report
 from neuro.features.dns.zone.responder import Responder, Zone
 from neuro.native import GeoDatabase
 from neuro.telemetry.alerts import Row, make_alerts
+from neuro.util.backoff import Backoff
 from neuro.util.deadlines import scale_deadline
 from neuro.util.listener import describe_bind_error
 from neuro.util.service import Commit, run_tasks
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
 NAME_SERVERS_MAX: Final = 4
 """Nodes with an NS record, lowest IDs first. This many fit in one UDP response."""
 POLL_INTERVAL_S: Final = 0.25
+RETRY_S_MAX: Final = 2.0
 PUBLISH_TIMEOUT_S: Final = scale_deadline(25.0)
 """Timeout for all nodes to serve a challenge response. Covers the lease expiry of a dead node."""
 LEAVE_TIMEOUT_S: Final = 10.0
@@ -388,17 +390,22 @@ class DnsFeature(Feature):
 
     async def _report(self) -> None:
         name = f"{_REPORTS}{self._node}"
+        backoff = Backoff(POLL_INTERVAL_S, RETRY_S_MAX)
         while self._plane is not None:
             await self._has_zone.wait()
             if (own := self._reports.get(self._node)) is not None and self._is_cluster_reachable():
                 value = msgpack.packb(astuple(own))
                 removed = self._find_removed()
                 if removed or self._plane.system.find(name)[1] != value:
-                    with contextlib.suppress(NeuroCacheError):  # Retried in the next iteration.
+                    try:
                         # Write this node's report first, so that the serial never decreases.
                         await self._plane.system.put(name, value)
                         for other in removed:
                             await self._plane.system.put(other, None)
+                    except NeuroCacheError:
+                        await backoff.wait()
+                        continue
+                backoff.reset()
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def _find_removed(self) -> set[str]:
