@@ -63,7 +63,7 @@ class ReplicaGroup:
     def add_calls(self, node: int) -> MemberCalls:
         """Add a member's log and transport, and return its calls."""
         log = self.add_log(node)
-        responsiveness = self.responsiveness[node] = Responsiveness(lambda: log.cache_nodes)
+        responsiveness = self.responsiveness[node] = Responsiveness()
 
         def set_leases() -> None:
             leases = log.machine.registry.leases

@@ -45,7 +45,7 @@ class ClusterPort:
         self.before_call: Callable[[int, str], Awaitable[object]] | None = None
         """Receives the sender and the procedure's name of each call, before it arrives."""
         self._network = network
-        self.responsiveness = Responsiveness(lambda: network.ports)
+        self.responsiveness = Responsiveness()
         self.calls = MemberCalls(cast("Any", self), cast("Any", self), self.responsiveness)
 
     @property

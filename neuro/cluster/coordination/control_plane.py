@@ -68,7 +68,7 @@ class ClusterControlPlane(Service):
         self._address = content_address
         self._settings = settings or ControlPlaneSettings()
         self.member = NodeRegistration(self, self._settings, log.wait_for_peers)
-        self.responsiveness = Responsiveness(lambda: log.cache_nodes)
+        self.responsiveness = Responsiveness()
         self.calls = MemberCalls(log, transport, self.responsiveness)
         self.health = HealthGossip(
             log, self.calls, self.responsiveness, self._settings, self._on_nodes_changed

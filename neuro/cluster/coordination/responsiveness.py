@@ -1,8 +1,8 @@
 """Whether each member responds to this node. No other component keeps that state.
 
-A member can fail on each `Link` separately. Leases come from the log. For a port, the components
-that use it report what they see: any failure makes the member a suspect, and any response clears
-it. Only a failed probe confirms a suspicion, so a burst of failed requests counts once.
+A member can lose its lease, which the log shows, or fail on each `Link` separately. The components
+that use a port report what they see: any failure makes the member a suspect, and any response
+clears it. Only a failed probe confirms a suspicion, so a burst of failed requests counts once.
 
 This is one node's view, and covers only the ports that it uses. Members that respond get no probes
 from here.
@@ -14,7 +14,7 @@ import asyncio
 import logging
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.backends.callback_list import Signal
 
@@ -32,22 +32,12 @@ _log = logging.getLogger("neuro.cluster")
 
 
 class Link(StrEnum):
-    """One of the ways in which a member shows that it is running."""
+    """A port on which a member can fail to respond."""
 
-    LEASE = "lease"
     CLUSTER_PORT = "cluster_port"
     PEER_PORT = "peer_port"
     PUBLIC_PORT = "public_port"
     """The port of its clients. It is probed only if the cluster has a DNS zone."""
-
-
-class Outage(NamedTuple):
-    """A member that does not respond on a link."""
-
-    node: int
-    link: Link
-    duration_s: float
-    """The time since this node has noticed the first failure."""
 
 
 @dataclass(slots=True)
@@ -64,10 +54,9 @@ class _Failures:
 
 
 class Responsiveness:
-    """The state of all links to all members. `list_members` includes those that are down."""
+    """The state of the leases of all members, and of all links to them."""
 
-    def __init__(self, list_members: Callable[[], Collection[int]]) -> None:
-        self._list_members = list_members
+    def __init__(self) -> None:
         self._now_s = asyncio.get_running_loop().time
         self._started_s = self._now_s()
         self._epochs: Mapping[int, int] = {}
@@ -84,16 +73,11 @@ class Responsiveness:
 
         A member without a lease is not listed for its cluster port or its peer port.
         """
-        return set(self._find_starts(link, for_s))
-
-    def list_outages(self, for_s: float = 0.0) -> list[Outage]:
-        """Like `list_unresponsive`, but for all links and with the durations, sorted by node."""
-        now_s = self._now_s()
-        return sorted(
-            Outage(node, link, now_s - start_s)
-            for link in Link
-            for node, start_s in self._find_starts(link, for_s).items()
-        )
+        return {
+            node
+            for node, failures in self._failures[link].items()
+            if failures.count >= self._get_failures_min(node, link) and failures.span_s >= for_s
+        }
 
     def list_responsive(self, port: Link) -> set[int]:
         """Return the members whose port has been reached, and is not unresponsive."""
@@ -101,26 +85,13 @@ class Responsiveness:
 
     def list_down(self, nodes: Iterable[int], for_s: float) -> set[int]:
         """Return those of `nodes` that have had no lease for `for_s`, even if they have left."""
-        return set(self._find_lease_ends(nodes, for_s))
+        down = (node for node in nodes if node not in self._epochs)
+        ends_s = {node: self._lease_ends_s.get(node, self._started_s) for node in down}
+        return {node for node, at_s in ends_s.items() if self._now_s() - at_s >= for_s}
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` when an outage may have begun or ended, until the result is called."""
         return self._on_change.watch(listener)
-
-    def _find_starts(self, link: Link, for_s: float) -> dict[int, float]:
-        """Return when each outage on a link began, if it has lasted for `for_s`."""
-        if link is Link.LEASE:
-            return self._find_lease_ends(self._list_members(), for_s)
-        return {
-            node: failures.first_s
-            for node, failures in self._failures[link].items()
-            if failures.count >= self._get_failures_min(node, link) and failures.span_s >= for_s
-        }
-
-    def _find_lease_ends(self, nodes: Iterable[int], for_s: float) -> dict[int, float]:
-        down = (node for node in nodes if node not in self._epochs)
-        ends_s = {node: self._lease_ends_s.get(node, self._started_s) for node in down}
-        return {node: at_s for node, at_s in ends_s.items() if self._now_s() - at_s >= for_s}
 
     def _get_failures_min(self, node: int, port: Link) -> int:
         is_starting = port is Link.PEER_PORT and node not in self._reached[port]

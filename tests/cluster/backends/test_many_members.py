@@ -40,7 +40,7 @@ class Member:
             node=node, machine=machine, cache_nodes=(), is_member=lambda n: n < 1_000
         )
         transport: Any = self
-        responsiveness = Responsiveness(list)
+        responsiveness = Responsiveness()
         calls = MemberCalls(self.log, transport, responsiveness)
         self.gossip = HealthGossip(
             self.log, calls, responsiveness, ControlPlaneSettings(), lambda: None

@@ -67,7 +67,7 @@ class Member:
         self.call_handler: Callable[[int, Any], Awaitable[object]]
         self._synced_at_s = 0.0
         parts: Any = self
-        calls = MemberCalls(parts, parts, Responsiveness(list))
+        calls = MemberCalls(parts, parts, Responsiveness())
         self.purges = ClusterPurgeLog(parts, parts, calls, SETTINGS)
 
     def connect(self) -> None:

@@ -13,7 +13,6 @@ from neuro.cluster.coordination.responsiveness import (
     PROBE_INTERVAL_S,
     STARTING_FAILURES_MIN,
     Link,
-    Outage,
     Responsiveness,
 )
 from neuro.util.service import run_tasks
@@ -28,7 +27,7 @@ class Network:
     """The members 1 to 3. Only the peer port of node 2 has been open so far."""
 
     def __init__(self) -> None:
-        self.view = Responsiveness(lambda: (1, 2, 3))
+        self.view = Responsiveness()
         self.view.set_leases({1: 1, 2: 2, 3: 3})
         self.view.record_connection(2, PORT)
         self.responding: set[int] = set()
@@ -57,9 +56,9 @@ async def test_failed_requests_count_only_if_a_probe_fails_too(network: Network)
     network.responding.add(2)
     for _ in range(100):
         network.view.suspect(2, PORT)
-    assert network.view.list_outages() == []
+    assert network.view.list_unresponsive(PORT) == set()
     await wait_for_probes(10)
-    assert (network.view.list_outages(), network.probed) == ([], [2])
+    assert (network.view.list_unresponsive(PORT), network.probed) == (set(), [2])
 
 
 async def test_outage_lasts_from_the_first_failure_until_a_response(
@@ -69,8 +68,8 @@ async def test_outage_lasts_from_the_first_failure_until_a_response(
     view.watch(lambda: seen.append(view.list_unresponsive(PORT)))
     view.suspect(2, PORT)
     await wait_for_probes(1)
-    assert view.list_outages() == [Outage(2, PORT, pytest.approx(PROBE_INTERVAL_S + INSTANT_S))]  # type: ignore[arg-type]
-    assert (seen[-1], view.list_outages(LASTING_S), caplog.messages) == ({2}, [], [])
+    assert view.list_unresponsive(PORT, PROBE_INTERVAL_S / 2) == {2}
+    assert (seen[-1], view.list_unresponsive(PORT, LASTING_S), caplog.messages) == ({2}, set(), [])
     view.record_connection(2, PORT)  # The kernel of a paused node still accepts connections.
     await asyncio.sleep(2 * LASTING_S)
     assert view.list_unresponsive(PORT, LASTING_S) == {2}
@@ -78,7 +77,8 @@ async def test_outage_lasts_from_the_first_failure_until_a_response(
     assert caplog.messages == ["peer unresponsive"]
     network.responding.add(2)
     await wait_for_probes(1)
-    assert (seen[-1], view.list_outages(), view.list_responsive(PORT)) == (set(), [], {2})
+    assert seen[-1] == view.list_unresponsive(PORT) == set()
+    assert view.list_responsive(PORT) == {2}
 
 
 async def test_peer_that_has_not_opened_its_port_yet_gets_more_time(network: Network) -> None:
@@ -96,9 +96,10 @@ async def test_member_without_a_lease_has_only_that_outage_and_gets_no_probes(
     await wait_for_probes(1)
     network.view.set_leases({1: 1, 3: 3})
     network.view.suspect(2, PORT)
-    assert network.view.list_outages(LASTING_S) == []
+    assert network.view.list_down((1, 2, 3), LASTING_S) == set()
     await asyncio.sleep(LASTING_S + INSTANT_S)
-    assert [outage[:2] for outage in network.view.list_outages(LASTING_S)] == [(2, Link.LEASE)]
+    assert network.view.list_down((1, 2, 3), LASTING_S) == {2}
+    assert network.view.list_unresponsive(PORT) == set()
     assert network.probed == [2]
 
 
@@ -108,4 +109,4 @@ async def test_new_lease_ends_the_outages_of_the_old_process(network: Network) -
     network.view.set_leases({1: 1, 2: 2, 3: 4})
     assert network.view.list_unresponsive(PORT) == {2}
     network.view.set_leases({1: 1, 2: 5, 3: 4})
-    assert network.view.list_outages() == []
+    assert network.view.list_unresponsive(PORT) == set()

@@ -90,9 +90,7 @@ async def test_a_node_knows_all_members_but_uses_only_its_group() -> None:
     nodes = [NodeInfo(node, f"host{node}:1", epoch=1) for node in range(1, 301)]
     metadata: Any = SimpleNamespace(nodes=lambda: nodes)
     reports = {node.id: MemberReport(region=str(node.id % 10)) for node in nodes}
-    topology = Topology(
-        1, metadata, Responsiveness(list), Changes(), read_reports=lambda _: reports
-    )
+    topology = Topology(1, metadata, Responsiveness(), Changes(), read_reports=lambda _: reports)
     topology.refresh_members()
     assert len(topology.members) == 299
     assert topology.route((), is_cluster_wide=True).owners == tuple(range(1, 301, 10))

@@ -92,7 +92,7 @@ def test_an_election_brings_no_dead_node_back(before: dict[int, str], named: lis
 
 
 async def test_peer_that_never_responded_is_unreachable() -> None:
-    responsiveness, dead = Responsiveness(list), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
+    responsiveness, dead = Responsiveness(), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
     for peers, unreached in (([dead], set()), ([dead], {2}), ([], set())):
         await probe_peers(peers, responsiveness)
         assert responsiveness.list_unresponsive(Link.PUBLIC_PORT) == unreached
