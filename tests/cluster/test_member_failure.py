@@ -132,8 +132,8 @@ def test_the_first_node_serves_after_losing_its_raft_directory_and_rejoins(
     wait_until(has_failed, "the failure")
 
     readiness = node.get_json("/readyz")[1]
-    # The second warning follows after 15 s.
-    assert readiness.pop("warnings") in (["store_ended"], ["store_ended", "purges_lagging"])
+    # `purges_lagging` follows after 15 s.
+    assert set(readiness.pop("warnings")) - {"purges_lagging"} == {"store_ended", "member_unknown"}
     assert readiness == {"ready": True, "reasons": []}
     metrics = node.get("/metrics", admin=True)[2].decode()
     assert "neurocache_store_ended 1.0" in metrics and "neurocache_store_leader 0.0" in metrics

@@ -68,11 +68,7 @@ def wait_for_states(cluster: Cluster, states: str, *, on: tuple[int, ...]) -> No
     """Wait until each node in `on` reports these states of all members, in the order of IDs."""
 
     def read(node: int) -> str:
-        # A member is also `up` until its first report arrives, which may say that it is starting.
-        return " ".join(
-            "unreported" if member["state"] == "up" and not member["version"] else member["state"]
-            for member in read_members(cluster, node).values()
-        )
+        return " ".join(member["state"] for member in read_members(cluster, node).values())
 
     try:
         wait_until(lambda: all(read(node) == states for node in on), states, poll_s=SLOW_POLL_S)
