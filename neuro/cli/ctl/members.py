@@ -151,7 +151,8 @@ def remove(
 def forget(*, member: NodeId, node: Node, output: Output) -> None:
     """Stop reporting a Raft learner or a node on etcd as down.
 
-    The node counts as a member again if it returns. For a Raft voter, use `remove`.
+    The cluster also stops waiting for its copies of uploads. The node counts as a member again if
+    it returns. For a Raft voter, use `remove`.
     """
     print_one(output, ("nodes",), node.post(admin_endpoints.FORGET_MEMBER, {"node": member}))
 

@@ -239,7 +239,7 @@ def check_node(config: Config) -> CheckResult | None:
             "fail",
             "node",
             f"another program is listening on {address}",
-            "stop that program, or choose another address with `--admin HOST:dns_delegation.PORT`",
+            "stop that program, or choose another address with `--admin HOST:PORT`",
         )
     if not reasons and not warnings:
         return CheckResult("ok", "node", f"ready at {address}")

@@ -94,10 +94,8 @@ class ObjectFeature(Feature):
 
     def read_metrics(self) -> Iterator[Stats]:
         if (cluster := self._api.cluster) is not None:
-            count, nodes = (
-                self._repair.underreplicated_count,
-                cluster.list_unreachable(),
-            )
+            count = self._repair.underreplicated_count
+            nodes = cluster.list_unreachable()
             yield UploadStats, {"underreplicated": count, "unreachable": len(nodes)}
 
     def find_warnings(self) -> list[str]:

@@ -10,7 +10,7 @@ etcd reach the same result as the Raft leader. This module does no I/O.
 | `lagging` | It is not ready, is behind the cluster, or another member cannot reach it. |
 | `no_origin` | It reaches none of its origins, or not one that another member reaches. |
 | `up` | None of the above. |
-| `unknown` | This node has no current information, for example without a quorum. |
+| `unknown` | This node has no quorum or is cut off, or the member has not reported yet. |
 """
 
 from __future__ import annotations
