@@ -139,17 +139,18 @@ def _connect_node(
 
 
 def _connect_each(cluster: ClusterOptions, *, all_members: bool) -> list["BlockingClient"]:
-    """Return one client for each given endpoint, or for each member that they know."""
+    """Return one client for each given endpoint, or for each member that has not left."""
     client = cluster.connect()
     if not all_members:
         return [client.at(endpoint) for endpoint in client.endpoints]
     try:
-        members = client.call("members")["members"]
+        known = client.call("members")
     except ClientError as error:
         if error.remote_code != "no_store":
             raise
         # A node on etcd does not know the other KV ports, and reports for the whole cluster.
         return _connect_each(cluster, all_members=False)
+    members = (member for member in known["members"] if member["node"] not in known["left"])
     addresses = (member["client_address"] for member in members)
     return [client.at(parse_address(address)) for address in addresses if address]
 

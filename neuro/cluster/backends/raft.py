@@ -87,15 +87,19 @@ class RaftLog(Service):
     @property
     def cache_nodes(self) -> Collection[int]:
         """IDs of the members that have ever registered, except learners that have left."""
-        configuration = self._replica.configuration()
-        left = self._records.list_forgotten(self.machine).intersection(configuration.learners)
-        return (self.machine.registry.nodes.keys() & configuration.members()) - left
+        members = self._replica.configuration().members()
+        return (self.machine.registry.nodes.keys() & members) - self.list_forgotten()
 
     @property
     def left_nodes(self) -> Collection[int]:
         """IDs of the learners that have left at their shutdown."""
         learners = self._replica.configuration().learners
         return self._records.list_left(self.machine).intersection(learners)
+
+    def list_forgotten(self) -> set[int]:
+        """Return the learners that have left or were forgotten, and have not registered again."""
+        learners = self._replica.configuration().learners
+        return self._records.list_forgotten(self.machine).intersection(learners)
 
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""

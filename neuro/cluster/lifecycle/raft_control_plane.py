@@ -177,6 +177,7 @@ class RaftControlPlane(Service):
         bind = config.client_bind
         extensions.guard_change = partial(guard_removals, plane)
         extensions.find_problems = self._find_problems
+        extensions.list_left = log.list_forgotten
         api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
         try:
             self.kv_api = await enter(api)

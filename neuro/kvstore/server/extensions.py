@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -44,3 +44,5 @@ class Extensions:
     """Applies to each requested change that does not have the flag `force`."""
     find_problems: Callable[[], list[str]] = list
     """Returns the application's `problems` for the response to `health`."""
+    list_left: Callable[[], Collection[int]] = tuple
+    """Returns the learners whose absence is no fault, for the response to `members`."""

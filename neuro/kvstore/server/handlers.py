@@ -215,7 +215,8 @@ class RequestHandlers:
 
     def _members(self, _message: Message) -> Message:
         status = self._replica.status()
-        return {"members": _describe_members(status, status.configuration)}
+        members = _describe_members(status, status.configuration)
+        return {"members": members, "left": sorted(self._extensions.list_left())}
 
     async def _member_change(self, message: Message, timeout_ms: int) -> Message:
         items = _parse_list(message, "changes")

@@ -314,6 +314,7 @@ def test_a_learner_that_shuts_down_is_not_a_fault_but_a_voter_is(cluster: Cluste
     assert "applied on 3 of 3 nodes" in run(cluster, 1, "ctl", "purge", "--all")
     assert cluster.nodes[1].get_json("/readyz")[1] == {"ready": True, "reasons": []}
     assert cluster.nodes[4].wait() == 0
+    wait_until(lambda: not run_kv(cluster, 1, "health", "--cluster"), "a healthy cluster")
 
     # After its return, a crash is a fault again.
     cluster.spawn(4, *args, members=(1, 4)).wait_until_ready()
