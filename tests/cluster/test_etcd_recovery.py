@@ -135,3 +135,26 @@ def test_newest_revision_wins_after_a_wipe_although_an_outdated_node_starts_firs
         wait_for_revision(cluster, 2)
         assert has_added_site(cluster)
         assert "log_rewound" in list_warnings(cluster, 1)
+
+
+@pytest.mark.release
+def test_file_of_a_new_node_that_starts_first_after_a_wipe_does_not_replace_the_sites(
+    tmp_path: Path, etcd: EtcdServer
+) -> None:
+    with revision_cluster(tmp_path, 2, etcd=etcd) as cluster:
+        old_file = tmp_path / "old.toml"
+        old_file.write_text(site_table(cluster.origin, host=ADDED_HOST))
+        new_file = tmp_path / "new.toml"
+        new_file.write_text(site_table(cluster.origin))
+        cluster.spawn(1, "--config", str(old_file)).wait_until_ready()
+        wait_for_revision(cluster, 1)
+        cluster.stop(1)
+        etcd.kill()
+        shutil.rmtree(tmp_path / "etcd")
+        etcd.start()
+        cluster.spawn(2, "--config", str(new_file)).wait_until_ready()
+        wait_for_revision(cluster, 1)
+        cluster.spawn(1, "--config", str(old_file)).wait_until_ready()
+        wait_for_revision(cluster, 2)
+        assert has_added_site(cluster)
+        assert "log_rewound" in list_warnings(cluster, 1)

@@ -245,7 +245,7 @@ class FileImporter:
         try:
             entry, packed = await pack_revision(revision, self._node.id)
             entry = replace(entry, note=note, before=state.stable, is_import=is_import)
-            entry = replace(entry, changed_ms=0)  # The time of a start is not that of the change.
+            entry = state_machine.order_import(state, entry)
             self._submitted = await self._store.begin(version, state, entry, packed)
         except ConfigError as error:
             self._aborted = state.stable

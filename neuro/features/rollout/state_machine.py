@@ -40,6 +40,8 @@ FORMER_FILES_MAX: Final = 32
 KEPT_BYTES_MAX: Final = 48 << 20
 PACKED_BYTES_MAX: Final = KEPT_BYTES_MAX // 3
 """Size limit of one packed revision, so that the active, previous and next ones always fit."""
+FIRST_IMPORT_MS_MAX: Final = 1 << 33
+"""Above any Unix time in seconds, and below the `Entry.changed_ms` of any push or edit."""
 
 
 class Counts(NamedTuple):
@@ -113,7 +115,7 @@ class Entry:
     changed_ms: int = 0
     """Orders revisions independently of the log: the Unix time of the push or edit, but at least 1
     more than for the revision that it replaces. An import has only that minimum, because a node
-    that starts with a file may not know of later changes.
+    that starts with a file may not know of later changes. See also `order_import`.
     """
     log_id: str = ""
     """ID of the log in which the revision was made."""
@@ -169,6 +171,15 @@ class Report:
     canary_elapsed_s: Unsigned = 0
     samples: tuple[SiteCanaryCounts, ...] = ()
     """Response counts by changed site; empty until the canary phase begins."""
+
+
+def order_import(state: State, entry: Entry) -> Entry:
+    """Set the `changed_ms` of a revision from a node's file, whose time of change is unknown.
+
+    Of two first revisions, the earlier one wins. A new node that starts first after the loss of the
+    log therefore does not replace the revision that the other nodes have saved.
+    """
+    return replace(entry, changed_ms=0 if state.stable else FIRST_IMPORT_MS_MAX - entry.at_s)
 
 
 def begin(state: State, entry: Entry) -> State:

@@ -14,6 +14,7 @@ from neuro.config.revision import Revision, SavedRevision
 from neuro.features.rollout import state_machine
 from neuro.features.rollout.revision_recovery import RevisionRecovery
 from neuro.features.rollout.revision_store import RevisionStore, pack_revision
+from neuro.features.rollout.state_machine import State
 from tests.cluster.system.table_fixtures import TableGroup
 
 
@@ -103,3 +104,14 @@ async def test_revision_from_a_backup_wins_over_a_newer_saved_one() -> None:
     log.group.logs[1].identity = b"n" * 16
     assert not await log.start_node(2, 20)
     assert log.read_text() == "# 10"
+
+
+async def test_first_import_after_a_wipe_does_not_replace_an_earlier_one() -> None:
+    entry, _ = await pack_revision(Revision(""), 1)
+    earlier = state_machine.order_import(State(), replace(entry, at_s=entry.at_s - 1))
+    later = state_machine.order_import(State(), entry)
+    assert 0 < later.changed_ms < earlier.changed_ms < entry.changed_ms
+    log = Log()
+    await log.activate(later.changed_ms)
+    assert await log.start_node(1, earlier.changed_ms)
+    assert log.read_text() == f"# {earlier.changed_ms}"
