@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.backends.etcd.client import REQUEST_S, EtcdAccess, EtcdClient
+from neuro.cluster.backends.etcd.client import BLOCKED_TOKEN_S, REQUEST_S, EtcdAccess, EtcdClient
 from neuro.cluster.backends.etcd.replicated_log import RETRY_S_MAX, EtcdLog
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
+from neuro.cluster.metadata import Op
 from neuro.config import load_config
 from neuro.server.reports.member_monitor import SILENT_MS_MAX, MemberMonitor
 from neuro.util.units import Address
@@ -103,6 +104,25 @@ async def test_node_that_keeps_its_lease_without_a_watch_reports_that_to_the_oth
     nodes.etcd.intercept = None
     await asyncio.sleep(2 * RETRY_S_MAX)
     assert first.read_reports()[2].reasons == ()
+
+
+async def test_node_reconnects_to_a_restored_etcd_that_blocks_its_old_token(nodes: Nodes) -> None:
+    access = EtcdAccess((nodes.group.address,))
+    access.login.token = "from before the restore"
+    log = EtcdLog(EtcdClient(access), "test", 1, lease_ttl_ms=TTL_S * 1_000)
+    await nodes.group.stack.enter_async_context(log)
+    await run_ready_tasks()
+
+    async def block_token(request: Request) -> None:
+        if request.token:
+            await asyncio.Event().wait()
+
+    nodes.etcd.intercept = block_token
+    nodes.etcd.break_watches()
+    await asyncio.sleep(2 * REQUEST_S)
+    assert "does not respond" in log.last_error
+    await asyncio.sleep(BLOCKED_TOKEN_S + RETRY_S_MAX)
+    await log.propose(Op.JOIN, 0, b"a:1 a:2", timeout_ms=1_000)
 
 
 async def test_slow_commits_are_not_repeated_indefinitely(nodes: Nodes) -> None:

@@ -15,6 +15,7 @@ from neuro.cluster.backends.etcd.client import (
     DENIED,
     IDLE_COUNT_MAX,
     PAGE_BYTES,
+    REQUEST_S,
     EtcdAccess,
     EtcdClient,
     EtcdCompacted,
@@ -223,6 +224,7 @@ class Accounts:
 
     def __init__(self, network: MemoryNetwork) -> None:
         self.login_s = 0.0
+        self.read_s = 0.0
         self.login_count = 0
         self.token = ""
         self.password = "pw"
@@ -230,6 +232,7 @@ class Accounts:
 
     async def _respond(self, request: Request, connection: Connection) -> None:
         if request.path != "/v3/auth/authenticate":
+            await asyncio.sleep(self.read_s)
             connection.send(OK if request.token == self.token else TOKEN_EXPIRED)
             return
         self.login_count += 1
@@ -279,6 +282,16 @@ async def test_late_rejection_of_an_old_token_keeps_the_new_one(network: MemoryN
     accounts.access.login.replace("an old token", lambda: pytest.fail("another login"))
     await client.read(b"k")
     assert accounts.login_count == 1
+
+
+async def test_token_is_kept_while_etcd_is_frozen_or_slow(network: MemoryNetwork) -> None:
+    accounts = Accounts(network)
+    client = EtcdClient(accounts.access)
+    await client.read(b"k")
+    for delay_s in (100, 2 * REQUEST_S, REQUEST_S / 2):
+        accounts.read_s = delay_s
+        await client.discard_blocked_token()
+        assert accounts.access.login.token == "token-1"
 
 
 async def test_failed_logins_are_repeated_less_and_less_often(network: MemoryNetwork) -> None:

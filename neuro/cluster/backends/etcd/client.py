@@ -37,6 +37,8 @@ REQUEST_S: Final = scale_deadline(3.0)
 CONNECT_S: Final = REQUEST_S
 LOGIN_S: Final = 300.0
 """Time limit of a login. It must exceed the time that etcd needs for the logins of all nodes."""
+BLOCKED_TOKEN_S: Final = 4 * REQUEST_S
+"""Time limit of the request that tests a token. An overloaded etcd should respond within it."""
 VERSION_MIN: Final = (3, 4)
 """First etcd version with `/v3/` paths, watch fragments and lease comparisons."""
 PAGE_BYTES: Final = 1 << 20
@@ -67,6 +69,8 @@ _CAUSES: Final = {
     "a common name (CN); issue `etcd.tls_certificate_file` without one",
     "connection error: desc": "its JSON gateway cannot connect to etcd itself; with "
     "`--client-cert-auth`, etcd's own certificate must also be valid for client authentication",
+    "WRONG_VERSION_NUMBER": "this port does not use TLS; check that it is etcd's client port, and "
+    "if so, remove the `etcd.tls_*` settings",
     "ALERT_BAD_CERTIFICATE": _CLIENT_CERTIFICATE_CAUSE,
     "ALERT_CERTIFICATE_REQUIRED": _CLIENT_CERTIFICATE_CAUSE,
     "ALERT_UNKNOWN_CA": _CLIENT_CERTIFICATE_CAUSE,
@@ -178,6 +182,22 @@ class EtcdClient:
             raise EtcdRejected(
                 f"the server at {self.endpoint} {found}: etcd 3.4 or later is required"
             )
+
+    async def discard_blocked_token(self) -> None:
+        """Discard the token if etcd responds only to requests without it.
+
+        A token contains the Raft index of its login, and etcd holds each request until it has
+        applied that index. After a restore or a wipe, it therefore does not reject an old token,
+        but never responds.
+        """
+        token, endpoint = self._login.token, self._endpoints[0]
+        if not token:
+            return
+        with contextlib.suppress(LogUnavailable, OutcomeUnknown):
+            if not await _responds(endpoint, "", self._timeout_s):
+                return
+            if not await _responds(endpoint, token, BLOCKED_TOKEN_S):
+                self._login.discard(token)
 
     async def read(self, key: bytes, end: bytes = b"", *, revision: int = 0) -> Page:
         """Read one key, or the range from `key` up to but excluding `end`, paging as needed.
@@ -423,6 +443,17 @@ class EtcdClient:
             if isinstance(failure, OutcomeUnknown) and not is_read:
                 raise failure
         raise LogUnavailable(failure.message) from failure
+
+
+async def _responds(endpoint: Endpoint, token: str, timeout_s: float) -> bool:
+    """Whether a member responds to a read in time. A rejection is a response too."""
+    body = json.dumps({"key": encode_base64(b"\0")}).encode()
+    try:
+        async with asyncio.timeout(timeout_s):
+            await endpoint.request("POST", "/v3/kv/range", body, _make_headers(token))
+    except TimeoutError:
+        return False
+    return True
 
 
 def _make_headers(token: str) -> dict[str, str]:

@@ -36,6 +36,11 @@ class Login:
         """Whether a login is in progress."""
         return self._attempt is not None and not self._attempt.done()
 
+    def discard(self, token: str) -> None:
+        """Stop using a token, unless it has been replaced already."""
+        if token == self.token:
+            self.token = ""
+
     def replace(self, rejected: str, request_token: Callable[[], Awaitable[str]]) -> None:
         """Start a login, unless the rejected token has been replaced or a login is not due."""
         if rejected != self.token:

@@ -354,6 +354,9 @@ class EtcdLog(Service):
                 self._is_loaded = False
             except TimeoutError:
                 self._record_error("the etcd watch timed out")
+            except LogUnavailable as error:
+                self._record_error(error.message)
+                await self._client.discard_blocked_token()
             except NeuroCacheError as error:
                 reason = error.message
                 if isinstance(error, EtcdRejected) and error.status == DENIED:
