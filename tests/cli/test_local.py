@@ -181,6 +181,14 @@ def test_doctor_names_members_that_are_silent_or_run_an_older_build(
     assert all("node 2" in finding.text for finding in found[1:] if finding.level == "warn")
 
 
+def test_doctor_counts_a_draining_member_as_running(monkeypatch: pytest.MonkeyPatch) -> None:
+    members = [{"node": 1, "state": "up"}, {"node": 2, "state": "draining"}]
+    document = json.dumps({"members": members, "store": None}).encode()
+    monkeypatch.setattr(admin_client, "fetch", lambda *_, **__: (200, document))
+    found = doctor_checks.check_members(load_config({}, {}).config)
+    assert [finding.text for finding in found] == ["2 of 2 members are up", "node 2 is draining"]
+
+
 def test_bug_report_is_anonymized(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     args = ["--data", str(tmp_path / "data"), *free_ports(), "--origin", "http://shop.secret.test"]
     args += ["--trusted-proxies", "203.0.113.7", "--cache-size", "96MiB"]

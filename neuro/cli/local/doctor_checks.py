@@ -77,7 +77,7 @@ _FIXES: Final = {
     "purges_lagging": "check this node's disk and its connection to the leader or etcd; until it "
     "receives purges again, it revalidates cached objects",
     "warming": "wait until the node has copied the most popular objects from its peers",
-    "etcd_unreachable": "start etcd; `neurocache ctl status` shows the connection error",
+    "etcd_unreachable": "fix the error that `neurocache ctl status` shows for the control plane",
     "store_corrupt": f"repair or replace the corrupt member, see {_OPERATIONS_GUIDE}",
     "store_ended": "the Raft member has failed, so this node misses purges: find `raft member "
     "failed` in the log, fix the cause, and restart the node",
@@ -239,7 +239,7 @@ def check_node(config: Config) -> CheckResult | None:
             "fail",
             "node",
             f"another program is listening on {address}",
-            "stop that program, or choose another address with `--admin HOST:dns_delegation.PORT`",
+            "stop that program, or choose another address with `--admin HOST:PORT`",
         )
     if not reasons and not warnings:
         return CheckResult("ok", "node", f"ready at {address}")
@@ -501,7 +501,8 @@ def check_members(config: Config) -> Iterator[CheckResult]:
     except (AdminError, ValueError, KeyError, TypeError, AttributeError):
         return
     if len(members) > 1:
-        text = f"{len(members) - len(problems)} of {len(members)} members are up"
+        up_count = sum(each["state"] not in ("down", "unknown") for each in members)
+        text = f"{up_count} of {len(members)} members are up"
         yield CheckResult("warn" if problems else "ok", "members", text)
         yield from problems
     old = [str(node) for node, version in versions.items() if 0 < version < max(versions.values())]
