@@ -164,8 +164,8 @@ class PurgeFeature(Feature):
         alerts = make_alerts("", self.rejections.list_alerts())
         if lost := ", ".join(self._list_lost()):
             text = (
-                f"the cluster's log was restored or replaced, and lacked {lost} that this node "
-                "had; the newest state is kept"
+                "the cluster's log was restored or replaced, and this node has kept its newer "
+                f"state ({lost})"
             )
             alerts += make_alerts("cluster", [("warning", text, "neurocache doctor")])
         return alerts

@@ -7,7 +7,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -242,3 +242,16 @@ async def test_non_etcd_port_counts_as_unreachable() -> None:
         client = connect(Address("127.0.0.1", listener.getsockname()[1]), timeout_s=0.2)
         with pytest.raises(LogUnavailable, match="does not respond"):
             await client.read(b"k")
+
+
+async def test_port_without_tls_is_named() -> None:
+    async def reject(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        with closing(writer), suppress(OSError):
+            await reader.read()
+
+    async with await asyncio.start_server(reject, "127.0.0.1", 0) as listener:
+        address = Address("127.0.0.1", listener.sockets[0].getsockname()[1])
+        access = EtcdAccess((address,), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+        with pytest.raises(LogUnavailable, match="this port does not use TLS"):
+            await EtcdClient(access).check_version()

@@ -445,7 +445,7 @@ async def test_alert_about_a_replaced_log_ends_by_itself(
     replace_log(nodes)
     await settle()
     (alert,) = first.feature.list_alerts(None)
-    assert "lacked purges" in alert["text"]
+    assert "newer state (purges)" in alert["text"]
     await asyncio.sleep(RETRY_S)
     assert (first.feature.list_alerts(None), first.feature.find_warnings()) == ([], [])
 
