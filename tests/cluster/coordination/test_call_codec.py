@@ -144,7 +144,6 @@ def test_unknown_fields_are_ignored_and_defaults_apply() -> None:
         (dict[str, int], {b"a": 1}),
         (Any, msgpack.ExtType(1, b"")),
     ],
-    ids=str,
 )
 def test_value_of_another_type_is_rejected(kind: object, value: object) -> None:
     with pytest.raises(MessageInvalid):
