@@ -56,7 +56,7 @@ async def test_a_fault_right_after_the_first_ready_response_is_only_a_warning(
     faults = ["store_starting"]
     control = Mock(find_faults=faults.copy)
     edge, features = MagicMock(), MagicMock()
-    edge.peers.topology.run = asyncio.Event().wait
+    edge.peers.topology.run = edge.peers.probe_suspects = asyncio.Event().wait
     features[PurgeProgress].is_catching_up = lambda: False
     shared = SharedCache(Mock(), edge, control, features)
     async with shared:  # Nothing is awaited here, so the background poll sees none of these states.
