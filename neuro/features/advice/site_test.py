@@ -80,7 +80,7 @@ class _Obstacle(NamedTuple):
 
 
 async def run_site_test(settings: SiteSettings, parser: Parser) -> SiteTest:
-    """Test a site against its origin. A site without a recipe is judged with the recommended one.
+    """Test a site against its origin. If it has no recipe, the test assumes the recommended one.
 
     This ends within the timeouts of `page_fetcher`, and reports a failure in its result.
     """
@@ -122,7 +122,7 @@ async def _test_application(settings: SiteSettings, rules: SiteRules, parser: Pa
     own = await asyncio.to_thread(
         Trial, rules.config, make_policy(settings, rules), int(time.time())
     )
-    return await asyncio.to_thread(_judge, own, suggested, pages, listing)
+    return await asyncio.to_thread(_evaluate, own, suggested, pages, listing)
 
 
 def _choose_untested_recipe(suggested: str, status: int) -> str:
@@ -142,7 +142,9 @@ def _report_untested(recipe: str = "", summary: str = "", *, error: str = "") ->
     }
 
 
-def _judge(own: Trial, suggested: str, pages: Sequence[ComparedPage], listing: Listing) -> SiteTest:
+def _evaluate(
+    own: Trial, suggested: str, pages: Sequence[ComparedPage], listing: Listing
+) -> SiteTest:
     trial = _choose_recipe(own, suggested, pages) if may_add_recipe(own.config) else own
     personal = [page for page in _list_gained(own, trial, pages) if page.is_personal]
     findings = list(_explain_uncached(trial, pages, offers_rules=not personal))

@@ -133,7 +133,8 @@ class ObjectCluster(Service):
             CONFIRM_UPLOAD,
             list_live=peers.list_members,
             get_position=lambda: replica.position if replica.is_current else 0,
-            get_digest=lambda sequence: log.table.digest(sequence),  # noqa: PLW0108 (replaced)
+            # A snapshot replaces the table, so the method must not be bound now.
+            get_digest=lambda sequence: log.table.digest(sequence),  # noqa: PLW0108
         )
         peers.send_upload = self._send_version
 

@@ -49,7 +49,7 @@ async def respond(run: Run, request: OriginRequest) -> None:
     else:
         resource = Resource(found[1].decode())
         data = _serialize(run, request, resource, _make_response(run, request, resource))
-        # Nobody can detect the truncation of a body that ends with its connection.
+        # No client can detect the truncation of a body that ends with its connection.
         await _send(run, request, data, "" if resource.framing == "close" else fault)
         is_reusable &= resource.framing != "close" and not resource.is_hostile
     if fault or not is_reusable:

@@ -51,7 +51,7 @@ def test_entropy_bonus_lowers_the_loss_as_in_equation_9() -> None:
 
 
 def test_policy_accepts_a_cost_for_a_later_reward() -> None:
-    """Action 1 costs 1 in an episode's first step, and earns 3 in its second step."""
+    """Action 1 costs 1 in an episode's first step, and yields 3 in its second step."""
     torch.manual_seed(0)
     agent, states, count = ppo.ActorCritic(3, 8, 2), torch.eye(3), 256
 

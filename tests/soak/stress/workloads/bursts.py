@@ -183,7 +183,7 @@ class Stampede(Workload):
 
 @dataclass
 class SlowExchanges(Workload):
-    """Hold cacheable responses whose origin stalls, then uncacheable ones that nobody reads.
+    """Hold cacheable responses whose origin stalls, then uncacheable ones that no client reads.
 
     Other requests must still be served. After `hold_s`, each exchange may use `exchange_bytes_max`
     outside the slab, unless that is 0. Source: docs/development/internals/edge-engine.md.
