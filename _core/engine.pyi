@@ -247,6 +247,8 @@ class RequestCountTable:
         """Count the requests in packed access records. `quota` limits only the new objects."""
     def add(self, handle: int, count: int) -> None:
         """Add to an object's request count, without changing the totals."""
+    def report_now(self, handle: int) -> None:
+        """Let `take_new` return a counted object, even if it has fewer than `requests_min`."""
     def take_totals(self) -> tuple[int, int]:
         """Return and reset the totals: hits and misses, and bytes sent."""
     def take_new(self) -> list[int]:

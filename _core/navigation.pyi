@@ -5,7 +5,7 @@ key; a node uses that of the slab.
 """
 
 from collections.abc import Callable, Collection, Hashable, Sequence
-from typing import Any, Final, Protocol, final
+from typing import Any, Final, final
 
 INPUT_VERSION: Final[int]
 """Changes with the meaning of GPT-2's inputs, which makes earlier weights unusable."""
@@ -15,20 +15,12 @@ FEATURE_COUNT: Final[int]
 TOKEN_SIZE: Final[int]
 SESSION_GAP_S: Final[float]
 
-class _Allowance(Protocol):
-    @property
-    def has_spare(self) -> bool: ...
-    @property
-    def is_scarce(self) -> bool: ...
-    @property
-    def share(self) -> float: ...
-
 @final
 class Site:
     """The totals of one configured site."""
 
-    is_protected: bool
-    """Whether it uses less than its fair share of the CPU budget."""
+    level_max: int
+    """The highest `Level` of load that applies to it, by its own use of the CPU budget."""
     offered_work: int
     done_work: int
     """The work that its requests needed and received, in units of one request for a subresource."""
@@ -66,6 +58,9 @@ class Url:
     @property
     def visits(self) -> int: ...
     @property
+    def views(self) -> float:
+        """The counted page views. They are halved whenever they reach 512."""
+    @property
     def variant(self) -> int:
         """The number of the variant that was served last, or 0."""
     @property
@@ -98,7 +93,10 @@ class UrlTable:
     def list_urls(self) -> list[Url]: ...
     def list_shared(self, *, only_pages: bool = False) -> list[Url]:
         """Return the URLs that several clients have requested, in alphabetical order."""
-    def list_sites(self) -> list[Site]: ...
+    def open_site(self, name: str) -> Site:
+        """Return the site with a name, which is added if it is new."""
+    def get_sites(self) -> dict[str, Site]:
+        """Return a copy of the sites by name."""
     def set_links(self, url: Url, key_hashes: list[int]) -> None:
         """Set the distinct links of a page, in document order. The first 128 are used."""
     def list_links(self, url: Url) -> list[Url | None]:
@@ -207,10 +205,8 @@ class Navigation:
     keeps_requests: bool
     keeps_ended: bool
     """Whether `pop_requests` and `pop_ended_sessions` are used."""
-    is_busy: bool
-    """If true, prefetches after the same URL are looked for only every 5 s."""
-    may_skip_miss: Callable[[int], bool] | None
-    """Decides by the stored object's handle whether a browser's miss for a new URL is skipped."""
+    is_image: Callable[[int], bool] | None
+    """Whether a stored object is an image. Under load, the first request for one is skipped."""
     seed: int
     """Selects the clients that are sampled under overload."""
     def __init__(self, bytes_max: int, horizon_s: float = 300, time_scale: float = 1) -> None:
@@ -244,8 +240,8 @@ class Navigation:
         """Clicks on one of the hand rule's 4 likeliest pages."""
     def limit_growth(self, bytes_max: int) -> None:
         """Change the limit on memory. Counts that exceed it shrink by up to 64 KiB per call."""
-    def set_allowances(self, general: _Allowance, protected: _Allowance) -> None:
-        """Set how much work is allowed; the second applies to sites with `is_protected`."""
+    def set_load(self, level: int, share: float) -> None:
+        """Set the node's `Load`, which each site's `level_max` limits."""
     def read_records(
         self,
         records: bytes,
@@ -265,19 +261,8 @@ class Navigation:
         Args:
             had_links: Whether the prediction at the time of the request knew links of the page.
         """
-    def admit_query(
-        self,
-        client: int,
-        page: Url | None,
-        link_count: int | None,
-        allowance: _Allowance,
-        now_s: float,
-    ) -> bool:
-        """Charge the work for a page's speculation rules, and return whether it is allowed.
-
-        Args:
-            link_count: The links to check, or None if the page must be parsed first.
-        """
+    def record_query(self, client: int, site: Site, now_s: float) -> bool:
+        """Charge the work for a page's speculation rules, and return whether it is allowed."""
     def count_records(self) -> dict[str, int]:
         """Return the number of records that were `learned`, and of the others by reason."""
     def record(

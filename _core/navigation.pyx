@@ -60,16 +60,18 @@ cdef enum:
     # Relative costs of the work for one request, for fairness among clients and sites.
     REQUEST_WORK = 1
     VIEW_WORK = 4
+    RULES_WORK = 15
     PARSE_WORK = 30
-    CLIENT_WORK_MAX = 1200  # per minute, without spare budget
+    CLIENT_WORK_MAX = 1200  # per minute, unless the load is low
     SHRINK_BYTES_MAX = 64 << 10
     ENDED_MAX = 4096
     ENDED_AT_ONCE = 1024
+    PARSED_VISITS_MIN = 2  # Under load, a page with fewer is parsed only for speculation rules.
     RECENT_CLICKS = 32
     SCORED_MIN = 8  # page views of a batch that are predicted even if nothing could be prefetched
 
 cdef double RECHECK_S = 120  # how long an object that was just served counts as cached
-cdef double REPEAT_S = 5  # A busy node looks for prefetches after the same URL this often.
+cdef double REPEAT_S = 5  # Under load, prefetches after the same URL are looked for this often.
 cdef double HORIZON_S_MIN = 2  # With a shorter TTL, a prefetch cannot arrive in time.
 cdef double HORIZON_STEP = 0.02  # relative change per request
 
@@ -80,9 +82,8 @@ ctypedef struct ScoredClick:  # It has IDs, so it cannot keep an erased URL.
     uint32_t page, predicted, opened, rank
     float probability
 
-ctypedef struct Allowance:
-    bint has_spare, is_scarce
-    double share
+cdef enum Level:  # neuro.engine.cpu_budget.Level
+    LOW, HIGH, OVERLOAD
 
 
 cdef inline Decision classify_record(const nc_access *record, bint with_cookies) noexcept:
@@ -99,21 +100,35 @@ cdef inline Decision classify_record(const nc_access *record, bint with_cookies)
     return LEARNED
 
 
+cdef void expect_click(Session session, uint32_t view_count, NextPages pages) noexcept:
+    """Remember the prediction after a session's view, if any, to score it at the next click."""
+    cdef int i
+    if pages is None:
+        return
+    session.predicted_view = view_count
+    pages.find_top(pages.probabilities, session.model_top)
+    pages.find_top(pages.rule, session.rule_top)
+    session.top_probability = 0
+    for i in range(len(pages.urls) if pages.is_from_model else 0):
+        session.top_probability = max(session.top_probability, pages.probabilities[i])
+
+
 @cython.final
 cdef class Navigation:
     cdef readonly UrlTable urls
     cdef readonly PrefetchCandidates prefetch
     cdef readonly double clicks
     cdef readonly uint64_t model_clicks, model_hits, rule_hits
-    cdef public bint with_cookies, predicts_requests, keeps_requests, keeps_ended, is_busy
+    cdef public bint with_cookies, predicts_requests, keeps_requests, keeps_ended
     cdef public uint64_t seed
-    cdef public object may_skip_miss
+    cdef public object is_image
     cdef PageCandidates page_candidates
     cdef object sessions  # by client, longest idle first
     cdef Py_ssize_t sessions_max
     cdef list ended, page_views, sequence_steps, requests
     cdef double time_scale, horizon_s_max
-    cdef Allowance general, protected
+    cdef int level
+    cdef double share
     cdef ScoredClick recent_clicks[RECENT_CLICKS]  # a ring
     cdef uint64_t decisions[<int>DECISION_COUNT]
 
@@ -124,7 +139,7 @@ cdef class Navigation:
         self.page_candidates.urls = self.urls
         self.prefetch.horizon_s = self.horizon_s_max = horizon_s
         self.time_scale, self.predicts_requests = time_scale, True
-        self.general = self.protected = Allowance(True, False, 1)
+        self.level, self.share = LOW, 1
         self.ended, self.page_views, self.sequence_steps, self.requests = [], [], [], []
 
     @property
@@ -140,9 +155,8 @@ cdef class Navigation:
         self.urls.set_limit(max(bytes_max * 2 // 3, self.urls.size_bytes - SHRINK_BYTES_MAX))
         self.sessions_max = max(1, bytes_max // 3 // SESSION_BYTES)
 
-    def set_allowances(self, general, protected):
-        self.general = Allowance(general.has_spare, general.is_scarce, general.share)
-        self.protected = Allowance(protected.has_spare, protected.is_scarce, protected.share)
+    def set_load(self, int level, double share):
+        self.level, self.share = level, share
 
     cdef inline double locate_client(self, uint64_t client) noexcept:
         """Return the share above which a client is sampled. Its session then has no gaps."""
@@ -167,7 +181,8 @@ cdef class Navigation:
         if self.urls.get(url.id) is url and url.key:
             self.urls.now_s = at_s * self.time_scale
             session = self.open_session(client, is_remote)
-            self.learn(session, url, is_shared, not self.get_allowance(url).is_scarce)
+            session.count_request()
+            self.learn(session, url, is_shared)
 
     def use_references(self, uint64_t client, Url url not None, bint had_links):
         cdef Session session = self.sessions.get(client)
@@ -176,25 +191,15 @@ cdef class Navigation:
         if url.has_successor:
             self.report_sequence(session, url)
         if url.link_count and not (had_links or session.is_bot) and session.page_step.id == url.id:
-            self.add_page_view(session, session.list_history(self.urls, url.host),
-                               not self.get_allowance(url).is_scarce)
+            self.add_page_view(session, session.list_history(self.urls, url.host))
 
-    def admit_query(self, uint64_t client, Url page, link_count, allowance, double now_s):
-        cdef int work = VIEW_WORK + (PARSE_WORK if link_count is None else link_count // 8)
-        if page is not None:
-            page.site.offered_work += work
-        if self.locate_client(client) >= allowance.share:
+    def record_query(self, uint64_t client, Site site not None, double now_s):
+        self.urls.now_s = now_s * self.time_scale
+        cdef Session session = self.open_session(client, False)
+        session.site = site
+        if session.minute_work > CLIENT_WORK_MAX and self.get_level(site) > LOW:
             return False
-        cdef Session session = self.sessions.get(client)
-        if session is None:
-            self.urls.now_s = now_s * self.time_scale
-            session = self.open_session(client, False)
-        session.begin_minute(now_s * self.time_scale)
-        session.minute_work += work
-        if session.minute_work > CLIENT_WORK_MAX and not allowance.has_spare:
-            return False
-        if page is not None:
-            page.site.done_work += work
+        self.charge(session, site, RULES_WORK)
         return True
 
     def predict_pages(self, list history not None, bint with_inputs):
@@ -211,15 +216,8 @@ cdef class Navigation:
 
     def use_predictions(self, list page_views not None):
         cdef NextPages pages
-        cdef int i
         for pages in page_views:
-            pages.session.predicted_view = pages.view_count
-            pages.find_top(pages.probabilities, pages.session.model_top)
-            pages.find_top(pages.rule, pages.session.rule_top)
-            pages.session.top_probability = 0
-            for i in range(len(pages.urls) if pages.is_from_model else 0):
-                if pages.probabilities[i] > pages.session.top_probability:
-                    pages.session.top_probability = pages.probabilities[i]
+            expect_click(pages.session, pages.view_count, pages)
             self.prefetch.add_next_pages(pages)
 
     def list_recent_clicks(self):
@@ -295,36 +293,45 @@ cdef class Navigation:
         self.ended = [session for session in self.ended if session.client != client]
         return self.sessions.pop(client, None) is not None
 
-    cdef inline Allowance *get_allowance(self, Url url) noexcept:
-        return &self.protected if url is not None and url.site.is_protected else &self.general
+    cdef inline int get_level(self, Site site) noexcept:
+        return self.level if site is None else min(self.level, site.level_max)
+
+    cdef inline double get_share(self, Site site) noexcept:
+        return self.share if self.get_level(site) == OVERLOAD else 1
 
     cdef Decision read_record(self, const nc_access *record, read_object,
                              parse_object) except DECISION_COUNT:
         cdef Url url = self.urls.find(record.hash[0])
-        cdef const Allowance *allowance = self.get_allowance(url)
-        if url is not None:
-            url.site.offered_work += REQUEST_WORK
-        if self.locate_client(record.client_hash) >= allowance.share:
+        cdef Session session = self.sessions.get(record.client_hash)
+        # A record does not name its site, so an unknown URL counts toward that of its session.
+        cdef Site site = url.site if url is not None else None if session is None else session.site
+        if site is not None:
+            site.offered_work += REQUEST_WORK
+        if self.locate_client(record.client_hash) >= self.get_share(site):
             return TOO_MANY
         self.urls.now_s = record.time_us / 1e6 * self.time_scale
-        cdef Session session = self.open_session(record.client_hash, False)
+        session = self.open_session(record.client_hash, False)
+        session.count_request()
         session.minute_work += REQUEST_WORK
-        if session.minute_work > CLIENT_WORK_MAX and not self.general.has_spare:
-            return TOO_MANY
-        if (url is None and record.outcome == NC_OUTCOME_MISS and session.has_documents
-                and self.may_skip_miss is not None and self.may_skip_miss(record.object)):
-            return TOO_MANY
+        if self.get_level(site) > LOW:
+            if session.minute_work > CLIENT_WORK_MAX:
+                return TOO_MANY
+            # Most images that are new to a busy site are never requested again.
+            if (url is None and record.outcome == NC_OUTCOME_MISS and session.has_documents
+                    and self.is_image is not None and self.is_image(record.object)):
+                return TOO_MANY
         if url is None or url.find_object(record.object) < 0:
             url = read_object(record.object)
             if url is None:
                 return PRIVATE_URL
-            self.charge(session, url, VIEW_WORK)
+            self.charge(session, url.site, VIEW_WORK)
         if not url.key:
             return PRIVATE_URL
-        cdef bint is_scarce = self.get_allowance(url).is_scarce
+        session.site = url.site
         url.site.done_work += REQUEST_WORK
-        if url.needs_parsing and not is_scarce:
-            self.charge(session, url, PARSE_WORK)
+        if url.needs_parsing and (self.get_level(url.site) == LOW or not url.is_document
+                                  or url.visits >= PARSED_VISITS_MIN):
+            self.charge(session, url.site, PARSE_WORK)
             parse_object(url, record.object, session.client)
         cdef int at = url.find_object(record.object)
         if at < 0 or self.urls.get(url.id) is not url:
@@ -337,15 +344,15 @@ cdef class Navigation:
         if until_s > record.time_us / 1e6:  # Otherwise a 304 may have extended the object.
             self.prefetch.postpone(url, self.prefetch.choose_variant(session, url),
                                    self.time_scale * until_s)
-        self.learn(session, url, False, not is_scarce)
+        self.learn(session, url, False)
         if self.keeps_requests and not session.is_bot:
             self.requests.append((url, session.client))
         return LEARNED
 
-    cdef inline void charge(self, Session session, Url url, int work) noexcept:
+    cdef inline void charge(self, Session session, Site site, int work) noexcept:
         session.minute_work += work
-        url.site.offered_work += work
-        url.site.done_work += work
+        site.offered_work += work
+        site.done_work += work
 
     cdef Session open_session(self, uint64_t client, bint is_remote):
         cdef Session session = self.sessions.get(client)
@@ -361,8 +368,6 @@ cdef class Navigation:
             self.sessions.move_to_end(client)
         session.last_s = self.urls.now_s
         session.begin_minute(session.last_s)
-        session.minute_requests += 1
-        session.is_bot |= session.minute_requests > REQUESTS_PER_MINUTE_MAX
         return session
 
     cdef int end_session(self, Session session) except -1:
@@ -370,14 +375,15 @@ cdef class Navigation:
             self.ended.append(session)
         return 0
 
-    cdef int learn(self, Session session, Url url, bint is_shared, bint with_inputs) except -1:
+    cdef int learn(self, Session session, Url url, bint is_shared) except -1:
         count_client(self.urls, url, session, is_shared)
         if (url.has_successor or url.is_numbered) and not session.is_remote:
             self.report_sequence(session, url)
         cdef Step step = count_request(self.urls, session, url, self.prefetch.horizon_s)
         if step.is_counted:
             self.adapt_horizon(url.ttl_s * self.time_scale)
-        cdef bint is_due = not self.is_busy or fabs(self.urls.now_s - url.predicted_s) >= REPEAT_S
+        cdef bint is_due = (self.get_level(url.site) == LOW
+                            or fabs(self.urls.now_s - url.predicted_s) >= REPEAT_S)
         if is_due and not session.is_remote and not session.is_bot:
             url.predicted_s = self.urls.now_s
         if self.predicts_requests:
@@ -389,11 +395,11 @@ cdef class Navigation:
         if url.is_page:
             session.is_crawler |= url.key.endswith(b"/robots.txt")
         if is_view and session.page_step.id != url.id:  # A reload is not a view.
-            self.learn_view(session, url, is_due, with_inputs)
+            self.learn_view(session, url, is_due)
             session.page_step = step
         return self.urls.make_room()
 
-    cdef int learn_view(self, Session session, Url page, bint is_due, bint with_inputs) except -1:
+    cdef int learn_view(self, Session session, Url page, bint is_due) except -1:
         cdef double now_s = self.urls.now_s
         cdef list history = session.list_history(self.urls, page.host)
         if session.view_count and not session.is_remote:
@@ -404,14 +410,19 @@ cdef class Navigation:
         if session.view_count <= COUNTED_VIEWS_MAX and not session.is_crawler:
             count_view(self.urls, page, history, <uint16_t>tag_client(session.client),
                        now_s - session.page_step.at_s < self.prefetch.horizon_s)
-        if not session.is_remote and (is_due or len(self.page_views) < SCORED_MIN):
-            self.charge(session, page, VIEW_WORK)
-            self.add_page_view(session, [page, *history[:PAGES_MAX - 1]], with_inputs)
+        if session.is_remote:
+            return 0
+        if self.get_level(page.site) > LOW:
+            # The visitor's rules are those of the page, whether or not this view is predicted.
+            expect_click(session, session.view_count, recall_ranking(self.urls, page))
+        if is_due:
+            self.charge(session, page.site, VIEW_WORK)
+            self.add_page_view(session, [page, *history[:PAGES_MAX - 1]])
         return 0
 
     cdef void count_click(self, Session session, Url page) noexcept:
         """Count a click, with or without a prediction, and those of the clients not sampled."""
-        cdef double share = self.get_allowance(page).share
+        cdef double share = self.get_share(page.site)
         cdef bint was_predicted = session.predicted_view == session.view_count
         if session.is_bot and not was_predicted:
             return
@@ -433,15 +444,14 @@ cdef class Navigation:
                 session.top_probability)
             self.model_clicks += 1
 
-    cdef int add_page_view(self, Session session, list history, bint with_inputs) except -1:
+    cdef int add_page_view(self, Session session, list history) except -1:
         cdef NextPages pages = self.page_candidates.reuse(history)
         if pages is None:
             pages = self.page_candidates.find(history)
             if not (len(self.page_views) < SCORED_MIN
                     or self.prefetch.may_add_next_pages(session, pages)):
                 return 0
-            if with_inputs:
-                self.page_candidates.describe(pages, history)
+            self.page_candidates.describe(pages, history)
         pages.session, pages.view_count = session, session.view_count
         self.page_views.append(pages)
         return 0

@@ -94,6 +94,11 @@ cdef class RequestCountTable:
         if self.is_due(slot):
             self.report(slot)
 
+    def report_now(self, nc_object handle):
+        cdef CounterSlot *slot = self.find(handle)
+        if slot != NULL and slot.state == COUNTER_NEW and self.fresh_count < NEW_HANDLES_MAX:
+            self.report(slot)
+
     cdef CounterSlot *increase(self, nc_object handle, uint32_t count, double at_s) noexcept:
         cdef CounterSlot *slot = self.find(handle)
         if slot == NULL:

@@ -158,7 +158,7 @@ cdef uint64_t hash_pattern(uint64_t state, const uint8_t *text, int length) noex
 @cython.final
 @cython.no_gc
 cdef class Site:
-    cdef public bint is_protected
+    cdef public int level_max
     cdef public uint64_t offered_work, done_work
     cdef uint64_t clock  # page views so far
     cdef double views, clicks, repeats, clicks_in_time  # decayed over POPULARITY_VIEWS
@@ -219,7 +219,8 @@ cdef class Url:
 
     # Page views. The last three are decayed until `clock`.
     cdef uint16_t last_viewer, last_clicker  # tags of clients
-    cdef float views, continued, repeats
+    cdef readonly float views
+    cdef float continued, repeats
     cdef float recent_views, recent_clicks, trend
     cdef uint64_t clock
     cdef uint64_t *links
@@ -401,8 +402,14 @@ cdef class UrlTable:
     def list_shared(self, *, bint only_pages=False):
         return (self.sorted_pages if only_pages else self.sorted_urls).copy()
 
-    def list_sites(self):
-        return list(self.sites.values())
+    cpdef Site open_site(self, name):
+        cdef Site site = self.sites.get(name)
+        if site is None:
+            site = self.sites[name] = Site.__new__(Site)
+        return site
+
+    def get_sites(self):
+        return self.sites.copy()
 
     def add(self, uint64_t key_hash, bytes key not None, site_name, *, bint is_document=False,
             bint is_page=False):
@@ -413,9 +420,7 @@ cdef class UrlTable:
         url = Url.__new__(Url)
         url.key, url.key_hash, url.requested_s = key, key_hash, self.now_s
         url.is_document, url.is_page = is_document, is_document or is_page
-        url.site = self.sites.get(site_name)
-        if url.site is None:
-            url.site = self.sites[site_name] = Site.__new__(Site)
+        url.site = self.open_site(site_name)
         url.clock = url.site.clock
         if self.free_slots:
             url.id = self.slots[self.free_slots.pop()]

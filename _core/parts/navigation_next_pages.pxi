@@ -105,6 +105,20 @@ cdef void save_ranking(NextPages pages, Ranking *ranking) noexcept:
     memcpy(ranking.probabilities, pages.probabilities, sizeof(pages.rule))
 
 
+cdef NextPages recall_ranking(UrlTable urls, Url page):
+    """Return a page's last ranking without history, or None if it or one of its URLs is gone."""
+    cdef const Ranking *ranking = page.ranking
+    cdef int i
+    if ranking == NULL or not ranking.count:
+        return None
+    cdef NextPages result = NextPages.__new__(NextPages)
+    result.urls = [urls.get(ranking.ids[i]) for i in range(ranking.count)]
+    memcpy(result.rule, ranking.rule, sizeof(result.rule))
+    memcpy(result.probabilities, ranking.probabilities, sizeof(result.rule))
+    result.is_from_model = True
+    return None if None in result.urls else result
+
+
 cdef inline float compare_words(Url page, Url other) noexcept:
     """Estimate the Jaccard similarity of the words in two URLs."""
     cdef int common = (count_bits(page.words[0] & other.words[0])
@@ -220,18 +234,12 @@ cdef class PageCandidates:
         """Return the recent ranking for the start of a visit, or None."""
         cdef Url page = history[0]
         cdef const Ranking *ranking = page.ranking
-        cdef int i
-        if len(history) > 1 or ranking == NULL or not ranking.count:
+        if len(history) > 1 or ranking == NULL or ranking.views < REUSE_VIEWS_MIN:
             return None
         if (fabs(self.urls.now_s - ranking.at_s) > REUSE_S
                 or page.views > REUSE_GROWTH * ranking.views):
             return None
-        cdef NextPages result = NextPages.__new__(NextPages)
-        result.urls = [self.urls.get(ranking.ids[i]) for i in range(ranking.count)]
-        memcpy(result.rule, ranking.rule, sizeof(result.rule))
-        memcpy(result.probabilities, ranking.probabilities, sizeof(result.rule))
-        result.is_from_model = True
-        return None if None in result.urls else result
+        return recall_ranking(self.urls, page)
 
     cdef NextPages find(self, list history):
         """Return the candidates with the hand rule's probabilities."""
@@ -397,7 +405,7 @@ cdef class PageCandidates:
         if not result.urls:
             return 0
         result.has_inputs = True
-        if len(history) == 1 and self.page.views >= REUSE_VIEWS_MIN:
+        if len(history) == 1:
             result.start = self.page
             self.begin_ranking(self.page)
         for i in range(min(len(history), HISTORY)):

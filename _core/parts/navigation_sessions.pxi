@@ -52,6 +52,7 @@ cdef class Session:
     cdef readonly uint32_t view_count
     cdef public uint32_t published_count
     cdef readonly double first_s, last_s
+    cdef Site site  # of the last request
     cdef uint32_t variant  # of the last page
     cdef uint64_t variant_host
     cdef bint has_documents, is_crawler
@@ -120,6 +121,10 @@ cdef class Session:
     cdef inline void begin_minute(self, double now_s) noexcept:
         if fabs(now_s - self.minute_s) >= 60:
             self.minute_s, self.minute_requests, self.minute_work = now_s, 0, 0
+
+    cdef inline void count_request(self) noexcept:
+        self.minute_requests += 1
+        self.is_bot |= self.minute_requests > REQUESTS_PER_MINUTE_MAX
 
     cdef list list_history(self, UrlTable urls, uint64_t host):
         """Return the viewed pages on one host, newest first."""

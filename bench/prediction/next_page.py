@@ -19,7 +19,8 @@ import numpy as np
 from bench.prediction import log_formats
 from bench.prediction.page_views import LogLine, PageView, find_page_views, read_page_views
 from bench.results import write_section
-from neuro.features.learning.actions.speculation_rules import DELTA_PROBABILITIES_MIN, HISTORY_MAX
+from neuro.features.learning.actions.speculation_rules import DELTA_PROBABILITIES_MIN
+from neuro.features.learning.actions.visitors import HISTORY_MAX
 from neuro.features.learning.gpt.examples import View, hash_url, make_examples, replay
 from neuro.features.learning.gpt.inference import BATCH_MAX, OnnxModel
 from neuro.features.learning.gpt.model_file import read_pretrained

@@ -129,6 +129,10 @@ class Variants:
         self._headers.move_to_end(number)
         return self._headers[number]
 
+    def get_selecting_names(self, site_name: str) -> frozenset[bytes]:
+        """Return the headers of a browser that `predict_navigation` reads."""
+        return self._names.get(site_name, _ALWAYS_VARIED)
+
     def predict_navigation(
         self, site_name: str, number: int, request: Iterable[tuple[bytes, bytes]]
     ) -> Headers | None:
@@ -138,7 +142,7 @@ class Variants:
             number: A variant of the current page, for the headers that only navigations have.
             request: The headers of another request of that browser.
         """
-        names = self._names.get(site_name, _ALWAYS_VARIED)
+        names = self.get_selecting_names(site_name)
         own = [line for line in request if line[0].lower() in names]
         if own and sum(len(name) + len(value) for name, value in own) > HEADER_BYTES_MAX:
             return None

@@ -59,6 +59,8 @@ Control = IntEnum(
         "CHECK_CREDENTIALS",
         "START_BACKGROUND",
         "SET_HIT_COUNT",
+        "RESET_RULE_FILES",
+        "SET_PREFETCH_BUDGET",
         "COUNT_DEMAND_FETCHES",
         "RELEASE_IMAGE_BYTES",
         "COUNT_BACKGROUND",

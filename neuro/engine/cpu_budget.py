@@ -1,19 +1,14 @@
-"""The one budget for all learning on a node: a share of the host's CPU time.
+"""The one budget for all learning on a node, a share of the host's CPU time, and its scale of load.
 
-Learning processes every request while it stays within the budget. Beyond it, the budget runs into
-debt, and work is given up in this order until spending equals income:
+The load has three levels:
 
-1. Clients that cause far more work than others are skipped, and so is optional work.
-2. The hand rule replaces GPT-2, and only popular pages are parsed.
-3. Only a sample of the clients is processed.
+- *Low*: learning does all its work for every request.
+- *High*: learning keeps using more than `SPARE_SHARE` of the budget. It works in batches, computes
+  results for a page instead of for each visitor, and ignores objects that were requested only once.
+- *Overload*: it exceeds the budget, and also processes only a sample of the clients.
 
-A node with a full cache saves work earlier, because most of its new objects are never requested
-again. Once learning uses `BUSY_SHARE` of the budget, it is *reduced*: it ignores the first request
-for an image, parses only pages that several clients have viewed, and works in larger
-batches. This applies to all sites.
-
-A site that needs less than its fair share is *protected*: it reaches steps 2 and 3 only after the
-other sites have been reduced to less than 1% of their clients. Staleness budgets are protected too.
+The level of a site is at most that of the node. It is lower if the site uses less than its fair
+share of the CPU time that the lower level has.
 
 Source: Maggs and Sitaraman, "Algorithmic Nuggets in Content Delivery", 2015, section 4.
 """
@@ -21,6 +16,7 @@ Source: Maggs and Sitaraman, "Algorithmic Nuggets in Content Delivery", 2015, se
 from __future__ import annotations
 
 import os
+from enum import IntEnum
 from math import inf
 from time import monotonic, thread_time
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -30,31 +26,44 @@ from neuro.util.token_bucket import TokenBucket
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.telemetry.schemas.node_stats import LearningCpu
-
 HOST_SHARE: Final = 0.2
 CORES_MAX: Final = 0.5
 """Learning runs on the event loop, which also has other work."""
+SPARE_SHARE: Final = 0.25
+SPARE_BURST_S: Final = 16.0
+"""The debt from which the load is high, in seconds of `SPARE_SHARE` of the budget."""
 BURST_S: Final = 8.0
-"""The debt from which clients are sampled, in seconds of income. The steps before begin at 1/4 and
-at 1/2 of it.
-"""
+"""The debt from which the node is overloaded, in seconds of the budget."""
 HALVING_S: Final = 1.0
 """Further debt that halves the sampled share."""
+EXHAUSTED_S: Final = 2 * BURST_S
+"""The debt at which sampling has not been enough, because it has left less than 1% of the work."""
 DEBT_S_MAX: Final = 4 * BURST_S
-BUSY_SHARE: Final = 0.25
+FAIR_SHARE_MARGIN: Final = 0.9
+"""The site that needs the most is always at its fair share, and must get the node's level."""
 
 
-class Allowance(NamedTuple):
-    """The work that the budget currently allows."""
+class Level(IntEnum):
+    """The levels of load. `Level` in _core/navigation.pyx mirrors them."""
 
-    has_spare: bool = True
-    is_scarce: bool = False
+    LOW = 0
+    HIGH = 1
+    OVERLOAD = 2
+
+
+class Load(NamedTuple):
+    """A point on the scale of load."""
+
+    level: Level = Level.LOW
     share: float = 1.0
-    """Fraction of the clients or objects to process, above 0."""
+    """Fraction of the clients or objects to process, above 0. It is 1 without overload."""
+
+    def limit(self, level_max: int) -> Load:
+        """Return the load of a site to which no higher level applies."""
+        return self if self.level <= level_max else _UNSAMPLED_LOADS[level_max]
 
 
-_ALL_WORK: Final = Allowance()
+_UNSAMPLED_LOADS: Final = (Load(Level.LOW), Load(Level.HIGH))
 
 
 class CpuBudget:
@@ -65,9 +74,8 @@ class CpuBudget:
         self.cores = cores or min(CORES_MAX, HOST_SHARE * len(os.sched_getaffinity(0)))
         self.spent_s = 0.0
         """CPU time that was charged since the start."""
-        self.is_cache_full = False
         self._bucket = TokenBucket(self.cores, debt_s_max=DEBT_S_MAX)
-        self._busy_bucket = TokenBucket(BUSY_SHARE * self.cores, debt_s_max=DEBT_S_MAX)
+        self._spare_bucket = TokenBucket(SPARE_SHARE * self.cores, debt_s_max=DEBT_S_MAX)
         self._depth = 0
         self._entered_s = 0.0
 
@@ -86,31 +94,30 @@ class CpuBudget:
         self.spent_s += cpu_s
         now_s = monotonic()
         self._bucket.charge(cpu_s, now_s)
-        self._busy_bucket.charge(cpu_s, now_s)
+        self._spare_bucket.charge(cpu_s, now_s)
 
-    @property
-    def is_reduced(self) -> bool:
-        """Whether the cache is full and learning keeps using `BUSY_SHARE` of the budget."""
-        return self.is_cache_full and self._busy_bucket.compute_debt_s(monotonic()) >= BURST_S
+    def get_load(self) -> Load:
+        """Return the node's current load."""
+        now_s = monotonic()
+        excess_s = self._bucket.compute_debt_s(now_s) - BURST_S
+        if excess_s > 0:
+            return Load(Level.OVERLOAD, 0.5 ** (excess_s / HALVING_S))
+        is_high = self._spare_bucket.compute_debt_s(now_s) > SPARE_BURST_S
+        return _UNSAMPLED_LOADS[Level.HIGH if is_high else Level.LOW]
 
-    def get_allowance(self, *, is_protected: bool = False) -> Allowance:
-        """Return the work that is allowed now."""
-        if (debt_s := self._bucket.compute_debt_s(monotonic())) < BURST_S / 4:
-            return _ALL_WORK
-        debt_s -= is_protected * 1.5 * BURST_S
-        share = 0.5 ** (max(0.0, debt_s - BURST_S) / HALVING_S)
-        return Allowance(False, debt_s >= BURST_S / 2, share)
+    def find_essential_share(self) -> float:
+        """Return the sampled share for the work that is given up last, after all clients."""
+        excess_s = self._bucket.compute_debt_s(monotonic()) - EXHAUSTED_S
+        return float(0.5 ** (max(0.0, excess_s) / HALVING_S))
 
-    def describe(self) -> LearningCpu:
-        """Return the size, use and state of the budget as JSON data."""
-        _, is_scarce, share = self.get_allowance()
-        return {
-            "cores": self.cores,
-            "spent_s": round(self.spent_s, 3),
-            "is_reduced": self.is_reduced,
-            "is_scarce": is_scarce,
-            "sampled": share,
-        }
+    def assign_levels(self, demands: Sequence[float]) -> list[Level]:
+        """Return the highest level for each site, given the cores that each one needs."""
+        low_max = FAIR_SHARE_MARGIN * find_fair_share(demands, SPARE_SHARE * self.cores)
+        high_max = FAIR_SHARE_MARGIN * find_fair_share(demands, self.cores)
+        return [
+            Level.LOW if each <= low_max else Level.HIGH if each <= high_max else Level.OVERLOAD
+            for each in demands
+        ]
 
 
 def find_fair_share(demands: Sequence[float], capacity: float) -> float:

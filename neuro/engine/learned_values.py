@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import struct
+from typing import TYPE_CHECKING, Final
 
 from neuro.engine.abi_constants import Control, encode
 
 if TYPE_CHECKING:
     from neuro.native import Engine
+
+_UNIX_TIME: Final = struct.Struct("=I")
 
 
 class LearnedValues:
@@ -15,11 +18,23 @@ class LearnedValues:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
+        self.rule_file_version = 0
+        """The version with which the engine keeps a file of speculation rules."""
 
     def set_hit_count(self, key: bytes, hits: int, since_s: float, expires_s: float) -> None:
         """Set an object's hits in the lifetime that ends at `expires_s`. 0 removes the entry."""
         value = encode((int(expires_s), hits, int(since_s * 1_000))) if hits else b""
         self._engine.control(Control.SET_HIT_COUNT, key + value, number=len(key))
+
+    def discard_rule_files(self) -> None:
+        """Discard the engine's files of speculation rules, also those that are on their way."""
+        self.rule_file_version += 1
+        self._engine.control(Control.RESET_RULE_FILES, number=self.rule_file_version)
+
+    def set_prefetch_budget(self, visitor_id: int, full_at_s: float) -> None:
+        """Set the Unix time at which a visitor's budget for unused prefetches is full again."""
+        value = _UNIX_TIME.pack(int(full_at_s))
+        self._engine.control(Control.SET_PREFETCH_BUDGET, value, number=visitor_id)
 
     def count_demand_fetches(self) -> int:
         """Return the number of origin requests for the cache that were not prefetches."""

@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from neuro.engine.cpu_budget import CpuBudget
 from neuro.engine.settings import PredictionSettings
+from neuro.features.learning.site_loads import SiteLoads
+
+if TYPE_CHECKING:
+    import pytest
+
+    from neuro.engine.cpu_budget import Load
 
 AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 TTL_S = 1
@@ -48,3 +55,11 @@ def expire(edge: Any, target: bytes) -> None:
     ttl_s = pinned.expires - pinned.born
     pinned.refresh(pinned.born - ttl_s, pinned.born, 0, 0)
     pinned.release()
+
+
+def set_load(edge: Any, monkeypatch: pytest.MonkeyPatch, load: Load) -> None:
+    """Fix the load of the node and of `site.test`, whatever CPU time learning takes."""
+    monkeypatch.setattr(CpuBudget, "get_load", lambda _: load)
+    monkeypatch.setattr(SiteLoads, "review", lambda *_: None)
+    site = edge.service.prediction.predictor.loads.find_site(b"http://site.test/")
+    site.level_max = load.level

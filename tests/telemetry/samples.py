@@ -179,8 +179,8 @@ def prediction_stats() -> Any:
         "cpu": {
             "cores": 0.4,
             "spent_s": 1.5,
-            "is_reduced": False,
-            "is_scarce": False,
+            "level": 0,
+            "sites": [],
             "sampled": 1.0,
         },
         "parsing": Parser(CpuBudget()).describe(),

@@ -806,7 +806,11 @@ void nc_engine_wake(nc_engine *engine);
 
 enum {
     NC_ACCESS_HEAD = 1,
-    NC_ACCESS_SPECULATIVE = 2, /* a prefetch by the node's rules; client_hash names the visitor */
+    /*
+     * A prefetch by the node's rules; client_hash names the visitor. With NC_OUTCOME_BYPASS and
+     * status 200, a request for the rules: hash[0] is the page's, and hash[1] the client's.
+     */
+    NC_ACCESS_SPECULATIVE = 2,
     NC_ACCESS_PAGE_VIEW = 4,   /* anonymous GET for an HTML page; no prefetch */
     NC_ACCESS_OPEN = 8,    /* site GET without Authorization or signature; no bot or prefetch */
     NC_ACCESS_COOKIE = 16, /* the request has a session cookie */
@@ -1172,6 +1176,8 @@ enum {
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */
     NC_CONTROL_SET_HIT_COUNT,
+    NC_CONTROL_RESET_RULE_FILES,     /* number: the version of the next ones (shared/rule_files.zig) */
+    NC_CONTROL_SET_PREFETCH_BUDGET,  /* number: a visitor; key: the Unix time when it is full, 4 bytes */
     NC_CONTROL_COUNT_DEMAND_FETCHES, /* returns the origin fetches for the cache, except prefetches */
     NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */
     NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */

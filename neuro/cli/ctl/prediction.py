@@ -13,6 +13,7 @@ from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
+from neuro.engine.cpu_budget import Level
 from neuro.errors import AdminRejected
 from neuro.util.units import format_size_rounded
 
@@ -121,7 +122,8 @@ def describe(state: "Prediction") -> Iterator[str]:
     yield "budgets"
     yield f"  origin time for prefetches: {100 * state['budget']:.0f}% left, for the lowest site"
     if cpu := state.get("cpu"):
-        yield f"  CPU time: limit of {cpu['cores']:g} cores, {_describe_load(cpu)}"
+        yield f"  CPU time: limit of {cpu['cores']:g} cores"
+        yield from _describe_load(cpu)
     threshold = state["threshold"]
     yield f"  admission threshold: {threshold:g} (0.05 admits almost all, 10 almost none)"
     queue = state["queue"]
@@ -142,14 +144,14 @@ def _describe_training(tasks: "list[Training]") -> Iterator[str]:
             yield f"    next job in {ceil(wait_s / 60)} min at the earliest"
 
 
-def _describe_load(cpu: "LearningCpu") -> str:
-    if cpu["sampled"] < 1:
-        return f"exceeded; {cpu['sampled']:.0%} of the clients are processed"
-    if cpu["is_scarce"]:
-        return "exceeded; the hand rule replaces GPT-2"
-    if cpu["is_reduced"]:
-        return "learning is reduced; rarely requested pages and images get no prediction"
-    return "sufficient"
+def _describe_load(cpu: "LearningCpu") -> Iterator[str]:
+    if not cpu["sites"]:
+        yield "    low load for all sites"
+    for each in cpu["sites"]:
+        if each["level"] == Level.OVERLOAD:
+            yield f"    overload for {each['site']}: learning from {cpu['sampled']:.0%} of visitors"
+        else:
+            yield f"    high load for {each['site']}: visitors share each page's rules"
 
 
 def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:

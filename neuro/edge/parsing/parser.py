@@ -166,9 +166,9 @@ class Parser(Service):
     def _may_parse(self, job: _Job) -> bool:
         now_s = monotonic()
         retry_s = max(self._retry_s, self._failed.get(hash(job.document.body), 0))
-        is_scarce = self._cpu.get_allowance(is_protected=True).is_scarce
+        is_exhausted = self._cpu.find_essential_share() < 1
         has_timed_out = now_s >= job.queued_s + QUEUE_TIMEOUT_S
-        return now_s >= retry_s and not has_timed_out and not is_scarce
+        return now_s >= retry_s and not has_timed_out and not is_exhausted
 
     async def _parse(self, document: Document) -> References | None:
         url = document.url.partition("?")[0]

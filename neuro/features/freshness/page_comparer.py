@@ -24,6 +24,7 @@ from neuro.edge.parsing.page_regions import (
     Difference,
 )
 from neuro.edge.parsing.parser import JOB_BYTES_MIN, QUEUE_BYTES_MAX, QUEUE_TIMEOUT_S
+from neuro.engine.cpu_budget import Level
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
@@ -172,7 +173,8 @@ class PageComparer(Service):
 
     async def _compare(self, job: _Job) -> Comparison | None:
         is_late = monotonic() > job.queued_s + QUEUE_TIMEOUT_S
-        if not job.fetch.report.is_check and (is_late or self._cpu.get_allowance().is_scarce):
+        is_overloaded = self._cpu.get_load().level == Level.OVERLOAD
+        if not job.fetch.report.is_check and (is_late or is_overloaded):
             return None
         try:
             result = await self._parser.run_task("compare", job.bodies, *job.arguments)

@@ -19,7 +19,7 @@ all of them:
 The per-request work of the first three stages is in Cython (_core/navigation.pyx). It runs in
 short time slices on the event loop, never on the engine's threads, so no request waits for it.
 Pages are parsed in a separate process (`neuro.edge.parsing`). All learning shares one CPU budget
-(`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
+(`neuro.engine.cpu_budget`). `site_loads` applies its levels of load to each site.
 
 `actions` also refreshes popular objects before they expire. All of its requests wait in the queues
 of the freshness feature, which learning reaches through `freshness_interface`.

@@ -57,11 +57,10 @@ class PredictionFeature(Feature):
         self.pipeline: Pipeline | None = None
         """None if prediction is disabled."""
         if (settings := edge.settings.prediction) is None:
-            edge.queries.register(speculation_rules.TOPIC, lambda query: query.reply(b"{}"))
             return
         self.pipeline = Pipeline(edge, settings, freshness, self.agent)
         edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
-        self.pipeline.speculation.view_listeners.append(freshness.record_accesses)
+        self.pipeline.visitors.view_listeners.append(freshness.record_accesses)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         pipeline = self.pipeline or contextlib.nullcontext()
@@ -77,7 +76,10 @@ class PredictionFeature(Feature):
             self.pipeline.record_purge(purge)
 
     def install_sites(self, _settings: EdgeSettings, table: SiteTable, /) -> None:
-        if table.lost_hosts and self.pipeline is not None:
+        if self.pipeline is None:
+            return
+        self.pipeline.speculation.forget_pages()
+        if table.lost_hosts:
             self.pipeline.forget_links(table.lost_hosts)
 
     def open_site(self, settings: SiteSettings, site: Site, /) -> Site:

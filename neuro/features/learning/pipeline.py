@@ -11,16 +11,17 @@ from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR
+from neuro.engine.cpu_budget import Level
 from neuro.engine.explain_query import ExplainInvalid
 from neuro.engine.learned_values import LearnedValues
 from neuro.features.learning.actions.expiring_objects import ExpiringObjects
-from neuro.features.learning.actions.expiry import LIFETIME_S_MAX, REDUCED_LIFETIME_S_MAX
 from neuro.features.learning.actions.listed_links import ListedLinks
 from neuro.features.learning.actions.owner_relay import Offer, RemoteRequest
 from neuro.features.learning.actions.purge_matching import PurgeMatcher
 from neuro.features.learning.actions.request_history import REFRESH
 from neuro.features.learning.actions.scheduler import PrefetchScheduler
 from neuro.features.learning.actions.speculation_rules import SpeculationRules
+from neuro.features.learning.actions.visitors import Visitors
 from neuro.features.learning.predictor import Predictor
 from neuro.features.learning.status.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
@@ -50,12 +51,10 @@ if TYPE_CHECKING:
 TICK_S: Final = 0.25
 TICK_S_MIN: Final = 0.02
 """Shortest tick interval when a log is replayed at high speed."""
-REDUCED_TICKS: Final = 4
-"""Ticks that reduced learning combines, because the first items of a batch cost the most."""
+COMBINED_TICKS: Final = 4
+"""Ticks that are combined under load, because the first items of a batch cost the most."""
 BATCH_RECORDS: Final = 2_048
 """Access records whose page views are predicted together."""
-BUSY_RECORDS: Final = 64
-"""Access records in one batch from which the node is busy."""
 STEP_RECORDS: Final = 16
 """Access records between two checks of the time slice. One takes at most about 1 ms."""
 PARSE_WAIT_S: Final = 0.05
@@ -101,13 +100,19 @@ class Pipeline(Service):
             on_remote_request=self._record_remote,
         )
         self.expiring = ExpiringObjects(
-            store.slab, freshness.covers, self.scheduler, learned, agent.learner(REFRESH)
+            store.slab,
+            freshness.covers,
+            self.scheduler,
+            learned,
+            agent.learner(REFRESH),
+            self.predictor.loads.find_load,
         )
+        self.visitors = Visitors(self.predictor.navigation.urls, learned)
         self.speculation = SpeculationRules(
-            store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up, freshness.covers
+            edge, fetcher, self.predictor, self.visitors, learned, self._catch_up, freshness.covers
         )
         self._links = ListedLinks(
-            self.predictor, self.scheduler, store.slab, feed.cpu, freshness.find_partial_listing
+            self.predictor, self.scheduler, store.slab, freshness.find_partial_listing
         )
         self._freshness = freshness
         self._purged: list[Selector] = []
@@ -138,7 +143,6 @@ class Pipeline(Service):
             for key in keys:
                 if url := self.predictor.objects.find(key):
                     self._navigation.postpone(url, 0, 0, 0)  # This ends any postponement.
-        self.speculation.record_purge()
         # Any client can cause an invalidation, and a site's checks fetch its own purged pages.
         if purge.actor != INVALIDATION_ACTOR and not self._freshness.watches_all_sites:
             self._purged += purge.selectors[: SELECTORS_MAX - len(self._purged)]
@@ -148,8 +152,8 @@ class Pipeline(Service):
         """Return the counters, budgets and state of all stages as JSON data."""
         state = self.scheduler.describe()
         state["refresh"] = self.expiring.describe()
-        state["hints"] = self.speculation.counts.copy()
-        state["cpu"] = self._cpu.describe()
+        state["hints"] = self.visitors.counts.copy()
+        state["cpu"] = self.predictor.loads.describe()
         state["parsing"] = self.parser.describe()
         if self.predictor.is_enabled:
             outcomes = self.scheduler.outcomes
@@ -237,7 +241,7 @@ class Pipeline(Service):
         network = packed.ljust(_ADDRESS_BYTES, b"\0") if is_ipv4 else packed[:8]
         client, _ = self._slab.hash(network)
         self._discard_unread()
-        self.speculation.forget_client(client)
+        self.visitors.forget_client(client)
         had_session = self._navigation.forget_client(client)
         return {"forgotten": 1 if had_session else 0}
 
@@ -251,13 +255,13 @@ class Pipeline(Service):
             is_busy = is_parsing or self.scheduler.relay.is_pending or bool(self._purged)
             combines_ticks = self._combines_ticks
             if combines_ticks:
-                await sleep_until_tick(REDUCED_TICKS * self._tick_s)
+                await sleep_until_tick(COMBINED_TICKS * self._tick_s)
             else:
                 await watcher.wait(
                     is_busy=is_busy,
                     due_in_s=max(0, self.expiring.policy.next_due_s - self._now_s()),
                 )
-            self._adjust_refresh_ahead(combines_ticks=combines_ticks)
+            self.expiring.policy.delay_s = COMBINED_TICKS * self._tick_s if combines_ticks else 0.0
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
@@ -266,15 +270,14 @@ class Pipeline(Service):
             is_parsing = not is_idle
             await run_in_slices(self._finish_tick(), self._cpu)
 
-    def _adjust_refresh_ahead(self, *, combines_ticks: bool) -> None:
-        policy = self.expiring.policy
-        policy.lifetime_s_max = REDUCED_LIFETIME_S_MAX if self._cpu.is_reduced else LIFETIME_S_MAX
-        policy.delay_s = REDUCED_TICKS * self._tick_s if combines_ticks else 0.0
-
     @property
     def _combines_ticks(self) -> bool:
         # In a cluster, a candidate takes one tick here and another one at its owner.
-        return self._cpu.is_reduced and not self.scheduler.relay.has_peers
+        return not (self.predictor.loads.is_low_for_some_site or self.scheduler.relay.has_peers)
+
+    @property
+    def _is_overloaded(self) -> bool:
+        return self._cpu.get_load().level == Level.OVERLOAD
 
     async def _load_counts(self) -> None:
         await self._has_sites.wait()  # Each URL is assigned to its site once, when it is restored.
@@ -290,7 +293,7 @@ class Pipeline(Service):
             with isolate_failure:
                 self.scheduler.record_accesses(block)
             with isolate_failure:
-                self.speculation.record_prefetches(block)
+                block = self.visitors.record_accesses(block)
         return block if self.predictor.is_enabled else b""
 
     # The generators below yield after each step, so that the work can be divided by time.
@@ -305,8 +308,7 @@ class Pipeline(Service):
         """Pass the access records that are waiting now through all stages."""
         relay = self.scheduler.relay
         for _ in range(0, max(1, self._records.count), BATCH_RECORDS):
-            has_spare = self._cpu.get_allowance().has_spare
-            self._navigation.keeps_requests = relay.has_peers and has_spare
+            self._navigation.keeps_requests = relay.has_peers and not self._is_overloaded
             self._navigation.prefetch.probability_min = self.scheduler.admission.probability_min
             yield from self._read_batch(self._records)
             yield from self._offer_candidates()
@@ -318,7 +320,7 @@ class Pipeline(Service):
         for _ in range(0, count, STEP_RECORDS):
             block = records.poll(STEP_RECORDS)
             with isolate_failure:
-                self.predictor.read_records(block, is_busy=count >= BUSY_RECORDS)
+                self.predictor.read_records(block)
                 self._links.record_accesses(block)
             yield
 
@@ -335,10 +337,9 @@ class Pipeline(Service):
     def _fit_to_cache(self) -> None:
         """Once the cache has been full, keep the tables in proportion to its objects."""
         eviction = self._slab.eviction()
-        self._cpu.is_cache_full = bool(eviction["has_been_full"])
         # A purge must not shrink the tables.
         self._object_count_max = max(self._object_count_max, eviction["object_count"])
-        if self._cpu.is_cache_full:
+        if eviction["has_been_full"]:
             table_bytes = fit_table_bytes(self._table_bytes, self._object_count_max)
             self._navigation.limit_growth(table_bytes)
             self.scheduler.limit_growth(table_bytes)
@@ -396,7 +397,9 @@ class Pipeline(Service):
                 self.scheduler.consider(Offer(url.key, p, url.size_bytes, 0, "purged", headers))
             yield
 
-    def _record_object(self, url: Url, header_lines: bytes) -> None:
+    def _record_object(self, url: Url, handle: int, header_lines: bytes) -> None:
+        if url.site.level_max == Level.LOW:
+            self.scheduler.count_first_request(handle)
         self.predictor.documents.classify(url, header_lines)
         self.predictor.documents.sequences.record_request(url.key, self._now_s())
 
@@ -411,13 +414,16 @@ class Pipeline(Service):
     def _read_prefetched_page(self, key: bytes, handle: int) -> None:
         """Queue the subresources of a prefetched page, which its visitor will need too."""
         page: Url | None = self.predictor.objects.find(key)
-        has_spare = self._cpu.get_allowance().has_spare and not self._cpu.is_reduced
-        if page is not None and page.is_document and has_spare:
+        if (
+            page
+            and page.is_document
+            and self.predictor.loads.get_load(page.site).level == Level.LOW
+        ):
             self.predictor.documents.parse(page, handle, was_served=False)
 
     def _record_remote(self, request: RemoteRequest) -> None:
         """Learn from a request that a peer has served, unless this node has enough of its own."""
-        if self.predictor.is_enabled and request.client and self._cpu.get_allowance().has_spare:
+        if self.predictor.is_enabled and request.client and not self._is_overloaded:
             url = self.predictor.objects.add(request.key, is_document=request.is_document)
             url.size_bytes = request.size_bytes
             url.ttl_s = request.ttl_s

@@ -190,6 +190,13 @@ class Origin(TypedDict):
     queued_requests: Annotated[int, "Requests that are waiting for a connection"]
 
 
+class SiteLoad(TypedDict):
+    """The level of load that applies to the learning for one site."""
+
+    site: Annotated[str, "The site's first host"]
+    level: Annotated[int, "1 is high, and 2 is overload"]
+
+
 class LearningCpu(TypedDict):
     """The CPU budget that all learning on a node shares."""
 
@@ -203,19 +210,15 @@ class LearningCpu(TypedDict):
         "CPU time used since the node started",
         Counter("learning_cpu_seconds", "CPU time that learning has used"),
     ]
-    is_reduced: Annotated[
-        bool,
-        "Whether a busy node with a full cache skips rarely requested pages and images",
-        Gauge("learning_cpu_reduced", "1 while learning skips rarely requested pages and images"),
+    level: Annotated[
+        int,
+        "The node's load: 0 is low, 1 is high, and 2 is overload",
+        Gauge("learning_load_level", "Load of learning: 0 is low, 1 is high, and 2 is overload"),
     ]
-    is_scarce: Annotated[
-        bool,
-        "Whether the hand rule replaces GPT-2 on the busiest sites",
-        Gauge("learning_cpu_scarce", "1 while that budget makes the hand rule replace GPT-2"),
-    ]
+    sites: Annotated[list[SiteLoad], "The sites whose load is not low"]
     sampled: Annotated[
         float,
-        "Share of the clients of those sites that is processed, 0 to 1",
+        "Share of the clients of overloaded sites that is processed, 0 to 1",
         Gauge(
             "learning_sampled_ratio", "Share of the clients that the budget lets learning process"
         ),

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.edge.parsing.page_regions import compare_pages
+from neuro.engine.cpu_budget import Level, Load
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.features.freshness import page_comparer
 from neuro.features.freshness.page_comparer import Fetch, PageComparer, PageTraits
@@ -21,9 +22,9 @@ if TYPE_CHECKING:
 ARTICLE = b"<p>%b</p>" % (b"text " * 300)
 
 
-class ScarceCpu(contextlib.nullcontext[None]):
-    def get_allowance(self, **_: bool) -> Any:
-        return SimpleNamespace(is_scarce=True)
+class OverloadedCpu(contextlib.nullcontext[None]):
+    def get_load(self) -> Load:
+        return Load(Level.OVERLOAD)
 
 
 class Page:
@@ -31,7 +32,7 @@ class Page:
 
     def __init__(self) -> None:
         fake: Any = self
-        cpu: Any = ScarceCpu()
+        cpu: Any = OverloadedCpu()
         self.comparer = PageComparer(fake, fake, cpu, ManualClock())
         self.finding = Finding.UNKNOWN
         self._body = b""

@@ -1,4 +1,4 @@
-"""Learning stays within its CPU budget, gives up GPT-2 before clients, and is fair."""
+"""Learning stays within its CPU budget, saves work before it drops clients, and is fair."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from neuro import native
 from neuro.edge.parsing.parser import Parser
 from neuro.engine import cpu_budget
 from neuro.engine.access_log_feed import RECORD
-from neuro.engine.cpu_budget import CpuBudget, find_fair_share
+from neuro.engine.cpu_budget import CpuBudget, Level, find_fair_share
 from neuro.engine.settings import PredictionSettings
 from neuro.features.learning.predictor import Predictor
 from tests.support.manual_clock import ManualClock
@@ -21,8 +21,8 @@ from tests.support.navigation import KeyHasher
 
 OPEN = 8
 CORES = 0.5
-RULE_COST_S, MODEL_COST_S = 0.005, 0.02
-"""The cost of a page view on a very slow host, which can process 100 or 25 per second."""
+RECORD_COST_S, PREDICTION_COST_S = 0.005, 0.015
+"""The costs of a page view on a very slow host, which can process 100 or 25 per second."""
 
 
 class Node:
@@ -45,7 +45,7 @@ class Node:
         return url
 
     def run(self, rates: dict[str, int], flood: int = 0) -> dict[str, Counter[str]]:
-        """Send page views of new clients for 60 s, and count how the last 30 s were predicted.
+        """Send page views of new clients for 60 s, and count the work for the last 30 s.
 
         Args:
             flood: Further page views per second on site `b`, all from one client.
@@ -55,15 +55,23 @@ class Node:
             self.clock.advance_ms(500)
             self.predictor.navigation.pop_page_views()
             for name, rate in (*rates.items(), ("flood", flood)):
-                views = []
-                for number in range(rate // 2):  # In a batch, the predictor would skip some views.
-                    self.predictor.read_records(self._make_record(name, number))
-                    views += self.predictor.navigation.pop_page_views()
-                for view in views:
-                    self.cpu.charge(MODEL_COST_S if view.has_inputs else RULE_COST_S)
-                    counts[name]["model" if view.has_inputs else "rule"] += tick >= 60
+                for number in range(rate // 2):
+                    work = self._process(self._make_record(name, number))
+                    counts[name].update(work if tick >= 60 else {})
             list(self.predictor.maintain(self.clock.wall_ms() / 1_000))
         return counts
+
+    def get_level(self, site: str) -> Level:
+        return self.predictor.loads.get_load(self.pages[site][0].site).level
+
+    def _process(self, record: bytes) -> dict[str, int]:
+        navigation = self.predictor.navigation
+        before = navigation.count_records()["learned"]
+        self.predictor.read_records(record)
+        learned = navigation.count_records()["learned"] - before
+        predicted = len(navigation.pop_page_views())
+        self.cpu.charge(learned * RECORD_COST_S + predicted * PREDICTION_COST_S)
+        return {"learned": learned, "predicted": predicted}
 
     def _make_record(self, name: str, number: int) -> bytes:
         client = 7 if name == "flood" else self.random.getrandbits(64)
@@ -78,38 +86,37 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Node:
     return Node(clock)
 
 
-def test_every_view_gets_the_model_within_the_budget(node: Node) -> None:
-    assert +node.run({"a": 20})["a"] == {"model": 600}
+def test_every_view_is_predicted_at_low_load(node: Node) -> None:
+    assert node.run({"a": 4})["a"] == {"learned": 120, "predicted": 120}
+    assert node.get_level("a") == Level.LOW
 
 
-def test_learning_is_reduced_only_while_it_is_busy_with_a_full_cache(node: Node) -> None:
-    for rate, is_cache_full, is_reduced in ((20, False, False), (20, True, True), (2, True, False)):
-        node.cpu.is_cache_full = is_cache_full
-        assert +node.run({"a": rate})["a"] == {"model": 30 * rate}
-        assert node.cpu.is_reduced == is_reduced
-
-
-def test_hand_rule_replaces_the_model_before_any_client_is_dropped(node: Node) -> None:
+def test_work_is_shared_before_any_client_is_dropped(node: Node) -> None:
     counts = node.run({"a": 60})["a"]
-    assert counts.total() == 60 * 30
-    assert 0 < counts["model"] < counts["rule"]
+    assert counts["learned"] == 60 * 30
+    assert 0 < counts["predicted"] < 60
+    assert node.get_level("a") == Level.HIGH
 
 
-def test_work_settles_at_the_budget_and_sampling_ends_with_the_load(node: Node) -> None:
+def test_work_settles_at_the_budget_and_the_load_ends_with_the_traffic(node: Node) -> None:
     counts = node.run({"a": 200})["a"]
-    assert counts["model"] == 0
-    assert counts["rule"] == pytest.approx(30 * CORES / RULE_COST_S, rel=0.1)
-    assert +node.run({"a": 10})["a"] == {"model": 300}
+    assert counts["learned"] == pytest.approx(30 * CORES / RECORD_COST_S, rel=0.1)
+    assert node.get_level("a") == Level.OVERLOAD
+    assert node.run({"a": 4})["a"] == {"learned": 120, "predicted": 120}
 
 
 def test_flooded_site_takes_nothing_from_a_quiet_one(node: Node) -> None:
-    counts = node.run({"a": 8, "b": 300})
-    assert +counts["a"] == {"model": 240}
-    assert counts["b"]["model"] == 0
+    assert node.run({"a": 2, "b": 300})["a"] == {"learned": 60, "predicted": 60}
+    assert node.predictor.loads.describe()["sites"] == [{"site": "b", "level": Level.OVERLOAD}]
+
+
+def test_site_within_its_fair_share_keeps_all_its_clients(node: Node) -> None:
+    assert node.run({"a": 30, "b": 300})["a"]["learned"] == 30 * 30
+    assert (node.get_level("a"), node.get_level("b")) == (Level.HIGH, Level.OVERLOAD)
 
 
 def test_flooding_client_takes_nothing_from_others_on_its_site(node: Node) -> None:
-    assert +node.run({"b": 16}, flood=600)["b"] == {"model": 480}
+    assert node.run({"b": 16}, flood=600)["b"]["learned"] == 16 * 30
 
 
 def test_fair_share_gives_what_small_consumers_leave_to_the_large_ones() -> None:

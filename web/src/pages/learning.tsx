@@ -93,14 +93,15 @@ function Prefetches({ live: { status, prediction: { refresh, next, from_model, s
   );
 }
 
-/** Says if the node skips work to stay within the CPU budget of learning. */
+const OVERLOAD = 2;
+
+/** Names the sites for which the node saves work, to stay within the CPU budget of learning. */
 function CpuNotice({ cpu, node }: { cpu: LearningCpu; node: string }) {
-  const effect = [
-    cpu.sampled < 1 && `only ${percent(cpu.sampled)} of the clients get predictions`,
-    cpu.is_scarce && "the hand rule replaces GPT-2 on the busiest sites",
-    cpu.is_reduced && "rarely requested pages and images get no prediction",
-  ].filter(Boolean).join(", and ");
-  return effect && <p className="notice warning"><b>Learning is reduced on node {node}</b> to save CPU time: {effect}.</p>;
+  return cpu.sites.map(({ site, level }) =>
+    level === OVERLOAD
+      ? <p key={site} className="notice warning"><b>Learning is overloaded for {site} on node {node}.</b> Visitors share each page's rules, and the node learns from {percent(cpu.sampled)} of them.</p>
+      : <p key={site} className="notice"><b>The load is high for {site} on node {node}.</b> Visitors share each page's rules, and pages that were viewed only once have none.</p>
+  );
 }
 
 /** What browsers have gained and wasted. It appears once a site has used predictive delivery. */

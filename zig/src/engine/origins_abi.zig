@@ -220,6 +220,11 @@ pub export fn nc_engine_control(
         .start_background => return startBackground(engine, number, text),
         .release_image_bytes => return @bitCast(budget.image_bytes.fetchSub(number, .monotonic)),
         .set_hit_count => return setLearned(engine, &learned.hit_counts, text, number),
+        .reset_rule_files => learned.rule_files.reset(number),
+        .set_prefetch_budget => {
+            if (text.len != @sizeOf(u32)) return -1;
+            learned.prefetch_budgets.set(number, std.mem.bytesToValue(u32, text));
+        },
         .count_demand_fetches => return @intCast(learned.demand_fetches.load(.monotonic)),
         .count_background => return shared.background_count.load(.seq_cst),
         .begin_purge => return @intCast(beginPurge(engine, text) catch return -1),

@@ -21,7 +21,6 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 const open_timeout_ms = 60_000;
 /// Each reload during the wait can make another query necessary.
 const open_queries_max = 8;
-const rules_timeout_ms = 5000;
 const allow = "Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
 
 /// Return whether the miss may go on. If not, it has finished or continues in a later step.
@@ -44,7 +43,7 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     }
     const response = findLocalResponse(&miss.input, headers) orelse return true;
     if (response.reason == .speculation_rules) {
-        try serveRules(miss, scratch, headers);
+        try speculation_rules.serve(miss, scratch, headers);
     } else {
         try failure.send(miss, scratch, response);
     }
@@ -84,7 +83,7 @@ pub fn findLocalResponse(input: *const Input, headers: Headers) ?failure.Synthet
         };
     }
     const is_for_rules = browser_prefetch.isForRules(&input.snapshot.request, input.snapshot.site);
-    return if (is_for_rules) empty_rules else null;
+    return if (is_for_rules) speculation_rules.empty_rules else null;
 }
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
@@ -100,35 +99,6 @@ fn warnOfUntrustedProxy(input: *const Input) void {
     }
     input.context.has_warned_of_proxy = true;
     control_plane.notifyAlways(input, "untrusted-proxy", "");
-}
-
-// ---------------------------------------------------------------- speculation rules
-
-const empty_rules = failure.Synthetic{
-    .status = 200,
-    .reason = .speculation_rules,
-    .text = browser_prefetch.empty_rules.content.body,
-    .media_type = browser_prefetch.empty_rules.content.media_type,
-};
-
-fn serveRules(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
-    const exchange = miss.client() orelse return miss.finish();
-    // A visitor does not wait for the rules, and a busy node delays them on purpose.
-    exchange.account.timed_as = .nothing;
-    if (!speculation_rules.admitQuery(&miss.input, &exchange.account.access, headers)) {
-        return sendRules(miss, scratch, null);
-    }
-    const visitor = browser_prefetch.identifyVisitor(exchange);
-    const payload = std.mem.toBytes([_]u64{ exchange.client.hash, visitor });
-    const id = miss.input.context.nextId();
-    const is_sent = control_plane.queryRoutine(&miss.input, "speculation-rules", id, &payload);
-    try miss.awaitReply(id, if (is_sent) rules_timeout_ms else 0, sendRules);
-}
-
-fn sendRules(miss: *Miss, scratch: *Scratch, rules: ?[]const u8) Error!void {
-    var response = empty_rules;
-    response.text = rules orelse response.text;
-    try failure.send(miss, scratch, response);
 }
 
 // ---------------------------------------------------------------- sites that are not open yet

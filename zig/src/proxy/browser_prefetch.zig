@@ -20,7 +20,9 @@ const head_writer = @import("head_writer.zig");
 const http_headers = @import("../http/headers.zig");
 const Headers = http_headers.Headers;
 const Lines = @import("../http/response_parser.zig").Lines;
+const Hash = @import("../arena/object_layout.zig").Hash;
 const Object = @import("../arena/object_layout.zig").Object;
+const PrefetchBudgets = @import("../shared/rule_files.zig").PrefetchBudgets;
 const PrefetchEdits = @import("../rules/rule_table.zig").PrefetchEdits;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
@@ -31,9 +33,8 @@ const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request_semantics.zig").Request;
 const Site = @import("../rules/site_table.zig").Site;
 
-/// These mirror `TAG` and `BUDGET_BYTES` in neuro/features/learning/actions/speculation_rules.py.
-const tag = "\"neurocache\"";
-const page_bytes_max = 128 << 10;
+/// The tag of the node's rules in JSON. Browsers send it in Sec-Speculation-Tags.
+pub const tag = "\"neurocache\"";
 
 /// A browser would display any 2xx after the click, and canaries, alerts and load balancers count
 /// 4xx and 5xx as errors. A 300 without Location is neither, and is not followed.
@@ -101,6 +102,13 @@ pub fn hashClient(exchange: *Exchange, request: *const Request) u64 {
     return if (isSpeculative(request)) identifyVisitor(exchange) else exchange.client.hash;
 }
 
+/// Return the key hash of an access record. That of a speculative request is of its page's normal
+/// key, like that of the request for the page's rules.
+pub fn hashKey(loop: *LoopContext, request: *const Request, key: []const u8, hash: Hash) Hash {
+    if (!isSpeculative(request)) return hash;
+    return loop.slab.hashKey(std.mem.cutSuffix(u8, key, implicit_vary.key_suffix) orelse key);
+}
+
 /// Whether a script, such as a service worker, receives the response instead of the browser.
 pub fn isForScript(request: *const Request) bool {
     return request.hasDestination("empty") or request.has(.navigation_preload);
@@ -153,11 +161,14 @@ pub fn withoutShieldEdits(
 pub fn mayReceive(request: *const Request, object: *Object) bool {
     if (request.has_session_cookie or request.has(.authorization)) return false;
     if (isForScript(request)) return false;
+    return isWholePage(object) and object.bodyLength() <= PrefetchBudgets.budget_bytes;
+}
+
+/// Whether a cached object is a complete HTML page with status 200.
+pub fn isWholePage(object: *Object) bool {
     if (object.state() != .live or SliceLayout.of(object) != null) return false;
     const media_type = Lines.find(object.headers(), "content-type") orelse return false;
-    return object.status() == 200 and
-        object.bodyLength() <= page_bytes_max and
-        std.ascii.startsWithIgnoreCase(media_type.value, "text/html");
+    return object.status() == 200 and std.ascii.startsWithIgnoreCase(media_type.value, "text/html");
 }
 
 /// Serve a browser prefetch if the normal key has a fresh hit, and return whether it did. `own` is

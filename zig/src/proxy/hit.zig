@@ -76,10 +76,11 @@ pub fn lookUp(
     }
     if (loop.slab.find(hash, key)) |primary| {
         if (select(loop, request, site, primary, key)) |object| {
+            const recorded = browser_prefetch.hashKey(loop, request, key, hash);
             switch (checkReuse(loop, request, object)) {
                 .undecided => {},
                 .fresh => {
-                    if (serveHit(loop, exchange, request, object, hash, site, serial, false)) {
+                    if (serveHit(loop, exchange, request, object, recorded, site, serial, false)) {
                         return .served;
                     }
                 },
@@ -88,7 +89,7 @@ pub fn lookUp(
                     if (!can_fetch and mayRevalidate(loop, exchange, request, site, object)) {
                         return .stale;
                     }
-                    if (serveHit(loop, exchange, request, object, hash, site, serial, true)) {
+                    if (serveHit(loop, exchange, request, object, recorded, site, serial, true)) {
                         if (can_fetch and loop.shared.leases.tryTake(object.hash, loop.now_ms)) {
                             return .served_stale;
                         }

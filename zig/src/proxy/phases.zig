@@ -366,8 +366,9 @@ fn dispatch(
     exchange.uploaded_bytes = 0;
     exchange.on_half_close = .serve;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
+    const hash = browser_prefetch.hashKey(loop, request, routed.key, routed.hash);
     const access = abi_types.Access{
-        .hash = .{ routed.hash.lo, routed.hash.hi },
+        .hash = .{ hash.lo, hash.hi },
         .client_hash = browser_prefetch.hashClient(exchange, request),
         .flags = prefetch_training_flags.flagsOfDispatched(exchange, request),
         .serial = routed.serial,

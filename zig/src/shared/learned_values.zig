@@ -4,6 +4,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
+const rule_files = @import("rule_files.zig");
 const Hash = @import("../arena/object_layout.zig").Hash;
 const Mutex = @import("../threads.zig").Mutex;
 
@@ -21,10 +22,13 @@ pub const LearnedValues = struct {
     acme_targets: Table = .{},
     /// The expired objects that Python may have charged to a staleness budget.
     stale_queries: HandleSet = .{},
+    rule_files: rule_files.RuleFiles = .{},
+    prefetch_budgets: rule_files.PrefetchBudgets = .{},
     /// Origin fetches for the cache that clients have caused. They refill the prefetch budget.
     demand_fetches: std.atomic.Value(u64) align(64) = .init(0),
 
     pub fn deinit(self: *LearnedValues) void {
+        self.rule_files.reset(0);
         for ([_]*Table{ &self.hit_counts, &self.acme_targets }) |table| {
             for (table.entries.values()) |value| allocator.free(value);
             table.entries.deinit(allocator);

@@ -362,6 +362,23 @@ pub const Slab = struct {
         return if (self.purge.match(object) == .none) object else null;
     }
 
+    /// Like `find`, for a caller that has kept only the lower half of the key's hash.
+    pub fn findByHash(self: *Slab, hash: u64) ?*Object {
+        const condition = HashIs{ .slab = self, .hash = hash };
+        const found = self.index.find(hash, condition) orelse return null;
+        const object = self.pages.object(found.ref);
+        return if (self.purge.match(object) == .none) object else null;
+    }
+
+    const HashIs = struct {
+        slab: *const Slab,
+        hash: u64,
+
+        pub fn accepts(self: HashIs, ref: u32) bool {
+            return self.slab.pages.object(ref).hash == self.hash;
+        }
+    };
+
     pub const checkpoint = maintenance_thread.checkpoint;
     pub const rate = admission.rate;
     pub const findMany = batched_lookup.findMany;

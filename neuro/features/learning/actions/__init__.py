@@ -7,5 +7,6 @@ their site's queue in `neuro.features.freshness`, and are paid from its budget. 
 `owner_relay` passes each candidate to the node that owns its key.
 
 `speculation_rules` passes predictions to browsers, and names only the pages that `cached_pages`
-finds.
+finds. The engine keeps the result as a `rule_file`, and `visitors` learns which prefetches
+were used.
 """

@@ -16,6 +16,7 @@ from http import HTTPStatus
 from json.encoder import encode_basestring_ascii
 from typing import TYPE_CHECKING, Final
 
+from neuro.engine.abi_constants import Encoded, encode
 from neuro.engine.cache.http_messages import SOFT_PURGED
 from neuro.engine.cache.key import to_reference
 from neuro.features.learning.sessions.object_reader import is_html
@@ -24,11 +25,8 @@ if TYPE_CHECKING:
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.engine.http.headers import Headers
     from neuro.native import Object, Slab
+    from neuro.util.clock import Clock
 
-BUSY_S: Final = 1.0
-"""How long a busy node does not look a page up again. A prefetch of a page that has left the cache
-in between is declined. A page that was replaced without a purge keeps its old links for that time.
-"""
 RESULTS_MAX: Final = 4_096
 _BROWSER_TTL: Final = re.compile(rb"\ncache-control:(?![^\r]*no-)[^\r]*\bmax-age=[1-9]")
 
@@ -41,38 +39,29 @@ class CachedPage:
     """The response itself or the URL's Vary marker, which a new variant or a purge replaces."""
     stored_key: bytes
     handle: int
-    reference: str
-    """The URL as a JSON string, or "" if the response is not a page."""
+    entry: Encoded
+    """The page in a rule file."""
+    reference_bytes: int
+    """The length of its URL in the rules."""
+    is_page: bool
     is_cached_by_browsers: bool
     is_confirmed: bool
     """Whether the dry run was a hit. It cannot show that for an expired response."""
     is_hit: bool = False
     is_expired: bool = False
     """Whether its TTL has ended, and it has not been purged."""
-    checked_s: float = 0.0
 
 
 class CachedPages:
     """The check, and its results for the responses that were examined last."""
 
-    def __init__(self, slab: Slab, fetcher: BackgroundFetcher) -> None:
+    def __init__(self, slab: Slab, fetcher: BackgroundFetcher, clock: Clock) -> None:
+        self._clock = clock
         self._slab = slab
         self._fetcher = fetcher
         self._results: OrderedDict[tuple[bytes, int], CachedPage] = OrderedDict()
         self._headers: Headers | None = None
         self._variant = 0
-        self._now_s = 0.0
-        self._reused_after_s = 0.0
-        self._purged_s = 0.0
-
-    def begin_batch(self, now_s: float, *, is_busy: bool) -> None:
-        """Set the Unix time of the next lookups, and whether they may reuse recent ones."""
-        self._now_s = now_s
-        self._reused_after_s = max(self._purged_s, now_s - BUSY_S) if is_busy else now_s
-
-    def record_purge(self) -> None:
-        """Look every page up again."""
-        self._purged_s = self._reused_after_s = self._now_s
 
     def forget(self) -> None:
         """Repeat every dry run, for example because the rules of a site have changed."""
@@ -89,20 +78,18 @@ class CachedPages:
         if headers is not self._headers:
             self._headers = headers
             self._variant = hash(headers)
-        page = self._results.get((key, self._variant))
-        is_recent = page is not None and self._reused_after_s < page.checked_s <= self._now_s
-        if not is_recent:
-            page = self._check(key, headers, page)
-        if page is None or not page.reference:
+        page = self._check(key, headers)
+        if page is None or not page.is_page:
             return None
         is_usable = page.is_hit or (may_be_stale and page.is_expired)
         return page if is_usable else None
 
-    def _check(self, key: bytes, headers: Headers, known: CachedPage | None) -> CachedPage | None:
+    def _check(self, key: bytes, headers: Headers) -> CachedPage | None:
         """Update the known result for a key if its response is still cached, or make a new one."""
         if (primary := self._slab.acquire(key, touch=False)) is None:
             return None
         primary.release()
+        known = self._results.get((key, self._variant))
         if known is not None and known.primary_handle == primary.handle:
             is_updated = self._update(known)
             if is_updated:
@@ -116,11 +103,10 @@ class CachedPages:
         try:
             if stored.handle != page.handle or stored.needs_revalidation:
                 return False
-            stale_s = self._now_s - stored.expires
+            stale_s = self._clock.wall_s() - stored.expires
             is_fresh = stale_s < 0
             page.is_hit = is_fresh
             page.is_expired = not is_fresh and _had_ttl(stored)
-            page.checked_s = self._now_s
             if is_fresh:
                 return page.is_confirmed
             # Within stale-while-revalidate, only a dry run shows whether it is a hit.
@@ -135,27 +121,25 @@ class CachedPages:
             return None
         if (stored := self._slab.pin(found.handle)) is None:
             return None
-        is_page = stored.status == HTTPStatus.OK and is_html(stored.headers)
+        reference = encode_basestring_ascii(to_reference(key.decode("latin-1")))
+        hashes = self._slab.hash(key)[0], self._slab.hash(stored.key)[0]
         page = CachedPage(
             primary_handle=primary_handle,
             stored_key=stored.key,
             handle=found.handle,
-            reference=_encode_reference(key) if is_page else "",
+            entry=Encoded(encode((*hashes, primary_handle, found.handle, reference))),
+            reference_bytes=len(reference) - len('""'),
+            is_page=stored.status == HTTPStatus.OK and is_html(stored.headers),
             is_cached_by_browsers=bool(_BROWSER_TTL.search(b"\n" + stored.headers.lower())),
             is_confirmed=found.serves,
             is_hit=found.serves,
-            is_expired=stored.expires <= self._now_s and _had_ttl(stored),
-            checked_s=self._now_s,
+            is_expired=stored.expires <= self._clock.wall_s() and _had_ttl(stored),
         )
         stored.release()
         self._results[key, self._variant] = page
         if len(self._results) > RESULTS_MAX:
             self._results.popitem(last=False)
         return page
-
-
-def _encode_reference(key: bytes) -> str:
-    return encode_basestring_ascii(to_reference(key.decode("latin-1")))
 
 
 def _had_ttl(stored: Object) -> bool:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from neuro.edge.background_fetcher import BackgroundFetcher
+    from neuro.engine.cpu_budget import Load
     from neuro.engine.learned_values import LearnedValues
     from neuro.features.learning.actions.scheduler import PrefetchScheduler
     from neuro.features.learning.ppo.learner import Learner
@@ -40,6 +41,7 @@ class ExpiringObjects:
         scheduler: PrefetchScheduler,
         learned: LearnedValues,
         learner: Learner,
+        find_load: Callable[[bytes], Load],
     ) -> None:
         self._slab, self._scheduler = slab, scheduler
         self._covers = covers
@@ -51,13 +53,12 @@ class ExpiringObjects:
             objects_max=scheduler.objects_max,
             is_covered=self._is_covered,
             on_hit_count=learned.set_hit_count,
+            find_load=find_load,
         )
 
     def queue_due(self) -> Iterator[None]:
         """Track newly requested objects and queue the due refreshes, in steps."""
         get_now_s = self._scheduler.get_now_s
-        requests_min = self._hit_counters.requests_min
-        self.policy.hits_min = requests_min if requests_min > 1 else 0
         for handle in self._hit_counters.take_new():
             self.policy.track(handle, get_now_s())
             yield

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
 from neuro.engine.cache.change_rates import RECORDS_MAX
+from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning.actions.admission import SAMPLES_MAX, MovingMean, Outcomes
 from neuro.features.learning.actions.request_history import REFRESH, REPEATS_MAX, RequestHistory
 from neuro.features.learning.ppo.learner import Learner
@@ -38,8 +39,9 @@ LIFETIME_S_MIN: Final = 1.5
 """Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
 LIFETIME_S_MAX: Final = 86_400.0
 """Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
-REDUCED_LIFETIME_S_MAX: Final = 3_600.0
-"""The same for reduced learning. A full cache evicts most such objects before they expire."""
+HIGH_LOAD_LIFETIME_S_MAX: Final = 3_600.0
+"""The same under load. A busy cache evicts most such objects before they expire."""
+HIGH_LOAD_REQUESTS_MIN: Final = 2
 USAGE_CHECK_S: Final = 5.0
 """A prefetched object is checked for use after this time, then at growing intervals. Until its
 use is known, it counts as wasted and ties up budget.
@@ -156,6 +158,7 @@ class ExpiryPolicy:
         objects_max: int = RECORDS_MAX,
         is_covered: Callable[[bytes], bool] = lambda _: False,
         on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None,
+        find_load: Callable[[bytes], Load] = lambda _: Load(),
     ) -> None:
         """Create an empty tracker.
 
@@ -163,16 +166,13 @@ class ExpiryPolicy:
             is_covered: Whether the staleness budget would serve a key without a wait.
             on_hit_count: Receives a key, its hits, and the start and end of the lifetime that is
                 about to end. It also receives 0 hits when the key is no longer tracked.
+            find_load: Returns the load of a key's site.
         """
         self.table = RefreshTable()
         self.learner = learner or Learner(REFRESH)
         self._objects_max = objects_max
         self.outcomes = Outcomes()
-        self.hits_min = 0
-        """Under load, the hits in a lifetime that the baseline requires for a refresh. Objects that
-        expire without one are then dropped, so that the tracked set cannot keep growing.
-        """
-        self.lifetime_s_max = LIFETIME_S_MAX
+        self._find_load = find_load
         self.delay_s = 0.0
         """How much later than usual `examine_next` may be called. It adds to the lead time."""
         self._is_covered, self._on_hit_count = is_covered, on_hit_count
@@ -197,7 +197,10 @@ class ExpiryPolicy:
         very short or very long remaining TTL are ignored.
         """
         state = self._objects.inspect(handle)
-        if state is None or state.expires_s - now_s > self.lifetime_s_max:
+        if state is None:
+            return
+        is_low = self._find_load(state.key).level == Level.LOW
+        if state.expires_s - now_s > (LIFETIME_S_MAX if is_low else HIGH_LOAD_LIFETIME_S_MAX):
             return
         known = self._tracked.get(state.key)
         if state.expires_s - now_s < LIFETIME_S_MIN:
@@ -260,7 +263,7 @@ class ExpiryPolicy:
         state = self._objects.inspect(tracked.handle)
         if state is not None and state.expires_s > tracked.state.expires_s:
             self._begin_again(tracked, state, now_s)
-            if self.hits_min and tracked.record is None:
+            if tracked.record is None and self._find_hits_min(state.key):
                 self._drop(tracked)
         elif state is None or (tracked.is_over and not tracked.periodic_s):
             self._drop(tracked)
@@ -367,7 +370,8 @@ class ExpiryPolicy:
         share = max(0.0, 1 - state.grace_s / (state.expires_s - tracked.begins_s))
         forecast = _Forecast(cell_of(hits, activity), state.expires_s + state.ttl_s, None, share)
         is_ending = state.expires_s - now_s <= 2 * LEAD_S_MAX
-        may_refresh = hits >= self.hits_min and share and is_ending and not tracked.is_fixed
+        has_hits = hits >= self._find_hits_min(state.key)
+        may_refresh = has_hits and share and is_ending and not tracked.is_fixed
         if may_refresh and is_popular:
             features = history.describe(state, hits, now_s)
             forecast = self._decide(tracked, forecast, features, would_expire_s)
@@ -401,7 +405,7 @@ class ExpiryPolicy:
             return False
         tracked.periodic_s = 0
         history = self._histories.get(hash(state.key))
-        if history is not None and history.repeats and not self.hits_min:
+        if history is not None and history.repeats and not self._find_hits_min(state.key):
             forecast = _Forecast(EXPIRY_CELLS + history.repeats - 1, now_s + state.ttl_s)
             would_expire_s = max(state.expires_s + state.grace_s, tracked.would_expire_s)
             features = history.describe(state, 0, now_s)
@@ -507,6 +511,15 @@ class ExpiryPolicy:
         lead_s = least_s if lead_s <= least_s else lead_s * (1 + jitter)
         return max(lead_s, least_s + min(self.delay_s, state.ttl_s / 4))
 
+    def _find_hits_min(self, key: bytes) -> int:
+        """Return the hits in a lifetime that the baseline requires for a refresh, or 0 at low load.
+
+        Under load, objects that expire without a refresh are dropped, so that the tracked set
+        cannot keep growing.
+        """
+        load = self._find_load(key)
+        return 0 if load.level == Level.LOW else count_requests_min(load)
+
     def _pop_hits(self, tracked: TrackedObject) -> int:
         hits = tracked.hits + self._objects.pop_hits(tracked.handle)
         tracked.hits = 0
@@ -601,3 +614,10 @@ class RefreshTable:
             ]
             for row in range(HITS_BUCKETS)
         ]
+
+
+def count_requests_min(load: Load) -> int:
+    """Return the requests that an object needs to be tracked. Overload leaves the most popular."""
+    if load.level == Level.LOW:
+        return 1
+    return max(HIGH_LOAD_REQUESTS_MIN, round(1 / load.share))

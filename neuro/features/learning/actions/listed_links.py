@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET
 from neuro.engine.cache.key import primary_of
+from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
 from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
@@ -22,7 +23,6 @@ from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator
 
-    from neuro.engine.cpu_budget import CpuBudget
     from neuro.features.learning.actions.scheduler import PrefetchScheduler
     from neuro.features.learning.candidates.page_reader import Links
     from neuro.features.learning.predictor import Predictor
@@ -41,14 +41,12 @@ class ListedLinks:
         predictor: Predictor,
         scheduler: PrefetchScheduler,
         slab: Slab,
-        cpu: CpuBudget,
         find_listing: Callable[[bytes], Container[bytes] | None],
     ) -> None:
         """`find_listing` returns the sitemap of a key's site, if some of its pages are uncached."""
         self._predictor = predictor
         self._scheduler = scheduler
         self._slab = slab
-        self._cpu = cpu
         self._find_listing = find_listing
         self._views: deque[tuple[int, int]] = deque(maxlen=VIEWS_MAX)
         """The handle of each viewed page, and its client."""
@@ -65,13 +63,13 @@ class ListedLinks:
         predictor = self._predictor
         clients = dict(self._views)
         self._views.clear()
-        if self._cpu.get_allowance().is_scarce:
-            return
         found = []
         for handle, client in clients.items():
             yield
             page = self._find_page(handle)
-            if page is None or (listing := self._find_listing(page.key)) is None:
+            if page is None or predictor.loads.get_load(page.site).level == Level.OVERLOAD:
+                continue
+            if (listing := self._find_listing(page.key)) is None:
                 continue
             if (links := predictor.documents.get_links(handle)) is None:
                 retry = partial(self._views.append, (handle, client))

@@ -193,7 +193,7 @@ class OwnerRelay(Service):
 
     def record_accesses(self, block: bytes) -> None:
         """Select the objects whose hits the next `flush` sends. Others keep theirs until later."""
-        free_count = round((ITEMS_MAX - len(self._requested)) * self._cpu.get_allowance().share)
+        free_count = round((ITEMS_MAX - len(self._requested)) * self._cpu.get_load().share)
         if free_count > 0 and self.has_peers:
             count = len(block) // RECORD_BYTES
             for index in range(0, count, ceil(count / free_count)):

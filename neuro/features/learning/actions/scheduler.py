@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.edge.background_fetcher import STALE_HIT_S
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.admission import Admission, MovingMean, Outcomes
+from neuro.features.learning.actions.expiry import count_requests_min
 from neuro.features.learning.actions.owner_relay import Offer, OwnerRelay
 from neuro.util.scaled_clock import to_real_s
 from neuro.util.service import Service
@@ -47,9 +49,9 @@ SOURCES: Final = ("next", "model", "links", "subresources", "sequences", "purged
 TRACKED_OBJECT_BYTES: Final = 2_048
 """Bytes of the prediction tables for each object that refresh-ahead may track."""
 CLIENT_OBJECTS_MAX: Final = 512
-SCARCE_CLIENT_OBJECTS_MAX: Final = 16
-"""Objects that one client can add to refresh-ahead in a block of access records, with and without
-spare CPU budget.
+OVERLOAD_CLIENT_OBJECTS_MAX: Final = 16
+"""Objects that one client can add to refresh-ahead in a block of access records, normally and in
+overload.
 """
 CLIENT_FETCHES_MAX: Final = 20
 """Prefetches that one client can cause per `CLIENT_WINDOW_S`, apart from those that are used."""
@@ -150,13 +152,17 @@ class PrefetchScheduler(Service):
 
     def record_accesses(self, block: bytes) -> None:
         """Count the requests in a block of access records, for refresh-ahead and the mean size."""
-        allowance = self._cpu.get_allowance()
-        # In overload, only the most requested objects are tracked.
-        requests_min = max(round(1 / allowance.share), 2 if self._cpu.is_reduced else 1)
-        self.hit_counters.requests_min = min(requests_min, 1 << 16)
-        objects_max = CLIENT_OBJECTS_MAX if allowance.has_spare else SCARCE_CLIENT_OBJECTS_MAX
+        load = self._cpu.get_load()
+        self.hit_counters.requests_min = min(count_requests_min(load), 1 << 16)
+        is_overloaded = load.level == Level.OVERLOAD
+        objects_max = OVERLOAD_CLIENT_OBJECTS_MAX if is_overloaded else CLIENT_OBJECTS_MAX
         self.hit_counters.count(block, native.ClientQuota(objects_max))
         self.relay.record_accesses(block)
+
+    def count_first_request(self, handle: int) -> None:
+        """Let refresh-ahead examine an object of a quiet site, whatever the node's load is."""
+        if self.hit_counters.requests_min > 1:
+            self.hit_counters.report_now(handle)
 
     async def tick(self) -> None:
         """Exchange offers and hits with the peers."""

@@ -136,20 +136,17 @@ class PageReader:
             if is_segment(url.key):
                 url.has_successor = True
 
-    def parse(self, url: Url, handle: int, *, was_served: bool, may_queue: bool = True) -> None:
+    def parse(self, url: Url, handle: int, *, was_served: bool) -> None:
         """Start parsing a cached page or manifest, unless it would have to be read from disk.
 
         Args:
             was_served: Whether a client received the object. If not, only subresources that several
                 clients have requested are queued.
-            may_queue: If false, the known links are only confirmed if the page is unchanged.
         """
         key = self._find_key(handle)
         links = self._links.get(key)
         pending = self._jobs.get(key)
         known = pending or links
-        if not may_queue and known is None:
-            return
         document = None
         if known is not None and known.version.handle == handle:
             digest = known.version.digest
@@ -165,7 +162,7 @@ class PageReader:
             self._confirm_links(url, links, handle, was_served=was_served)
         elif pending is not None and pending.version.digest == digest:
             pending.version.confirm(handle, was_served=was_served)
-        elif may_queue and document is not None:
+        elif document is not None:
             callbacks = pending.callbacks if pending else []
             self._submit(url, document, _Job(key, _Version(digest, handle, was_served), callbacks))
 

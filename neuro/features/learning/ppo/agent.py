@@ -12,7 +12,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.engine.cpu_budget import CpuBudget
+from neuro.engine.cpu_budget import CpuBudget, Level
 from neuro.features.learning.ppo.learner import Learner
 from neuro.util.atomic_files import replace_file
 from neuro.util.service import Service, run_tasks
@@ -121,7 +121,9 @@ class OnlineAgent(Service):
 
     def _create_learner(self, decision: Decision) -> Learner:
         learner = Learner(
-            decision, mode=self._mode, has_spare_cpu=lambda: self._cpu.get_allowance().has_spare
+            decision,
+            mode=self._mode,
+            has_spare_cpu=lambda: self._cpu.get_load().level < Level.OVERLOAD,
         )
         if decision.name in self._saved:
             try:

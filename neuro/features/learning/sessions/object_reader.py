@@ -49,13 +49,13 @@ class ObjectReader:
         urls: UrlTable,
         excluded: tuple[str, ...],
         name_site: Callable[[bytes], str],
-        on_read: Callable[[Url, bytes], None] = lambda *_: None,
+        on_read: Callable[[Url, int, bytes], None] = lambda *_: None,
     ) -> None:
         """Create a reader.
 
         Args:
             name_site: Returns the name of the configured site for a cache key.
-            on_read: Receives the URL and the stored headers of each new public object.
+            on_read: Receives the URL, the handle and the stored headers of each new public object.
         """
         self.variants = Variants()
         self._on_read = on_read
@@ -124,7 +124,7 @@ class ObjectReader:
         url.add_object(handle, variant, expires_s)
         if born_s < url.born_s:  # An older variant.
             return url
-        self._on_read(url, headers)
+        self._on_read(url, handle, headers)
         url.size_bytes = size_bytes
         url.ttl_s = expires_s - born_s
         url.born_s = born_s

@@ -242,7 +242,7 @@ class StaleRegistry:
 
     def _is_sampled(self, key: bytes) -> bool:
         """Whether the CPU budget allows work on an object."""
-        share = self._feed.cpu.get_allowance(is_protected=True).share
+        share = self._feed.cpu.find_essential_share()
         return hash(key) % sys.maxsize < share * sys.maxsize
 
     def _count(self, block: bytes) -> bytes:

@@ -161,7 +161,7 @@ class FetchQueue(TypedDict):
 class Hints(TypedDict):
     """Counts of the speculation rules sent to browsers, and of the prefetches that they caused."""
 
-    rules: Annotated[int, "Page views whose rules named at least one predicted page"]
+    rules: Annotated[int, "Page views for which a browser requested rules"]
     prefetched: Annotated[
         int,
         "Pages that browsers prefetched, by prediction or on hover",

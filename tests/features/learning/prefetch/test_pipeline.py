@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import math
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -19,14 +18,12 @@ import pytest
 
 from neuro.edge.browser_headers import BROWSER_HEADERS, find_selecting_headers
 from neuro.engine.cache.purge_rule import parse_selector
-from neuro.engine.cpu_budget import Allowance, CpuBudget
-from neuro.features.learning import predictor
-from neuro.features.learning.actions import speculation_rules
+from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning.gpt.model_store import ModelStore
 from tests.support.edge import poll_until
 from tests.support.http_client import make_http_client
 from tests.support.models import make_model
-from tests.support.prefetch import AGENT, GENEROUS, OWN
+from tests.support.prefetch import AGENT, GENEROUS, OWN, set_load
 from tests.support.site_toml import read_site
 
 if TYPE_CHECKING:
@@ -201,40 +198,6 @@ async def test_prediction_uses_the_visitors_own_variant(
     assert origin.counts[b"/b"] == 2
 
 
-async def test_hand_rule_predicts_while_cpu_time_is_scarce(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scarce = Allowance(has_spare=False, is_scarce=True)
-    monkeypatch.setattr(speculation_rules, "BUSY_S", 0)  # No rules are reused.
-    for path in (b"/a", b"/b"):
-        origin.gives(path, b"<a href=/b>", *PAGE)
-    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
-        assert await view(edge, 9, "/a") == []  # This parses the page, but has no candidate.
-        monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: scarce)
-        await asyncio.gather(*(view(edge, address, "/a", "/b") for address in (1, 2, 3)))
-        assert await view(edge, 4, "/a") == ["/b"]
-        await edge.get(b"/a", AGENT)
-        state = edge.service.prediction.describe()
-    assert (state["next"]["model_share"], state["cpu"]["is_scarce"]) == (0, True)
-
-
-async def test_only_popular_pages_are_parsed_while_cpu_time_is_scarce(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def allow(_: CpuBudget, *, is_protected: bool = False) -> Allowance:
-        return Allowance(has_spare=False, is_scarce=not is_protected)
-
-    monkeypatch.setattr(CpuBudget, "get_allowance", allow)
-    monkeypatch.setattr(predictor, "FAIRNESS_S", math.inf)  # No site becomes protected.
-    monkeypatch.setattr(speculation_rules, "BUSY_S", 0)
-    for path in (b"/a", b"/b"):
-        origin.gives(path, b"<a href=/b>", *PAGE)
-    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
-        assert await view(edge, 9, "/b", "/a") == []
-        await asyncio.gather(*(view(edge, address, "/a", "/b") for address in range(1, 7)))
-        assert await view(edge, 8, "/a") == ["/b"]
-
-
 @pytest.mark.slow
 async def test_unused_prefetches_exhaust_only_their_visitors_budget(
     origin: Any, start_edge: Any
@@ -260,18 +223,16 @@ async def test_unused_prefetches_exhaust_only_their_visitors_budget(
                     await browser.client.get("/.neurocache/next/%2Fb")
 
 
-@pytest.mark.parametrize("is_busy", [False, True])
+@pytest.mark.parametrize("level", [Level.LOW, Level.HIGH])
 async def test_page_that_a_reload_makes_private_is_no_longer_named(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, is_busy: bool
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, level: Level
 ) -> None:
-    if is_busy:
-        monkeypatch.setattr(speculation_rules, "BUSY_BATCH", 1)
     origin.gives(b"/a", b"<a href=/b>", *PAGE)
     origin.gives(b"/b", b"page", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
         for address in range(1, 9):
             await view(edge, address, "/b", "/a", "/b")
-        edge.service.prediction.speculation.forget_pages()
+        set_load(edge, monkeypatch, Load(level))
         assert await view(edge, 9, "/a") == ["/b"]
         public = edge.service.settings
         rules = read_site(f'{SITE}forward_auth = [{{ path = ["/b"], url = "{origin.url}/auth" }}]')
@@ -382,7 +343,6 @@ async def test_links_of_another_variant_or_of_an_expired_page_are_not_used(
         pinned = edge.slab.pin(home)
         pinned.refresh(1, 2, 0, 0)
         pinned.release()
-        speculation.record_purge()
         assert await view(edge, 13, "/a", Accept_Language="staff") == []
 
 
@@ -421,16 +381,16 @@ async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cach
         assert await view(edge, 22, "/shared", "/to-shared") == ["/shared"]
 
 
-async def test_reduced_learning_begins_with_repeated_requests(
+async def test_learning_begins_with_repeated_requests_under_load(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(CpuBudget, "is_reduced", True)
-    monkeypatch.setattr("neuro.features.learning.pipeline.REDUCED_TICKS", 1)
+    monkeypatch.setattr("neuro.features.learning.pipeline.COMBINED_TICKS", 1)
     origin.gives(b"/a", b"<a href=/b>", *PAGE)
     origin.gives(b"/b", b"page", *PAGE)
     origin.gives(b"/a.png", b"image", b"Content-Type: image/png", PAGE[1])
     origin.gives(b"/1.ts", b"segment", b"Content-Type: video/mp2t", PAGE[1])
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        set_load(edge, monkeypatch, Load(Level.HIGH))
         pipeline = edge.service.prediction
         find = pipeline.predictor.objects.find
 

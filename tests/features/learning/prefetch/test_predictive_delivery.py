@@ -17,7 +17,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
-from neuro.engine.cpu_budget import Allowance, CpuBudget
 from tests.edge.access.configured_edge import open_edge
 from tests.support.edge import poll_until
 from tests.support.parsing import parse_page
@@ -238,15 +237,6 @@ async def test_hover_covers_only_links_to_public_cached_pages(origin: Any, edge:
     assert all(urls == ["/caf%C3%A9?a&b"] for urls in (await get_rules(edge, 2, b"/a")).values())
 
 
-async def test_busy_node_reuses_the_links_of_a_page(
-    origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await cache_linked_pages(origin, edge)
-    await get_rules(edge, 1, b"/")
-    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: Allowance(False, True))
-    assert (await get_rules(edge, 1, b"/"))["moderate"] == ["/b"]
-
-
 def set_lifetime(edge: Any, key: bytes, born_s: float, expires_s: float) -> None:
     stored = edge.slab.acquire(key)
     stored.refresh(int(born_s), int(expires_s), 0, 0)
@@ -257,7 +247,6 @@ def set_lifetime(edge: Any, key: bytes, born_s: float, expires_s: float) -> None
 async def test_rules_follow_the_state_of_a_linked_page_with_one_dry_run(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, budget: str
 ) -> None:
-    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: Allowance())
     site, key = read_site(f"predictive_delivery = true\n{budget}"), b"http://site.test/b"
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
         fetcher = edge.service.prediction.fetcher

@@ -177,7 +177,7 @@ async def test_decisions_are_the_last_work_that_the_cpu_budget_stops(
     monkeypatch.setattr(cpu_budget, "monotonic", lambda: 1e9)
     async with trusting(origin) as edge:
         cpu = edge.service.access.cpu
-        while cpu.get_allowance().share > 0.1:
+        while cpu.get_load().share > 0.1:
             cpu.charge(0.01)
         assert await is_served_stale(edge, b"/steady")
         cpu.charge(1_000)

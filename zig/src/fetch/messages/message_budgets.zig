@@ -28,8 +28,8 @@ pub const comparisons = perNode("comparisons", 200, 512);
 /// Sites without a staleness budget only project its effect.
 pub const stale_projections = perNode("stale projections", 5, 128);
 
-/// The CPU budget of learning decides which queries get rules. These limits only bound the cost of
-/// empty replies. One site can use half of them.
+/// Each admitted request for rules costs Python an access record, and may cost it a query. One site
+/// can use half of the node's limit.
 pub fn speculationRules(site_id: u64) [3]Limit {
     var limits = comptime perNode("rules", 8000, 2000) ++ perNode("site rules", 4000, 1000) ++
         perClient("rules", 2, 30);

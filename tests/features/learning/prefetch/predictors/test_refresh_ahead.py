@@ -7,6 +7,7 @@ import random
 
 import pytest
 
+from neuro.engine.cpu_budget import Level, Load
 from neuro.features.freshness.budget import CAPACITY_S_MIN, CLIENT_SHARE
 from neuro.features.learning.actions.admission import SAMPLES_MAX, Outcomes
 from neuro.features.learning.actions.expiry import (
@@ -93,12 +94,15 @@ def test_objects_are_bounded_and_the_popular_stay() -> None:
     assert b"popular" in site.lifetimes._tracked
 
 
-@pytest.mark.parametrize(("hits_min", "is_refreshed"), [(0, True), (4, True), (400, False)])
+@pytest.mark.parametrize(
+    ("load", "is_refreshed"),
+    [(Load(), True), (Load(Level.OVERLOAD, 1 / 4), True), (Load(Level.OVERLOAD, 1 / 400), False)],
+)
 def test_node_under_load_refreshes_only_objects_with_enough_hits(
-    hits_min: int, is_refreshed: bool
+    load: Load, is_refreshed: bool
 ) -> None:
     site = Site()
-    site.lifetimes.hits_min = hits_min
+    site.lifetimes._find_load = lambda _: load
     site.run(300, {b"popular": 1.0})
     assert bool(site.own) == is_refreshed
 

@@ -1,0 +1,233 @@
+"""Follows the visitors that use speculation rules: their histories, prefetches and byte budgets.
+
+A browser requests the rules of a page when it displays it, and not when it only prefetches it. The
+access record of that request is therefore the only sign that a prefetch was used. The prefetch is
+then learned as a page view, and its bytes return to the visitor's budget. Unused prefetches are
+never learned, so a prediction cannot confirm itself.
+
+Several people may share an address, so the history of a *visitor* consists of the rules that were
+requested on its own connection. If a connection may be shared, as behind a proxy, there is no
+history. The engine identifies visitors (zig/src/proxy/browser_prefetch.zig).
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections import OrderedDict
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+from neuro import native
+from neuro.engine.access_log_feed import RECORD_BYTES, RECORD_FLAGS_OFFSET, RECORD_HASH_OFFSET
+from neuro.engine.cache.outcome import Outcome
+from neuro.telemetry.access_records import OPEN_FLAG
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.engine.learned_values import LearnedValues
+    from neuro.features.learning.status.prediction import Hints
+    from neuro.native import UrlTable
+
+BUDGET_BYTES: Final = 128 << 10
+"""Each visitor's token bucket for unused prefetches: about 10 compressed pages, or 60 deltas."""
+BUDGET_REFILL_S: Final = 600
+PREFETCH_TTL_US: Final = 300_000_000
+"""How long Chromium keeps a prefetched page."""
+HISTORY_MAX: Final = 64
+PREFETCHES_MAX: Final = 16
+"""Prefetches that are remembered per address."""
+VISITOR_BYTES: Final = 4_096
+"""Bytes of the table of counts for each visitor that is remembered. A visitor takes about 1 KiB."""
+
+_US_PER_S: Final = 1_000_000
+_SESSION_GAP_US: Final = native.SESSION_GAP_S * _US_PER_S
+_SPECULATIVE: Final = re.compile(b"\x02")  # The flags are exactly NC_ACCESS_SPECULATIVE.
+_SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
+_ADDRESS_SHIFT: Final = 32
+"""Reduces a visitor's ID or the hash of its address to the part that they have in common."""
+_RECORD: Final = struct.Struct("=QQQQQQIHBBQ")
+_HASH: Final = struct.Struct("=Q")
+_Item = TypeVar("_Item")
+
+
+class _Record(NamedTuple):
+    """An access record with NC_ACCESS_SPECULATIVE."""
+
+    time_us: int
+    page_hash: int
+    client: int
+    """The hash of the address, only in a request for rules."""
+    visitor_id: int
+    size_bytes: int
+    handle: int
+    duration_us: int
+    status: int
+    outcome: int
+    flags: int
+    serial: int
+
+
+@dataclass(slots=True)
+class _Visitor:
+    full_at_s: float = 0.0
+    """The Unix time at which the byte budget is full again."""
+    viewed_us: int = 0
+    history: list[int] = field(default_factory=list)
+    """Key hashes of the viewed pages, oldest first."""
+
+
+class Visitors:
+    """The recent visitors, as their access records show them."""
+
+    def __init__(self, urls: UrlTable, learned: LearnedValues) -> None:
+        self.view_listeners: list[Callable[[bytes], object]] = []
+        """Each gets an access record for every prefetched page that a browser has displayed."""
+        self.counts: Hints = {
+            "rules": 0,
+            "prefetched": 0,
+            "declined": 0,
+            "used": 0,
+            "prefetched_bytes": 0,
+            "used_bytes": 0,
+        }
+        self._urls = urls
+        self._learned = learned
+        self._visitors: OrderedDict[int, _Visitor] = OrderedDict()
+        self._prefetches: OrderedDict[int, bytearray] = OrderedDict()
+        """The access records of each address, oldest first and one per URL."""
+        self._used_records: list[bytes] = []
+        """The views in the current block whose prefetch the browser cannot have discarded."""
+
+    def record_accesses(self, block: bytes) -> bytes:
+        """Learn from the speculative requests in a block of access records.
+
+        Returns:
+            The block, with a page view in place of each request for the rules of a prefetched page.
+        """
+        result = bytearray(block)
+        for match in _SPECULATIVE.finditer(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
+            start = match.start() * RECORD_BYTES
+            record = _Record._make(_RECORD.unpack_from(block, start))
+            if record.status not in _SERVED:
+                self.counts["declined"] += 1
+            elif record.outcome != Outcome.BYPASS:
+                self._record_prefetch(record, block[start : start + RECORD_BYTES])
+            elif (view := self._record_view(record)) is not None:
+                result[start : start + RECORD_BYTES] = view
+        self._report_used()
+        return bytes(result)
+
+    def list_history(self, visitor_id: int, now_s: float) -> list[int]:
+        """Return the key hashes of the pages that a visitor has displayed, oldest first."""
+        visitor = self._visitors.get(visitor_id)
+        if visitor is None or _has_left(visitor, int(now_s * _US_PER_S)):
+            return []
+        return visitor.history.copy()
+
+    def forget_client(self, client: int) -> None:
+        """Erase the visitors at an address."""
+        address = client >> _ADDRESS_SHIFT
+        self._prefetches.pop(address, None)
+        visitor_ids = [each for each in self._visitors if each >> _ADDRESS_SHIFT == address]
+        for visitor_id in visitor_ids:
+            del self._visitors[visitor_id]
+            self._learned.set_prefetch_budget(visitor_id, 0)
+
+    def _record_prefetch(self, record: _Record, packed: bytes) -> None:
+        self.counts["prefetched"] += 1
+        self.counts["prefetched_bytes"] += record.size_bytes
+        self._charge(record, record.size_bytes)
+        if (prefetches := self._prefetches.get(record.visitor_id >> _ADDRESS_SHIFT)) is not None:
+            _pop_record(prefetches, record.page_hash)
+            prefetches += packed
+            del prefetches[: -PREFETCHES_MAX * RECORD_BYTES]
+
+    def _charge(self, record: _Record, size_bytes: int) -> None:
+        """Take bytes from the budget of a record's visitor. A negative number is a refund."""
+        if (visitor := self._visitors.get(record.visitor_id)) is not None:
+            start_s = max(visitor.full_at_s, record.time_us / _US_PER_S)
+            visitor.full_at_s = start_s + BUDGET_REFILL_S * size_bytes / BUDGET_BYTES
+            self._learned.set_prefetch_budget(record.visitor_id, visitor.full_at_s)
+
+    def _record_view(self, record: _Record) -> bytes | None:
+        """Record a request for rules. If its page was prefetched, return the record of the view."""
+        self.counts["rules"] += 1
+        count_max = self._urls.bytes_max // VISITOR_BYTES
+        visitor = _open(self._visitors, record.visitor_id, _Visitor, count_max)
+        prefetches = _open(self._prefetches, record.client >> _ADDRESS_SHIFT, bytearray, count_max)
+        prefetch = _pop_record(prefetches, record.page_hash)
+        view = self._use_prefetch(visitor, prefetch, record) if prefetch else None
+        if _has_left(visitor, record.time_us):
+            visitor.history.clear()
+        is_shared = record.visitor_id == record.client
+        if not is_shared and visitor.history[-1:] != [record.page_hash]:
+            visitor.history.append(record.page_hash)
+            del visitor.history[:-HISTORY_MAX]
+        visitor.viewed_us = record.time_us
+        self._drop_idle_visitors(record.time_us)
+        return view
+
+    def _use_prefetch(self, visitor: _Visitor, prefetch: _Record, rules: _Record) -> bytes | None:
+        """Refund a prefetch whose page was displayed, and return the record of that view."""
+        if rules.time_us - prefetch.time_us > PREFETCH_TTL_US:
+            return None
+        view = _RECORD.pack(
+            *prefetch._replace(time_us=rules.time_us, visitor_id=rules.client, flags=OPEN_FLAG)
+        )
+        # Leaving a page discards its prefetches. An older one was at best used in another tab.
+        if prefetch.time_us < visitor.viewed_us:
+            return view
+        # A refund to a shared budget would let others test which pages were prefetched.
+        is_shared = rules.visitor_id == rules.client
+        if prefetch.visitor_id == rules.visitor_id and not is_shared:
+            self._charge(rules, -prefetch.size_bytes)
+        self.counts["used"] += 1
+        self.counts["used_bytes"] += prefetch.size_bytes
+        self._used_records.append(view)
+        return view
+
+    def _drop_idle_visitors(self, now_us: int) -> None:
+        """Forget a few visitors whose session has ended, and whose budget is full again."""
+        for _ in range(2):
+            if not _has_left(next(iter(self._visitors.values())), now_us):
+                return
+            self._visitors.popitem(last=False)
+            if len(self._prefetches) > len(self._visitors):
+                self._prefetches.popitem(last=False)
+
+    def _report_used(self) -> None:
+        used = b"".join(self._used_records)
+        self._used_records.clear()
+        if used:
+            for listener in self.view_listeners:
+                listener(used)
+
+
+def _has_left(visitor: _Visitor, now_us: int) -> bool:
+    return abs(now_us - visitor.viewed_us) > _SESSION_GAP_US
+
+
+def _open(
+    table: OrderedDict[int, _Item], key: int, create: Callable[[], _Item], count_max: int
+) -> _Item:
+    """Make an entry the newest one, and return it. In a full table, it replaces the oldest."""
+    if (item := table.get(key)) is not None:
+        table.move_to_end(key)
+        return item
+    if table and len(table) >= count_max:
+        table.popitem(last=False)
+    item = table[key] = create()
+    return item
+
+
+def _pop_record(records: bytearray, page_hash: int) -> _Record | None:
+    """Remove and return the access record of a page."""
+    start = records.find(_HASH.pack(page_hash)) - RECORD_HASH_OFFSET
+    if start < 0 or start % RECORD_BYTES != 0:
+        return None
+    record = _Record._make(_RECORD.unpack_from(records, start))
+    del records[start : start + RECORD_BYTES]
+    return record

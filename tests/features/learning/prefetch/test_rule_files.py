@@ -1,0 +1,152 @@
+"""Under load, the engine serves a page's rules itself, and they name only pages that it may."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from neuro.engine.cache.purge_rule import parse_selector
+from neuro.engine.cpu_budget import Level, Load
+from neuro.features.learning import pipeline
+from tests.features.learning.prefetch.test_pipeline import PAGE, SITE, open_browser, view
+from tests.support.edge import poll_until
+from tests.support.prefetch import GENEROUS, set_load
+from tests.support.site_toml import read_site
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+RULES_OF_A = "/.neurocache/next/%2Fa"
+SPECULATIVE = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
+VISITOR_COUNT = 8
+
+
+@pytest.fixture
+async def edge(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> AsyncIterator[Any]:
+    """An overloaded node on which visitors go from /a to /b. The engine has the rules of /a."""
+    monkeypatch.setattr(pipeline, "COMBINED_TICKS", 1)
+    links = b"<a href=/b></a><a href=/c>".ljust(70_000)
+    for path in (b"/a", b"/b", b"/c"):
+        lines = (PAGE[1] + b", no-transform", b"Vary: Accept-Language", b"Surrogate-Key: " + path)
+        origin.gives(path, links, PAGE[0], *lines)
+    rules = read_site(SITE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=rules, data_dir=tmp_path) as edge:
+        await view(edge, 100, "/c")
+        for address in range(1, 1 + VISITOR_COUNT):
+            await view(edge, address, "/a", "/b")
+        set_load(edge, monkeypatch, Load(Level.OVERLOAD))
+        assert await list_named(edge, 50) == {"immediate": ["/b"], "moderate": ["/b", "/c"]}
+        yield edge
+        assert edge.service.queries.failures == 0
+
+
+async def list_named(edge: Any, address: int, **headers: str) -> dict[str, list[str]]:
+    """Return the URLs in the rules of /a, by eagerness."""
+    async with open_browser(edge, address, has_http2=True, **headers) as browser:
+        rules = json.loads((await browser.client.get(RULES_OF_A)).text).get("prefetch", [])
+    return {rule["eagerness"]: rule["urls"] for rule in rules}
+
+
+async def count_queries(edge: Any, addresses: range) -> int:
+    """Request the rules of /a from each address, and count the requests that reach Python."""
+    before: int = edge.count("slow_path")
+    for address in addresses:
+        await list_named(edge, address)
+    after: int = edge.count("slow_path")
+    return after - before
+
+
+async def test_rules_are_computed_again_when_the_views_have_doubled(edge: Any) -> None:
+    assert await count_queries(edge, range(60, 60 + VISITOR_COUNT)) == 0
+    assert await count_queries(edge, range(70, 72)) == 1
+
+
+async def test_visitor_with_a_history_gets_the_rules_of_the_page(edge: Any) -> None:
+    async with open_browser(edge, 60) as browser:
+        await browser.view("/b")
+        before = edge.count("slow_path")
+        assert await browser.view("/a") == ["/b"]
+    assert edge.count("slow_path") == before
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "is_soft"),
+    [
+        ("url", "http://site.test/b", False),
+        ("url", "http://site.test/b", True),
+        ("tag", "/b", False),
+        ("prefix", "http://site.test/b", True),
+    ],
+)
+async def test_purged_page_leaves_the_rules_without_a_query(
+    edge: Any, kind: Any, value: str, is_soft: bool
+) -> None:
+    edge.service.prediction.fetcher.fetch = lambda *_, **__: None  # It must stay purged.
+    await edge.service.purger.purge([parse_selector(kind, value)], is_soft=is_soft, actor="")
+    before = edge.count("slow_path")
+    assert await list_named(edge, 60) == {"moderate": ["/c"]}
+    assert edge.count("slow_path") == before
+
+
+async def test_page_that_the_origin_makes_private_leaves_the_rules(origin: Any, edge: Any) -> None:
+    origin.gives(b"/b", b"account", PAGE[0], b"Cache-Control: private")
+    await edge.service.purger.purge([parse_selector("tag", "/b")], is_soft=True, actor="")
+    async with open_browser(edge, 61) as browser:
+        assert (await browser.client.get("/b")).text == "account"
+    assert await list_named(edge, 60) == {"moderate": ["/c"]}
+
+
+async def test_link_that_an_edit_removes_leaves_the_rules(origin: Any, edge: Any) -> None:
+    origin.gives(b"/a", b"<a href=/c>", *PAGE, b"Vary: Accept-Language")
+    async with open_browser(edge, 61) as browser:
+        await browser.client.post("/a")
+        await browser.client.get("/a")
+    assert "/b" not in str(await list_named(edge, 60))
+    assert (await list_named(edge, 62))["moderate"] == ["/c"]
+
+
+async def test_another_variant_does_not_get_the_cached_rules(edge: Any) -> None:
+    assert await list_named(edge, 60, Accept_Language="fr") == {}
+    assert await count_queries(edge, range(61, 62)) == 0
+
+
+@pytest.mark.parametrize("header", [{"Cookie": "sid=1"}, {"Save_Data": "on"}, {"User_Agent": "bot"}])
+async def test_clients_without_rules_do_not_get_the_cached_ones(
+    edge: Any, header: dict[str, str]
+) -> None:
+    assert await list_named(edge, 60, **header) == {}
+
+
+async def test_erasure_discards_the_cached_rules(edge: Any) -> None:
+    await edge.service.prediction.forget_urls("http://site.test/b")
+    assert await count_queries(edge, range(60, 61)) == 1
+
+
+async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: Any) -> None:
+    counts = edge.service.prediction.visitors.counts
+    async with open_browser(edge, 60) as browser:
+        await browser.view("/a")
+        await browser.client.get("/b", headers=SPECULATIVE)
+        await browser.client.get("/.neurocache/next/%2Fb")
+        await poll_until(lambda: counts["used"] == 1)
+        assert await browser.view("/a") == ["/b"]
+        await browser.client.get("/b", headers=SPECULATIVE)
+        await poll_until(lambda: counts["prefetched"] == 2)
+        assert await browser.view("/a") == []
+
+
+async def test_status_names_the_site_and_scores_the_cached_rules(edge: Any) -> None:
+    describe = edge.service.prediction.describe
+    assert describe()["cpu"]["sites"] == [{"site": "site.test", "level": Level.OVERLOAD}]
+    navigation = edge.service.prediction.predictor.navigation
+    await poll_until(lambda: navigation.clicks == VISITOR_COUNT)
+    hits = navigation.model_hits
+    for address in range(60, 64):
+        await view(edge, address, "/a", "/b")
+    await poll_until(lambda: navigation.clicks == VISITOR_COUNT + 4)
+    assert navigation.model_hits == hits + 4
