@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -45,6 +46,15 @@ class OriginRequest:
             await self.reader.readline()
         await self.reader.readline()
         return body
+
+    async def wait_until_closed(self) -> None:
+        """Discard input until the node ends the connection.
+
+        The node resets it instead of closing it if much of an upload is still unacknowledged, or if
+        it has not read the whole response. Both depend on timing.
+        """
+        with contextlib.suppress(ConnectionResetError):
+            await self.reader.read()
 
     def cut(self) -> None:
         self.writer.transport.abort()

@@ -128,7 +128,7 @@ async def test_uncacheable_fetch_is_aborted_with_its_client(
 
     @origin.on(b"/form")
     async def respond(request: Any) -> None:
-        await request.reader.read()
+        await request.wait_until_closed()
         has_ended.set()
 
     origin.gives(b"/other", b"y", FRESH)

@@ -83,7 +83,7 @@ async def test_quiet_stream_frees_its_origin_slot_and_ends_when_its_client_leave
     @origin.on(b"/events")
     async def stall(request: OriginRequest) -> None:
         await request.send(HEAD % b"application/json" + EVENT)
-        await request.reader.read()
+        await request.wait_until_closed()
         has_ended.set()
 
     origin.gives(b"/page", b"page")

@@ -279,7 +279,7 @@ async def test_client_that_leaves_an_uncacheable_body_ends_the_origins_work(
     @origin.on(b"/drip")
     async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\nx")
-        await request.reader.read()
+        await request.wait_until_closed()
         is_cut.set()
 
     client = await edge.connect()
@@ -296,8 +296,7 @@ async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, or
 
     @origin.on(b"/up")
     async def respond(request: Any) -> None:
-        await request.reader.read(1000)
-        await request.reader.read()
+        await request.wait_until_closed()
         is_cut.set()
 
     client = await edge.connect()
