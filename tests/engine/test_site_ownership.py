@@ -303,7 +303,7 @@ async def test_dictionaries_do_not_cross_sites(node: Node) -> None:
         offer = (b"Accept-Encoding: zstd, dcz", b"Available-Dictionary: :%b:" % digest)
         return (await node.edge.get(b"/page", *offer)).get(b"content-encoding") == b"dcz"
 
-    rules = 'predictive_delivery = true\ncompression.encodings = ["zstd"]'
+    rules = 'dictionary_compression = true\ncompression.encodings = ["zstd"]'
     common = random.Random(0).randbytes(10_000).hex().encode()
     await node.restart(site("site.test", "a", rules) + site("*", "b", rules))
     for body in (common + b"old", common + b"new"):

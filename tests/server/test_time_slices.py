@@ -40,7 +40,7 @@ def meter(monkeypatch: pytest.MonkeyPatch) -> Meter:
 async def edge(origin: Any) -> AsyncIterator[Any]:
     """An edge with cached pages that only a bot has requested."""
     origin.gives(b"/page", b"", b"Content-Type: text/html", b"Cache-Control: max-age=600")
-    rules = read_site("speculation_rules = true")
+    rules = read_site("predictive_delivery = true")
     async with run_edge(origin.url, prediction=GENEROUS, rules=rules) as running:
         for number in range(COUNT):
             await running.get(b"/page?%d" % number)

@@ -408,17 +408,17 @@ class SiteConfig(OriginsConfig, _CachesProperties):
     )
     predictive_delivery: bool = option(
         BOOLEAN,
-        "Send browsers what they will need next: likely next pages by speculation rules, and "
-        "deltas against files that they already have (compression dictionaries)",
+        "Send speculation rules, so that browsers prefetch the likely next pages from the cache. "
+        "Requires prediction",
         default=False,
         effect=CacheEffect.NONE,
         is_public=True,
     )
-    speculation_rules: bool | None = option(
+    dictionary_compression: bool = option(
         BOOLEAN,
-        "Send `Speculation-Rules`, so that browsers prefetch the likely next pages from the "
-        "cache. Requires prediction",
-        default_text="the value of `predictive_delivery`",
+        "Send cached pages, scripts and styles as deltas against files that the browser already "
+        "has (RFC 9842). This saves bandwidth, and costs CPU time and up to 96 MiB of memory",
+        default=False,
         effect=CacheEffect.NONE,
         is_public=True,
     )
@@ -472,9 +472,8 @@ class SiteConfig(OriginsConfig, _CachesProperties):
 
     @property
     def sends_speculation_rules(self) -> bool:
-        """The effective value of `speculation_rules`."""
-        rules = self.speculation_rules
-        return self.prediction and (self.predictive_delivery if rules is None else rules)
+        """Whether predictive delivery is in effect."""
+        return self.prediction and self.predictive_delivery
 
     @cached_property
     def files(self) -> tuple[tuple[str, str, Path], ...]:

@@ -14,9 +14,9 @@ from tests.applications.browser.shop import ACTIONS, LINKS, PAGES, STYLESHEET
 
 DELIVERY = {
     "plain": {"predictive_delivery": False},
-    "predictive": {"predictive_delivery": True},
-    "rules": {"predictive_delivery": False, "speculation_rules": True},
-    "deltas": {"predictive_delivery": True, "speculation_rules": False},
+    "predictive": {"predictive_delivery": True, "dictionary_compression": True},
+    "rules": {"predictive_delivery": True},
+    "deltas": {"predictive_delivery": False, "dictionary_compression": True},
 }
 CHALLENGES = ("off", "all", "misses")
 WORKERS = (

@@ -117,7 +117,7 @@ def compression(difference: Difference, exchange: Exchange) -> bool:
 
 def dictionary_compression(difference: Difference, exchange: Exchange) -> bool:
     response = exchange.proxied.response
-    if not exchange.site.table.get("predictive_delivery"):
+    if not exchange.site.table.get("dictionary_compression"):
         return False
     is_single_use = response.vary == {"*"} and "use-as-dictionary" in response.headers
     match difference:

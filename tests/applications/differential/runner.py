@@ -150,8 +150,8 @@ class _Run:
     def _create_pages(self) -> None:
         sites = self._sites * self._options.pages
         self._pages = [Page(self._rng, s, self._origins.www, next(self._numbers)) for s in sites]
-        predictive = [site for site in sites if site.table.get("predictive_delivery")]
-        for site in self._rng.choices(predictive, k=_DICTIONARY_PAGE_COUNT * self._options.pages):
+        eligible = [site for site in sites if site.table.get("dictionary_compression")]
+        for site in self._rng.choices(eligible, k=_DICTIONARY_PAGE_COUNT * self._options.pages):
             self._pages.append(
                 DictionaryPage(self._rng, site, self._origins.www, next(self._numbers))
             )

@@ -201,7 +201,7 @@ def test_node_without_rules_has_no_digest() -> None:
 def test_digest_covers_only_rules_that_affect_stored_responses() -> None:
     plain = make_site()
     assert digest(plain) == b""
-    assert digest(make_site(speculation_rules=True, name="other", x_cache=True)) == b""
+    assert digest(make_site(predictive_delivery=True, name="other", x_cache=True)) == b""
     assert digest(make_site(response_headers=(ResponseHeaderRule(set=(("X-A", "1"),)),))) == b""
     shaping = [
         make_site(rewrite=(REWRITE,)),

@@ -22,7 +22,7 @@ HTML, SCRIPT = b"Content-Type: text/html", b"Content-Type: text/javascript"
 BROWSER = {"host": "site.test", "accept-encoding": "gzip, deflate, br, zstd"}
 STAFF_ADDRESS = "127.0.0.9"
 RULES = {
-    "predictive_delivery": True,
+    "dictionary_compression": True,
     "prediction": False,
     "compression": {"encodings": ["zstd", "br", "gzip"]},
     "access": [

@@ -18,6 +18,7 @@ NAVIGATION = (AGENT, b"Sec-Fetch-Mode: navigate", b"Accept-Encoding: gzip, zstd"
 PAGE = b" ".join(b"%d" % n**5 for n in range(400))
 SITE = """
 predictive_delivery = true
+dictionary_compression = true
 challenge = [{ path = ["/challenged*"] }]
 response_headers = [{ path = ["/ruled"], set = { Content-Security-Policy = "%s" } }]
 """ % ("a" * 3_000)

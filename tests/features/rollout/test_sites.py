@@ -195,7 +195,7 @@ async def test_speculation_rules_path_of_an_unopened_site(
     many = "".join(
         site_table(origin, host=f"s{number}.test") for number in range(EAGER_SITES_MAX + 1)
     )
-    rules = "speculation_rules = true\n" if is_enabled else ""
+    rules = "predictive_delivery = true\n" if is_enabled else ""
     target = b"/.neurocache/next/a"
     async with run_edge(None) as edge:
         await edge.service.reload(make(many + site_table(origin, rules, HOST)))

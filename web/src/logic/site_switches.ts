@@ -16,7 +16,7 @@ export interface Switch {
 export const SWITCHES: Switch[] = [
   {
     title: "Predictive delivery", key: "predictive_delivery", on: true, off: false, needsPrediction: true,
-    help: "Browsers load the likely next pages before the click, and get deltas.",
+    help: "Browsers load the likely next pages before the click.",
   },
   {
     title: "Compression", table: "compression", key: "encodings", on: ["zstd", "br", "gzip"], off: [],

@@ -45,7 +45,7 @@ pub inline fn negotiate(
     key: []const u8,
 ) void {
     exchange.dictionary = .{};
-    if (site.flags & site_table.Flag.predictive_delivery == 0 or !isSuitable(request)) return;
+    if (site.flags & site_table.Flag.dictionary_compression == 0 or !isSuitable(request)) return;
     if (exchange.peer.is_node or loop.is_dry_run) return;
     const decision = &loop.evaluation.decision;
     if (decision.response != null or access.isRestricted(decision)) return;

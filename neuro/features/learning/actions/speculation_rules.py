@@ -636,7 +636,7 @@ class SpeculationRules(Service):
         Returns:
             The references of the pages, and their total size in bytes.
         """
-        is_cheap = view.site.rules.config.predictive_delivery and not self._cpu.is_reduced
+        is_cheap = view.site.rules.config.dictionary_compression and not self._cpu.is_reduced
         minimums = DELTA_PROBABILITIES_MIN if is_cheap else PROBABILITIES_MIN
         linked = _LinkedKeys(self._find_current_links(view), partial(self._find_other_links, view))
         references: list[str] = []

@@ -97,7 +97,7 @@ async def test_speculation_rules_list_pages_of_several_clients(
     lines = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
     for path in (b"/a", b"/b", b"/alone", b"/own"):
         origin.gives(path, b"<a href=/b>", *lines)
-    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), speculation_rules=True)
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), predictive_delivery=True)
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
         for visitor in (1, 2, 3):
             targets = [b"/a", b"/b", b"/a"] if visitor < 3 else [b"/a", b"/alone", b"/a"]

@@ -9,7 +9,6 @@ export function Switches({ value, saved, recipe, onChange }: { value: Table; sav
   const inherited = recipe?.site ?? {};
   const isOffForNode = usePoll<SiteSchema>("config/schema", 60_000).data?.has_prediction === false;
   const blocker = isOffForNode ? "prediction.enabled" : (value.prediction ?? inherited.prediction) === false && "prediction";
-  const hasOwnRules = (value.speculation_rules ?? inherited.speculation_rules) !== undefined;
   return (
     <div className="switches">
       {SWITCHES.map((item) => (
@@ -20,7 +19,6 @@ export function Switches({ value, saved, recipe, onChange }: { value: Table; sav
           </label>
           <p className="help" id={`help-${item.key}`}>
             {item.help}{readSwitch(item, inherited) !== undefined && (readSwitch(item, value) === undefined ? " Set by the recipe." : " Overrides the recipe.")}
-            {item.key === "predictive_delivery" && hasOwnRules && <span> <code>speculation_rules</code> is set separately.</span>}
             {item.needsPrediction && blocker && <span className="warn"> Requires prediction, which <code>{blocker} = false</code> turns off.</span>}
           </p>
         </div>
