@@ -334,7 +334,7 @@ class SpeculationRules(Service):
             sources: The view's own page, if its links are known. Other pages are added if their
                 links are used.
         """
-        has_deltas = view.site.rules.config.predictive_delivery
+        has_deltas = view.site.rules.config.dictionary_compression
         minimums = DELTA_PROBABILITIES_MIN if has_deltas else PROBABILITIES_MIN
         pages: list[CachedPage] = []
         for url, p in view.next_pages.rank(minimums[0]) if view.next_pages else ():
