@@ -47,6 +47,7 @@ RUN_ERRORS: Final = (
 """What a failing server or load generator can raise."""
 SATURATION_SHARE: Final = 1 / 15
 """Duration of a run at saturation, relative to one at a fixed rate."""
+ACCEPT_ENCODING: Final = "gzip, deflate, br, zstd"
 _FILL_RATE: Final = 2_500
 _FILL_REQUESTS_PER_MIB: Final = 250
 """The misses among these requests are about 1.5 times the size of the cache."""
@@ -125,21 +126,22 @@ def make_client_context() -> ssl.SSLContext:
     return context
 
 
+def decode_body(body: bytes, encoding: str | None) -> bytes:
+    """Decode a response to a request with `ACCEPT_ENCODING`. None of the servers chooses Brotli."""
+    if encoding == "zstd":
+        return zstandard.ZstdDecompressor().decompressobj().decompress(body)
+    return gzip.decompress(body) if encoding == "gzip" else body
+
+
 class _Client(http.client.HTTPSConnection):
     def __init__(self, cache: Cache) -> None:
         super().__init__("127.0.0.1", cache.port, timeout=30, context=make_client_context())
 
     def fetch(self, method: str, path: str) -> tuple[int, bytes]:
         """Return the version and the decoded body of a response."""
-        self.request(
-            method, path, None, {"Host": HOST, "Accept-Encoding": "gzip, deflate, br, zstd"}
-        )
+        self.request(method, path, None, {"Host": HOST, "Accept-Encoding": ACCEPT_ENCODING})
         response = self.getresponse()
-        body, encoding = response.read(), response.headers["Content-Encoding"]
-        if encoding == "zstd":
-            body = zstandard.ZstdDecompressor().decompressobj().decompress(body)
-        elif encoding == "gzip":
-            body = gzip.decompress(body)
+        body = decode_body(response.read(), response.headers["Content-Encoding"])
         return int(response.headers.get("X-Version", 0)), body
 
 

@@ -88,16 +88,20 @@ class NeuroCache(Cache, Node):
     title = "NeuroCache"
     cache_path = "data/arena"
     uses_page_cache = True
+    hosts: tuple[str, ...] = (HOST,)
+    """Each is a site with `rules`."""
     rules = RECIPES["wordpress"].rules
+    sections = ""
+    """The configuration outside of the sites."""
 
     def command(self) -> list[str]:
         """Write the configuration and return the command."""
         pem = write_certificate(self)
         pem.chmod(0o600)
-        self.config = (
-            f'[admin]\npurge_from = ["127.0.0.1"]\n[[site]]\nhosts = ["{HOST}"]\n'
-            f'origins = ["http://127.0.0.1:{self.origin_port}"]\n{self.rules}'
-        )
+        self.config = f'[admin]\npurge_from = ["127.0.0.1"]\n{self.sections}'
+        for host in self.hosts:
+            self.config += f'[[site]]\nhosts = ["{host}"]\n'
+            self.config += f'origins = ["http://127.0.0.1:{self.origin_port}"]\n{self.rules}'
         log = ("--access-log", "--access-log-file", f"{self.folder}/access.log")
         return [*Node.command(self), "--tls", f"{pem},{pem}", *log]
 
@@ -107,12 +111,12 @@ class NeuroCacheWithoutLearning(NeuroCache):
 
     name = "neurocache-plain"
     title = "NeuroCache, no learning"
-    rules = (
-        re.sub(
-            r"(?m)^(predictive_delivery|\[\[site.stale]]\noutdated_max) .*", "", NeuroCache.rules
-        )
-        + "\n[prediction]\nenabled = false\ntraining = false\n"
-        + "[policy]\nonline_learning = false\nadaptive_ttl = false\n"
+    rules = re.sub(
+        r"(?m)^(predictive_delivery|\[\[site.stale]]\noutdated_max) .*", "", NeuroCache.rules
+    )
+    sections = (
+        "[prediction]\nenabled = false\ntraining = false\n"
+        "[policy]\nonline_learning = false\nadaptive_ttl = false\n"
     )
 
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import json
 import lzma
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from bench.prediction import links
-from bench.prediction.page_views import read_page_views
+import pytest
+
+from bench.prediction import links, under_load
+from bench.prediction.browser import Counts
+from bench.prediction.page_views import PageView, read_page_views
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,3 +42,52 @@ def test_each_wikispeedia_game_is_a_visit_of_its_own_client(tmp_path: Path) -> N
     assert [view.url for view in views] == ["/wiki/A", "/wiki/B", "/wiki/B"]
     assert views[0].client == views[1].client != views[2].client
     assert " 1 clicks" in links.measure(known, views)[-1]
+
+
+def test_long_visit_is_split_without_losing_a_click() -> None:
+    paths = [f"/{number}" for number in range(25)]
+    visits = under_load.split_visits([PageView(0, "client", 0, path) for path in paths])
+    assert [len(visit) for visit in visits] == [11, 11, 5]
+    assert [click for visit in visits for click in pairwise(visit)] == list(pairwise(paths))
+
+
+@pytest.mark.parametrize(
+    ("scenario", "immediate_clicks", "busy_percent", "missed"),
+    [
+        ("busy", 81, 99, []),
+        ("busy", 79, 99, ["Busy site: 79% as many clicks are prefetched as on an idle node."]),
+        ("busy", 100, 50, ["Busy site: the node uses only 50% of its core."]),
+        (
+            "neighbor",
+            96,
+            99,
+            ["Busy neighbor: 96% as many clicks are prefetched as on an idle node."],
+        ),
+    ],
+)
+def test_each_missed_target_of_the_replay_is_listed(
+    scenario: str, immediate_clicks: int, busy_percent: int, missed: list[str]
+) -> None:
+    good = under_load.Result(Counts(clicks=200, immediate_clicks=100), busy_percent=99)
+    counts = Counts(clicks=200, immediate_clicks=immediate_clicks)
+    results = dict.fromkeys(under_load.SCENARIOS, good)
+    results[scenario] = under_load.Result(counts, busy_percent=busy_percent)
+    assert list(under_load.list_missed_targets(results)) == missed
+
+
+@pytest.mark.release
+@pytest.mark.needs("cc", "taskset")
+def test_replay_counts_prefetched_clicks_with_and_without_load(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(under_load, "LOAD_VISITS", 1_000)
+    line = '{} - - [01/May/2016:10:{}:00 +0000] "GET {} HTTP/1.1" 200 1 "http://site/" "Mozilla"\n'
+    requests = list(enumerate(["/a", "/a.css", "/b"], start=10))
+    lines = [line.format(client, *request) for client in range(20) for request in requests]
+    (file := tmp_path / "access.log").write_text("".join(lines))
+    assert (
+        under_load.main(["--log", str(file), "--seconds", "2", "--scenarios", "idle", "busy"]) == 0
+    )
+    table = capsys.readouterr().out
+    assert "| Clicks | 20 | 20 |" in table
+    assert "| Prefetched at once (% of all clicks) | 0.0 |" not in table
