@@ -240,7 +240,7 @@ class Navigation:
         """Clicks on one of the hand rule's 4 likeliest pages."""
     def limit_growth(self, bytes_max: int) -> None:
         """Change the limit on memory. Counts that exceed it shrink by up to 64 KiB per call."""
-    def set_load(self, level: int, share: float) -> None:
+    def set_load(self, level: int, share: float, view_share: float) -> None:
         """Set the node's `Load`, which each site's `level_max` limits."""
     def read_records(
         self,

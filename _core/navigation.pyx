@@ -26,6 +26,7 @@ from neuro.util.key_parts import split_key
 cdef extern from "neurocache.h" nogil:
     enum:
         NC_ACCESS_OPEN
+        NC_ACCESS_PAGE_VIEW
         NC_ACCESS_COOKIE
         NC_ACCESS_BOT
         NC_ACCESS_ABORTED
@@ -128,7 +129,7 @@ cdef class Navigation:
     cdef list ended, page_views, sequence_steps, requests
     cdef double time_scale, horizon_s_max
     cdef int level
-    cdef double share
+    cdef double share, view_share
     cdef ScoredClick recent_clicks[RECENT_CLICKS]  # a ring
     cdef uint64_t decisions[<int>DECISION_COUNT]
 
@@ -139,7 +140,7 @@ cdef class Navigation:
         self.page_candidates.urls = self.urls
         self.prefetch.horizon_s = self.horizon_s_max = horizon_s
         self.time_scale, self.predicts_requests = time_scale, True
-        self.level, self.share = LOW, 1
+        self.set_load(LOW, 1, 1)
         self.ended, self.page_views, self.sequence_steps, self.requests = [], [], [], []
 
     @property
@@ -155,8 +156,8 @@ cdef class Navigation:
         self.urls.set_limit(max(bytes_max * 2 // 3, self.urls.size_bytes - SHRINK_BYTES_MAX))
         self.sessions_max = max(1, bytes_max // 3 // SESSION_BYTES)
 
-    def set_load(self, int level, double share):
-        self.level, self.share = level, share
+    def set_load(self, int level, double share, double view_share):
+        self.level, self.share, self.view_share = level, share, view_share
 
     cdef inline double locate_client(self, uint64_t client) noexcept:
         """Return the share above which a client is sampled. Its session then has no gaps."""
@@ -296,8 +297,11 @@ cdef class Navigation:
     cdef inline int get_level(self, Site site) noexcept:
         return self.level if site is None else min(self.level, site.level_max)
 
-    cdef inline double get_share(self, Site site) noexcept:
-        return self.share if self.get_level(site) == OVERLOAD else 1
+    cdef inline double get_share(self, Site site, bint is_view) noexcept:
+        """Return the share of a site's clients whose page views, or other requests, are read."""
+        if self.get_level(site) != OVERLOAD:
+            return 1
+        return self.view_share if is_view else self.share
 
     cdef Decision read_record(self, const nc_access *record, read_object,
                              parse_object) except DECISION_COUNT:
@@ -307,7 +311,9 @@ cdef class Navigation:
         cdef Site site = url.site if url is not None else None if session is None else session.site
         if site is not None:
             site.offered_work += REQUEST_WORK
-        if self.locate_client(record.client_hash) >= self.get_share(site):
+        cdef bint is_view = record.flags & NC_ACCESS_PAGE_VIEW or url is not None and url.is_document
+        cdef double position = self.locate_client(record.client_hash)
+        if position >= self.get_share(site, is_view):
             return TOO_MANY
         self.urls.now_s = record.time_us / 1e6 * self.time_scale
         session = self.open_session(record.client_hash, False)
@@ -329,6 +335,9 @@ cdef class Navigation:
             return PRIVATE_URL
         session.site = url.site
         url.site.done_work += REQUEST_WORK
+        if position >= self.get_share(url.site, False):
+            self.learn_only_view(session, url)
+            return LEARNED
         if url.needs_parsing and (self.get_level(url.site) == LOW or not url.is_document
                                   or url.visits >= PARSED_VISITS_MIN):
             self.charge(session, url.site, PARSE_WORK)
@@ -399,6 +408,15 @@ cdef class Navigation:
             session.page_step = step
         return self.urls.make_room()
 
+    cdef int learn_only_view(self, Session session, Url page) except -1:
+        """Count a view by a client whose other requests are skipped. It causes no prefetch."""
+        count_client(self.urls, page, session, False)
+        page.requested_s = self.urls.now_s
+        if page.is_document and session.page_step.id != page.id:
+            self.learn_view(session, page, False)
+            session.page_step = Step(page.id, session.position, self.urls.now_s, False, False)
+        return self.urls.make_room()
+
     cdef int learn_view(self, Session session, Url page, bint is_due) except -1:
         cdef double now_s = self.urls.now_s
         cdef list history = session.list_history(self.urls, page.host)
@@ -422,7 +440,7 @@ cdef class Navigation:
 
     cdef void count_click(self, Session session, Url page) noexcept:
         """Count a click, with or without a prediction, and those of the clients not sampled."""
-        cdef double share = self.get_share(page.site)
+        cdef double share = self.get_share(page.site, True)
         cdef bint was_predicted = session.predicted_view == session.view_count
         if session.is_bot and not was_predicted:
             return

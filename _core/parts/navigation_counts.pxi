@@ -571,7 +571,8 @@ cdef class UrlTable:
                 drawn = self.slots[mix(self.draw_count) % <uint64_t>len(self.slots)]
                 if type(drawn) is Url:
                     url = drawn
-                    rank = (url.visits + 0.5) * exp2(-fabs(self.now_s - url.requested_s) / 604800)
+                    rank = max(url.visits, url.views) + 0.5
+                    rank *= exp2(-fabs(self.now_s - url.requested_s) / 604800)
                     if rank < least_rank:
                         least, least_rank = url, rank
                     sampled += 1

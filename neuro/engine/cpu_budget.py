@@ -5,7 +5,8 @@ The load has three levels:
 - *Low*: learning does all its work for every request.
 - *High*: learning keeps using more than `SPARE_SHARE` of the budget. It works in batches, computes
   results for a page instead of for each visitor, and ignores objects that were requested only once.
-- *Overload*: it exceeds the budget, and also processes only a sample of the clients.
+- *Overload*: it exceeds the budget, and also processes only a sample of the clients. Page views are
+  sampled last, because they are few and all speculation rules depend on them.
 
 The level of a site is at most that of the node. It is lower if the site uses less than its fair
 share of the CPU time that the lower level has.
@@ -36,6 +37,8 @@ BURST_S: Final = 8.0
 """The debt from which the node is overloaded, in seconds of the budget."""
 HALVING_S: Final = 1.0
 """Further debt that halves the sampled share."""
+VIEWS_SAMPLED_BELOW: Final = 1 / 16
+"""The sampled share below which page views are sampled too."""
 EXHAUSTED_S: Final = 2 * BURST_S
 """The debt at which sampling has not been enough, because it has left less than 1% of the work."""
 DEBT_S_MAX: Final = 4 * BURST_S
@@ -57,6 +60,11 @@ class Load(NamedTuple):
     level: Level = Level.LOW
     share: float = 1.0
     """Fraction of the clients or objects to process, above 0. It is 1 without overload."""
+
+    @property
+    def view_share(self) -> float:
+        """Fraction of the clients whose page views are processed."""
+        return min(1.0, self.share / VIEWS_SAMPLED_BELOW)
 
     def limit(self, level_max: int) -> Load:
         """Return the load of a site to which no higher level applies."""

@@ -61,7 +61,8 @@ class Predictor:
     def read_records(self, records: bytes) -> None:
         """Update the sessions and counts, and collect the candidates of each request."""
         if self.is_enabled and records:
-            self.navigation.set_load(*self._cpu.get_load())
+            load = self._cpu.get_load()
+            self.navigation.set_load(load.level, load.share, load.view_share)
             self.navigation.read_records(records, self._read_object, self._parse_served)
             self.file.is_unsaved = True
 

@@ -84,6 +84,14 @@ class CachedPages:
         is_usable = page.is_hit or (may_be_stale and page.is_expired)
         return page if is_usable else None
 
+    def find_age_s(self, key: bytes) -> int:
+        """Return how long a URL has been cached, or 0 if it is not."""
+        if (primary := self._slab.acquire(key, touch=False)) is None:
+            return 0
+        born_s = primary.born
+        primary.release()
+        return self._clock.wall_s() - born_s
+
     def _check(self, key: bytes, headers: Headers) -> CachedPage | None:
         """Update the known result for a key if its response is still cached, or make a new one."""
         if (primary := self._slab.acquire(key, touch=False)) is None:

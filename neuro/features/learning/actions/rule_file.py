@@ -58,6 +58,6 @@ def choose_validity(load: Load, view_count: float) -> Validity:
     if load.level == Level.LOW:
         use_count = int(LOW_LOAD_USES_PER_VIEW * view_count)
         return Validity(1_000 * LOW_LOAD_LIFETIME_S, use_count, is_for_first_views_only=True)
-    lifetime_s = min(LIFETIME_S_MAX, LIFETIME_S / load.share)
-    use_count = int(USES_PER_VIEW * max(1, view_count) / load.share)
+    lifetime_s = min(LIFETIME_S_MAX, LIFETIME_S / load.view_share)
+    use_count = int(USES_PER_VIEW * max(1, view_count) / load.view_share)
     return Validity(int(1_000 * lifetime_s), use_count)

@@ -59,6 +59,8 @@ guess costs less if it is sent as a delta, and if it does not delay a likelier p
 """
 LINK_BYTES_MAX: Final = 2_048
 """Limit on the hover links of one page, which the browser downloads for each view."""
+NEW_PAGE_S: Final = 2
+"""The age up to which a page is taken to have been fetched for the visitor who requests its rules."""
 BATCH_MAX: Final = 128
 """Queries that share one run of the model. Under load, the engine sends them in batches."""
 BATCH_WAIT_S: Final = 0.15
@@ -241,7 +243,7 @@ class SpeculationRules(Service):
         load = predictor.loads.get_load(counted_site)
         if not predictor.navigation.record_query(client, counted_site, now_s):
             return None
-        if not _is_worthwhile(page, load):
+        if not self._is_worthwhile(key, page, load):
             return None
 
         site = self._fetcher.find_public_site(key)
@@ -262,6 +264,16 @@ class SpeculationRules(Service):
         if history[-1:] != [page.key_hash]:
             history.append(page.key_hash)
         return _View(query, page, cached, history, headers, site, load)
+
+    def _is_worthwhile(self, key: bytes, page: Url | None, load: Load) -> bool:
+        """Whether the load allows computing a page's rules.
+
+        Under load, the first visitor of a page that was not cached gets none, because most such
+        pages have no second one.
+        """
+        if load.level == Level.LOW or (page is not None and page.views > 0):
+            return True
+        return load.view_share == 1 and self._cached.find_age_s(key) > NEW_PAGE_S
 
     def _read_page(self, page: Url | None, handle: int) -> Url | None:
         """Return the page of a cached object, and start to read its links."""
@@ -379,11 +391,6 @@ class SpeculationRules(Service):
             if page is not None and links is not None and link in links:
                 return _Source(page, links)
         return None
-
-
-def _is_worthwhile(page: Url | None, load: Load) -> bool:
-    """Whether the load allows computing a page's rules. Many pages are viewed only once."""
-    return load.level == Level.LOW or (page is not None and page.visits > 0)
 
 
 def _pop_batch(queue: deque[_Item]) -> list[_Item]:
