@@ -311,7 +311,8 @@ cdef class Navigation:
         cdef Site site = url.site if url is not None else None if session is None else session.site
         if site is not None:
             site.offered_work += REQUEST_WORK
-        cdef bint is_view = record.flags & NC_ACCESS_PAGE_VIEW or url is not None and url.is_document
+        cdef bint is_document = url is not None and url.is_document
+        cdef bint is_view = is_document or record.flags & NC_ACCESS_PAGE_VIEW
         cdef double position = self.locate_client(record.client_hash)
         if position >= self.get_share(site, is_view):
             return TOO_MANY

@@ -25,7 +25,6 @@ from typing import Final
 from neuro.util.linux_process import Prctl, call_libc, prctl, set_capabilities
 
 MEMORY_BYTES_MAX: Final = 768 << 20
-_NICENESS: Final = 10
 _INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONPATH")
 
 _ARCHITECTURES: Final = {"x86_64": (0, 0xC000003E), "aarch64": (1, 0xC00000B7)}
@@ -120,7 +119,6 @@ def enter_sandbox(memory_bytes_max: int = MEMORY_BYTES_MAX) -> None:
         OSError: The sandbox is not available on this host.
     """
     os.closerange(3, 1 + max(int(path.name) for path in Path("/proc/self/fd").iterdir()))
-    os.nice(_NICENESS)
     _limit_process(memory_bytes_max)
     _install_filter(_build_filter(os.uname().machine, serves_files=False))
 

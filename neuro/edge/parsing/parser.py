@@ -1,7 +1,9 @@
 """The node's side of the parser worker: a bounded queue that sites share round-robin.
 
-The worker starts with the first document. Its CPU time is charged to the budget of learning. Its
-results are untrusted: they cannot name another host, or break out of a header.
+The worker starts with the first document. Its CPU time is charged to the budget of learning. It
+has the node's priority, because a lower one would leave a saturated node without links and without
+comparisons of pages. Its results are untrusted: they cannot name another host, or break out of a
+header.
 """
 
 from __future__ import annotations

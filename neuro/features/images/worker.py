@@ -20,6 +20,7 @@ SIDE_PIXELS_MAX: Final = 16_383
 """The limit of WebP. It also bounds memory: a PNG of 8,000,000 by 6 pixels would need 745 MB."""
 INPUT_FORMATS: Final = ("jpeg", "png", "webp")
 
+_NICENESS: Final = 10
 _SIGNATURES: Final = {
     "jpeg": (b"\xff\xd8\xff", 0),
     "png": (b"\x89PNG", 0),
@@ -118,6 +119,7 @@ def _load_handler() -> Handler:
 
 def main() -> int:
     """Convert images until standard input ends, and return the exit code."""
+    os.nice(_NICENESS)
     return serve_jobs(_load_handler)
 
 

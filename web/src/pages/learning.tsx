@@ -100,7 +100,7 @@ function CpuNotice({ cpu, node }: { cpu: LearningCpu; node: string }) {
   return cpu.sites.map(({ site, level }) =>
     level === OVERLOAD
       ? <p key={site} className="notice warning"><b>Learning is overloaded for {site} on node {node}.</b> Visitors share each page's rules, and the node learns from {percent(cpu.sampled)} of them.</p>
-      : <p key={site} className="notice"><b>The load is high for {site} on node {node}.</b> Visitors share each page's rules, and pages that were viewed only once have none.</p>
+      : <p key={site} className="notice"><b>The load is high for {site} on node {node}.</b> Visitors share each page's rules, instead of getting rules from their own history.</p>
   );
 }
 

@@ -60,7 +60,7 @@ guess costs less if it is sent as a delta, and if it does not delay a likelier p
 LINK_BYTES_MAX: Final = 2_048
 """Limit on the hover links of one page, which the browser downloads for each view."""
 NEW_PAGE_S: Final = 2
-"""The age up to which a page is taken to have been fetched for the visitor who requests its rules."""
+"""Up to this age, a page counts as fetched for the visitor who requests its rules."""
 BATCH_MAX: Final = 128
 """Queries that share one run of the model. Under load, the engine sends them in batches."""
 BATCH_WAIT_S: Final = 0.15
