@@ -291,7 +291,8 @@ def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> I
     """Fill a running cache, then yield a run for each rate. The traffic never pauses.
 
     Raises:
-        RuntimeError: The load generator failed or timed out. It prints the reason.
+        RuntimeError: The load generator failed or timed out, and has printed the reason. Or a node
+            runs other models than it should.
     """
     folder, editor, jobs = cache.folder.parent, Editor(cache, site), TrainingJobs(cache)
     phases = _plan_phases(cache, rates, seconds)
@@ -325,6 +326,7 @@ def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> I
                 for task in tasks:
                     if task.done():
                         task.result()
+                cache.check_models()
                 yield Run(cache.name, rate, time.strftime("%Y-%m-%d"), lock_wait_s=lock_s, **totals)
         finally:
             editor.stopped.set()

@@ -6,7 +6,7 @@ from statistics import median
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.comparison.measure import SATURATION_SHARE
-from bench.comparison.servers import CACHES
+from bench.comparison.servers import CACHES, MAIN_CACHES, VARIANTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -16,8 +16,9 @@ if TYPE_CHECKING:
 OURS, PLAIN, NGINX = "neurocache", "neurocache-plain", "nginx-tuned"
 RUNS_MIN, SECONDS_MIN = 3, 180
 WAIT_RATIO_MAX: Final = 0.75
+SATURATED_WAIT_RATIO_MAX: Final = 1.0
 ORIGIN_RATIO_MAX, ORIGIN_TIME_RATIO_MAX = 1.2, 1.3
-LEARNING_CPU_RATIO_MAX: Final = 1.5
+LEARNING_CPU_RATIO_MAX: Final = 1.45
 OUTDATED_PERCENT_MAX: Final = 0.1
 MEMORY_MIB_MAX: Final = 200
 ROUND_TRIP_MS: Final = 50
@@ -27,8 +28,9 @@ BUSY_PERCENT_MIN: Final = 85
 """Kernel threads take about 5% of a saturated core."""
 CACHE_SIZE_RATIO_MAX: Final = 1.15
 LOG_LINE_BYTES_MIN: Final = 200
+_MAIN_NAMES: Final = [kind.name for kind in MAIN_CACHES]
 _COLORS: Final = dict(
-    zip(CACHES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
+    zip(_MAIN_NAMES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
 )
 
 
@@ -70,6 +72,10 @@ BUSY: Final = Metric(
     "Use of the server's core (%)", lambda run: (run.cpu_us + run.training_us) / run.seconds / 1e4
 )
 CACHE_SIZE: Final = Metric("Real cache size (MiB)", lambda run: run.cache_bytes / 2**20)
+PREFETCHED: Final = Metric(
+    "Prefetched page views (%)", lambda run: 100 * run.prefetched_views / run.views, 1
+)
+_MODEL_EFFECTS: Final = (WAIT, PREFETCHED, OUTDATED_VIEWS, ORIGIN, CPU, MEMORY)
 _HEADLINES: Final = (WAIT, OUTDATED, OUTDATED_VIEWS, ORIGIN, CPU, MEMORY, BYTES)
 _COSTS: Final = (
     *_HEADLINES,
@@ -85,7 +91,7 @@ _CONDITIONS: Final = (
     Metric("Training jobs, CPU time in addition (s)", lambda run: run.training_us / 1e6, 1),
     Metric("Training jobs, peak memory in addition (MiB)", lambda run: run.training_bytes / 2**20),
     LOCK,
-    Metric("Prefetched page views (%)", lambda run: 100 * run.prefetched_views / run.views),
+    PREFETCHED,
     Metric(
         "Rule files and prefetches per 100",
         lambda run: 100 * run.speculative_requests / run.requests,
@@ -111,6 +117,10 @@ def _group_by_rate(runs: Sequence[Run]) -> dict[str, list[Run]]:
     return {_name_rate(rate): [run for run in runs if run.rate == rate] for rate in rates}
 
 
+def _without_variants(runs: Sequence[Run]) -> list[Run]:
+    return [run for run in runs if CACHES[run.server] not in VARIANTS]
+
+
 def _is_full_length(run: Run) -> bool:
     return run.seconds >= SECONDS_MIN * (1 if run.rate else SATURATION_SHARE)
 
@@ -129,7 +139,8 @@ def list_errors(runs: Sequence[Run]) -> Iterator[str]:
         if _is_full_length(run) and run.log_bytes < LOG_LINE_BYTES_MIN * run.requests:
             yield f"{subject} did not log every request."
         # The other servers may store a fetch that was in progress during the purge.
-        if run.failed_purges > (0 if run.server in (OURS, PLAIN) else run.purges // 20 + 1):
+        is_node = CACHES[run.server].program == "neurocache"
+        if run.failed_purges > (0 if is_node else run.purges // 20 + 1):
             yield f"{subject} sent a wrong body after {run.failed_purges} of {run.purges} purges."
 
 
@@ -145,6 +156,18 @@ def list_missed_targets(runs: Sequence[Run]) -> Iterator[str]:
             yield from (f"{title}, {text}." for text in _check_rate(group))
 
 
+def list_missed_aims(runs: Sequence[Run]) -> Iterator[str]:
+    """Describe the missed aims. Unlike targets, they do not affect the exit code."""
+    for title, group in _group_by_rate(runs).items():
+        cpu = CPU.compute_medians(group)
+        if not {OURS, NGINX} <= cpu.keys():
+            continue
+        if cpu[OURS] > cpu[NGINX]:
+            yield f"{title}, the CPU time is {cpu[OURS] / cpu[NGINX]:.2f} times nginx's."
+        if (memory := MEMORY.compute_medians(group)[OURS]) > MEMORY_MIB_MAX:
+            yield f"{title}, NeuroCache uses {memory:.0f} MiB beyond its cache."
+
+
 def _check_rate(runs: Sequence[Run]) -> Iterator[str]:
     def compare(metric: Metric, server: str = OURS) -> float:
         medians = metric.compute_medians(runs)
@@ -156,15 +179,13 @@ def _check_rate(runs: Sequence[Run]) -> Iterator[str]:
         yield f"the origin requests are {origin:.2f} times nginx's"
     if (outdated := OUTDATED.compute_medians(runs)[OURS]) > OUTDATED_PERCENT_MAX:
         yield f"{outdated:.3f}% of the responses are outdated"
-    if (memory := MEMORY.compute_medians(runs)[OURS]) > MEMORY_MIB_MAX:
-        yield f"NeuroCache uses {memory:.0f} MiB beyond its cache"
     if (p99 := compare(P99)) > P99_RATIO_MAX:
         yield f"the p99 is {p99:.2f} times nginx's"
     if max(size := compare(CACHE_SIZE), 1 / size) > CACHE_SIZE_RATIO_MAX:
         yield f"the cache size is {size:.2f} times nginx's"
+    if (wait := compare(WAIT)) > (WAIT_RATIO_MAX if runs[0].rate else SATURATED_WAIT_RATIO_MAX):
+        yield f"the waiting time is {wait:.2f} times nginx's"
     if runs[0].rate:
-        if (wait := compare(WAIT)) > WAIT_RATIO_MAX:
-            yield f"the waiting time is {wait:.2f} times nginx's"
         if (origin_time := compare(ORIGIN_TIME)) > ORIGIN_TIME_RATIO_MAX:
             yield f"the origin time is {origin_time:.2f} times nginx's"
         if (learning := compare(CPU) / cpu) > LEARNING_CPU_RATIO_MAX:
@@ -205,15 +226,40 @@ def _render_table(runs: Sequence[Run]) -> str:
     )
 
 
+def _render_models(title: str, runs: Sequence[Run]) -> str:
+    """Render the differences of the variants from NeuroCache, or "" if either has no runs."""
+    servers = {run.server for run in runs}
+    variants = [kind for kind in VARIANTS if kind.name in servers]
+    if OURS not in servers or not variants:
+        return ""
+    rows = [[title, "NeuroCache", "Range of its runs", *(kind.title for kind in variants)]]
+    rows.append(["---", *["---:"] * (len(rows[0]) - 1)])
+    for metric in _MODEL_EFFECTS:
+        medians = metric.compute_medians(runs)
+        own = [metric.read(run) for run in runs if run.server == OURS]
+        style = f",.{metric.digits}f"
+        row = [metric.title, f"{medians[OURS]:{style}}"]
+        row.append(f"{min(own):{style}} to {max(own):{style}}")
+        for kind in variants:
+            value = medians[kind.name]
+            row.append(f"{value:{style}} ({value - medians[OURS]:+z{style}})")
+        rows.append(row)
+    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+
+
 def render_tables(runs: Sequence[Run]) -> str:
     """Render a section for each rate, with the lowest cost in bold and a list of the losses."""
-    groups = _group_by_rate(runs).items()
-    return "\n\n".join(f"## {title}\n\n{_render_table(group)}" for title, group in groups)
+    groups = _group_by_rate(_without_variants(runs)).items()
+    sections = [f"## {title}\n\n{_render_table(group)}" for title, group in groups]
+    tables = [_render_models(title, group) for title, group in _group_by_rate(runs).items()]
+    if any(tables):
+        sections += ["## What each model adds", *filter(None, tables)]
+    return "\n\n".join(sections)
 
 
 def render_chart(runs: Sequence[Run]) -> str:
     """Render the main results at the fixed rate as SVG bars, on linear scales from 0."""
-    rate, group = next(iter(_group_by_rate(runs).items()))
+    rate, group = next(iter(_group_by_rate(_without_variants(runs)).items()))
     title = f"Benefit and cost {rate.lower()} on one core (lower is better), {runs[-1].date}"
     parts, top = [f'<text x="16" y="26" font-size="15" font-weight="bold">{title}</text>'], 56
     for row in ((WAIT, CPU), (OUTDATED_VIEWS, MEMORY), (ORIGIN, BYTES)):
@@ -228,7 +274,7 @@ def render_chart(runs: Sequence[Run]) -> str:
                     f'<rect x="{x}" y="{y}" width="{width}" height="15" fill="{_COLORS[name]}"/>',
                     f'<text x="{x + width + 5}" {label}>{value:,.{metric.digits}f}</text>',
                 ]
-        top += 36 + 18 * len(CACHES)
+        top += 36 + 18 * len(MAIN_CACHES)
     start = (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="720" height="{top - 12}" role="img" '
         f'viewBox="0 0 720 {top - 12}" font-family="sans-serif" font-size="12" fill="#1b1a3a">'

@@ -130,7 +130,8 @@ def main(arguments: list[str] | None = None) -> int:
                 print_progress(report.summarize(run))
     errors += report.list_errors(runs)
     missed = [f"Missed: {text}" for text in report.list_missed_targets(runs)]
-    conclusion = "\n".join(f"- {text}" for text in errors + missed)
+    aims = [f"Aim not reached: {text}" for text in report.list_missed_aims(runs)]
+    conclusion = "\n".join(f"- {text}" for text in errors + missed + aims)
     conclusion = conclusion or "All responses were valid, and all targets are met."
     text = f"{report.render_tables(runs)}\n\n## Checks\n\n{conclusion}"
     print(text)

@@ -7,6 +7,7 @@ expired pages, ignores tracking parameters, and bypasses the cache for logged-in
 from __future__ import annotations
 
 import itertools
+import json
 import os
 import re
 import shlex
@@ -19,8 +20,9 @@ from bench.comparison.programs import DEBIAN_ROOT, locate_debian_program
 from bench.comparison.site import HOST, PURGE_INTERVAL_S
 from bench.compiler import find_c_compiler
 from bench.results import ROOT
-from bench.servers import Node, write_certificate
+from bench.servers import Node, read_text, write_certificate
 from neuro.config.sites.recipes import RECIPES
+from neuro.features.learning.gpt.active_model import DISABLE_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,6 +73,9 @@ class Cache(servers.Server):
     def maintain(self, send: Callable[..., object]) -> None:
         """Send the requests that the server needs 5 times per second, if any."""
 
+    def check_models(self) -> None:
+        """Raise `RuntimeError` if the server's status shows other models than it should run."""
+
     def measure_lock_wait_s(self, log: bytes) -> float:  # noqa: ARG002
         """Return the time that the requests in a part of the access log spent polling a lock."""
         return 0
@@ -93,6 +98,7 @@ class NeuroCache(Cache, Node):
     rules = RECIPES["wordpress"].rules
     sections = ""
     """The configuration outside of the sites."""
+    models: tuple[str, ...] = ("GPT-2", "PPO")
 
     def command(self) -> list[str]:
         """Write the configuration and return the command."""
@@ -105,12 +111,48 @@ class NeuroCache(Cache, Node):
         log = ("--access-log", "--access-log-file", f"{self.folder}/access.log")
         return [*Node.command(self), "--tls", f"{pem},{pem}", *log]
 
+    def check_models(self) -> None:
+        """Compare `models` with the node's status."""
+        prediction = json.loads(read_text(self.admin_port, "/api/v1/prediction"))
+        learning = json.loads(read_text(self.admin_port, "/api/v1/policy"))["learning"]
+        found = []
+        if "next" in prediction and prediction["next"]["model"]["name"]:
+            found.append("GPT-2")
+        if learning["is_on"] or any(each["is_active"] for each in learning["savings"]):
+            found.append("PPO")
+        if tuple(found) != self.models:
+            raise RuntimeError(f"the node runs the models {found}, expected {list(self.models)}")
+
+
+class NeuroCacheWithHandRule(NeuroCache):
+    """The same node with the hand rule instead of GPT-2."""
+
+    name = "neurocache-hand-rule"
+    title = "Hand rule instead of GPT-2"
+    runs = 1
+    models = ("PPO",)
+
+    def environment(self) -> dict[str, str]:
+        """Keep the node from loading a model."""
+        return {DISABLE_VARIABLE: "1"}
+
+
+class NeuroCacheWithFormulas(NeuroCache):
+    """The same node with the baseline policies for eviction, refresh-ahead and stale serving."""
+
+    name = "neurocache-formulas"
+    title = "Formulas instead of PPO"
+    runs = 1
+    models = ("GPT-2",)
+    sections = "[policy]\nonline_learning = false\n"
+
 
 class NeuroCacheWithoutLearning(NeuroCache):
     """The same node without prediction, predictive delivery, a staleness budget and PPO."""
 
     name = "neurocache-plain"
     title = "NeuroCache, no learning"
+    models = ()
     rules = re.sub(
         r"(?m)^(predictive_delivery|\[\[site.stale]]\noutdated_max) .*", "", NeuroCache.rules
     )
@@ -283,6 +325,7 @@ wait"""
         return int(subprocess.check_output([*command, "-I", "SMA.cache.g_bytes"]).split()[1])
 
 
-CACHES: Final[dict[str, type[Cache]]] = {
-    kind.name: kind for kind in (NeuroCache, NeuroCacheWithoutLearning, Nginx, TunedNginx, Varnish)
-}
+MAIN_CACHES: Final = (NeuroCache, NeuroCacheWithoutLearning, Nginx, TunedNginx, Varnish)
+VARIANTS: Final = (NeuroCacheWithHandRule, NeuroCacheWithFormulas)
+"""Each lacks one model. They are compared only with `NeuroCache`."""
+CACHES: Final[dict[str, type[Cache]]] = {kind.name: kind for kind in (*MAIN_CACHES, *VARIANTS)}

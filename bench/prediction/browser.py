@@ -135,8 +135,11 @@ async def connect(site: Address, client: int) -> AsyncIterator[Connection]:
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", site.port, ssl=_TLS, server_hostname=site.host, local_addr=(source, 0)
     )
-    with contextlib.closing(writer):
+    try:
         yield Connection(site.host, reader, writer)
+    finally:
+        writer.transport.abort()
+        await writer.wait_closed()
 
 
 async def replay_visit(connection: Connection, paths: Sequence[str], counts: Counts) -> None:

@@ -165,3 +165,22 @@ async def test_the_selected_site_applies_to_every_page(tmp_path: Path) -> None:
 
             node.signal(signal.SIGKILL)
             await page.get_by_text("disconnected").wait_for()
+
+
+@pytest.mark.needs("chromium")
+@pytest.mark.real_deadlines
+async def test_policy_without_an_update_is_not_shown_as_learned(tmp_path: Path) -> None:
+    with running_origin() as origin:
+        (tmp_path / "neurocache.toml").write_text(site_table(origin, host=OTHER))
+        with served(tmp_path, "--no-cluster") as node:
+            async with web.open_browser() as browser:
+                page = await web.open_page(browser, f"http://{node.admin}/")
+                await web.navigate(page, "Learning")
+                savings = page.get_by_role("table", name="PPO decisions")
+                row = savings.get_by_role("row", name="Refresh-ahead")
+                await expect(row).to_contain_text(re.compile("Not trained yet.*fixed rule"))
+                await page.get_by_text("Policy details").click()
+                rewards = page.get_by_role("table", name="Rewards of the policies")
+                await expect(rewards.get_by_role("row", name="Refresh")).to_contain_text(
+                    "untrained"
+                )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -35,6 +36,8 @@ CHECK_S: Final = 4.5
 """Interval of checks for another model. Less than the longest sleep of an idle pipeline."""
 RETRY_S: Final = 60.0
 """Time after which loading is tried again if ONNX Runtime could not be unpacked."""
+DISABLE_VARIABLE: Final = "NEUROCACHE_DISABLE_GPT"
+"""Set by benchmarks to measure the hand rule, as in a build without ONNX Runtime. Not a setting."""
 
 
 class _Selection(NamedTuple):
@@ -55,7 +58,7 @@ class ActiveModel(Service):
     def __init__(self, model_store: ModelStore | None) -> None:
         self._model_store = model_store
         self._model: OnnxModel | None = None
-        self._error = explain_missing("onnxruntime") or ""
+        self._error = _explain_unavailable()
         self._is_available = not self._error
         self._name = PRETRAINED if self._is_available else ""
         self._is_needed = False
@@ -169,3 +172,10 @@ class ActiveModel(Service):
             model = OnnxModel(read_pretrained())
         trim_heap()
         return model
+
+
+def _explain_unavailable() -> str:
+    """Return why this process cannot run any model, or "" if it can."""
+    if os.environ.get(DISABLE_VARIABLE):
+        return f"`{DISABLE_VARIABLE}` is set"
+    return explain_missing("onnxruntime") or ""

@@ -186,6 +186,13 @@ async def test_without_the_runtime_nothing_is_loaded_or_waited_for(
     assert model.describe() == {"name": "", "error": "no runtime"}
 
 
+async def test_benchmarks_can_disable_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NEUROCACHE_DISABLE_GPT", "1")
+    model = ActiveModel(None)
+    assert not await predict(model)
+    assert model.describe() == {"name": "", "error": "`NEUROCACHE_DISABLE_GPT` is set"}
+
+
 async def test_views_with_candidates_are_scored_once_the_model_has_loaded() -> None:
     model, site = ActiveModel(None), teach(["/a", "/b"], 3)
     async with model:

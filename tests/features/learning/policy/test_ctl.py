@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from neuro.cli.ctl.policy_report import describe
 from neuro.features.learning.ppo.agent import OnlineAgent
-from neuro.features.learning.ppo.learner import Choice, Decision
+from neuro.features.learning.ppo.learner import UPDATE_SAMPLES, Choice, Decision
 from neuro.features.learning.status.policy import Learning
 from tests.telemetry.samples import POLICY, collect
 
@@ -27,3 +27,19 @@ def test_status_and_metrics_compare_the_learned_policy_with_the_baseline() -> No
     agent.set_learning(is_on=False)
     text = "\n".join(describe(POLICY | {"learning": agent.describe()}))
     assert "is off, so they are neither trained nor used\n  prefetch: baseline policy in" in text
+
+
+def test_policy_without_an_update_is_not_shown_as_learned() -> None:
+    agent = OnlineAgent(None)
+    learner = agent.learner(Decision("prefetch", 1, 0.1, 10, tolerance=1))
+    for _ in range(UPDATE_SAMPLES - 1):
+        learner.observe(learner.decide([0], 5, 0.5, baseline_acts=False), 1, latency_s=1)
+    learning = agent.describe()
+    (decision,) = learning["decisions"]
+    assert (decision["policy"], decision["learned_samples"]) == ("untrained", 0)
+    text = "\n".join(describe(POLICY | {"learning": learning}))
+    assert "prefetch: untrained policy in effect (63 outcomes, 0 updates)" in text
+    assert "prefetch: +0.0 s over 63 decisions (not trained yet)" in text
+    assert "learned" not in text
+    active, *_ = collect((Learning, learning))
+    assert [each.value for each in active.samples] == [0]
