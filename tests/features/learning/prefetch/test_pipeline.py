@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
-SITE = "predictive_delivery = true\n"
+SITE = "predictive_delivery = true\ndictionary_compression = true\n"
 
 
 class Browser:
