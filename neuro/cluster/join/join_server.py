@@ -148,7 +148,7 @@ class JoinServer:
         except NeuroCacheError as error:
             text = f"the cluster cannot process the join request now: {error.message}"
             fields = {"error": text, "hint": "try again when a quorum of its members is running"}
-        if state.key_list is not None and state.key_list.rotation_count:
+        if state.key_list.rotation_count:
             fields["ca_chain"] = state.key_list.ca_chain
         return encode_response(line, fields, state.certificate, state.key)
 
@@ -241,7 +241,7 @@ class JoinServer:
         if not has_signed(state.certificate, certificate):
             raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT)
         urn, key = describe_certificate(der)
-        listed = state.key_list.keys.get(urn) if state.key_list else None
+        listed = state.key_list.keys.get(urn)
         if listed in (None, key):
             is_listed = await self._ca.add_key(urn, key)
             if is_listed:

@@ -128,7 +128,7 @@ class JoinService(Service):
 
     def _install_stored_list(self, ca: ManagedCa) -> None:
         state = ca.find()
-        if state is None or state.key_list is None or state is self._installed:
+        if state is None or state is self._installed:
             return
         self._installed = state
         self._keys.install(state.key_list)

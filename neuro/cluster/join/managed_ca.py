@@ -1,7 +1,7 @@
 """The managed CA in the replicated log: its key, its list of accepted keys, and its rotation.
 
 The CA key, the CA certificate and the key list are one secret, so one compare-and-swap changes them
-together. The list follows the two PEM blocks, where versions without a list ignore it.
+together. The list follows the two PEM blocks.
 """
 
 from __future__ import annotations
@@ -52,16 +52,16 @@ _log = logging.getLogger("neuro.cluster")
 
 @dataclass(frozen=True, slots=True)
 class CaState:
-    """The CA as stored in the log. `key_list` is None until a member has created it."""
+    """The CA as stored in the log."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
-    key_list: KeyList | None
+    key_list: KeyList
 
     def to_bytes(self) -> bytes:
         """Encode the state as the value of `CA_ENTRY`."""
         pem = ca.encode_key(self.key) + self.certificate.public_bytes(serialization.Encoding.PEM)
-        return pem + (self.key_list.sign(self.key).encoded if self.key_list else b"")
+        return pem + self.key_list.sign(self.key).encoded
 
 
 class ManagedCa:
@@ -82,7 +82,7 @@ class ManagedCa:
         return _decode(data, datetime.now(UTC).year) if data else None
 
     def find_key_list(self) -> KeyList | None:
-        """Return the key list in the local replica, or None if no member has created one."""
+        """Return the key list in the local replica, or None if no member has imported a CA."""
         state = self.find()
         return state.key_list if state is not None else None
 
@@ -97,21 +97,17 @@ class ManagedCa:
         return state
 
     async def import_ca(self) -> None:
-        """Store this host's CA key if the cluster has none, and create a missing key list.
+        """Store this host's CA key and the first key list, if the cluster has no CA.
 
         Raises:
             CertificateError: The CA files cannot be read.
         """
         await self._driver.read_barrier()
         if self.find() is None and (self._directory / "ca.key").exists():
-            imported = CaState(*ca.read_ca(self._directory), None)
-            await self._table.create(CA_ENTRY, imported.to_bytes())
-        state = self.find()
-        if state is not None and state.key_list is None:
-            created = await self._change(lambda key_list: key_list)
-            if created.removed and not created.is_enforced:
-                fields = {"members": created.removed, "fix": "neurocache ctl ca rotate"}
-                _log.warning("former members hold the cluster CA key", extra=fields)
+            certificate, key = ca.read_ca(self._directory)
+            first = self._make_first_list(certificate)
+            first = replace(first, serial=self._get_highest_serial(first) + 1)
+            await self._table.create(CA_ENTRY, CaState(certificate, key, first).to_bytes())
 
     def update_key_file(self) -> None:
         """Keep the first member's `ca.key` current, so that it can import the CA after a lost log.
@@ -121,7 +117,7 @@ class ManagedCa:
         """
         file = self._directory / "ca.key"
         state = self.find()
-        if state is None or state.key_list is None or state.key_list != get_key_list(self._trust):
+        if state is None or state.key_list != get_key_list(self._trust):
             return
         if not file.exists() or ca.read_key(file).public_key() == state.key.public_key():
             return
@@ -176,7 +172,7 @@ class ManagedCa:
         return [
             node
             for node in sorted(self._driver.node.configuration.members())
-            if key_list is None or key_list.find_node(node) is None
+            if key_list.find_node(node) is None
         ]
 
     async def rotate(self, removed: tuple[int, ...]) -> None:
@@ -250,11 +246,10 @@ class ManagedCa:
             await self._driver.read_barrier()
             revision = self._table.find(CA_ENTRY)[0]
             state = self.require()
-            before = state.key_list or self._make_first_list(state.certificate)
+            before = state.key_list
             after = change(before)
-            own = get_key_list(self._trust)
-            serial = max(before.serial, own.serial if own else 0)
-            if after == state.key_list and serial == before.serial and not replaces_ca:
+            serial = self._get_highest_serial(before)
+            if after == before and serial == before.serial and not replaces_ca:
                 return after
             certificate, key = state.certificate, state.key
             if replaces_ca:
@@ -266,12 +261,17 @@ class ManagedCa:
             if is_stored:
                 return after
 
+    def _get_highest_serial(self, key_list: KeyList) -> int:
+        """Return the serial of `key_list` or of the list that this member enforces, if higher."""
+        own = get_key_list(self._trust)
+        return max(key_list.serial, own.serial if own else 0)
+
     def _make_first_list(self, certificate: x509.Certificate) -> KeyList:
         """Return the list that `neurocache up` wrote, or an empty one after a manual setup."""
         own = get_key_list(self._trust)
         if own is not None and own.ca_hash == hash_ca(certificate):
             return own
-        # An upgrade must not invalidate client certificates, so earlier removals rotate nothing.
+        # Members that were removed before the import never got the key, so no rotation is due.
         return replace(KeyList.start(certificate), removed=self._driver.node.configuration.removed)
 
 
@@ -302,4 +302,4 @@ def _decode(data: bytes, _year: int) -> CaState:
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     if certificate.not_valid_after_utc < datetime.now(UTC) + timedelta(days=2 * 365):
         certificate = reissue(certificate, certificate, key, ca.CA_DAYS)
-    return CaState(certificate, key, KeyList.from_bytes(encoded_list) if encoded_list else None)
+    return CaState(certificate, key, KeyList.from_bytes(encoded_list))

@@ -14,7 +14,6 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from neuro.cluster.join.join_protocol import NoResponse
 from neuro.cluster.join.join_server import POLL_S, TOKENS_ENTRY
 from neuro.cluster.join.join_token import JoinError, derive_token_id, generate_secret, hash_ca
-from neuro.cluster.join.managed_ca import CA_ENTRY, CaState
 from neuro.cluster.join.token_registry import KEPT_S, TTL_S, TTL_S_MAX
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import describe_certificate, make_node_urn
@@ -308,12 +307,6 @@ async def test_holder_of_the_ca_key_cannot_take_over_a_listed_id(cluster: Simula
     with pytest.raises(JoinError, match="lists another key for node 2"):
         await present(cluster.first, "register", forged, key)
     assert cluster.quorum_request_count == request_count
-
-
-async def test_first_registration_creates_the_list(cluster: SimulatedCluster) -> None:
-    cluster.commit(CA_ENTRY, CaState(*cluster.first_ca, None).to_bytes())
-    await present(cluster.first, "register", cluster.second.certificate, cluster.second.key)
-    assert cluster.key_list.find_node(2) == describe_key(cluster.second.key)
 
 
 async def test_lagging_member_does_not_register_a_second_key(cluster: SimulatedCluster) -> None:

@@ -9,7 +9,6 @@ import pytest
 from neuro.cluster.join.join_protocol import encode_request, exchange_line
 from neuro.cluster.join.join_server import POLL_S
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT, ISOLATED_S, PUSH_OP
-from neuro.cluster.join.managed_ca import CA_ENTRY, CaState
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import KeyList, load_key_list
 from neuro.kvstore.mtls.trust_store import has_signed
@@ -67,13 +66,6 @@ async def test_list_in_the_log_is_enforced_before_the_service_has_started(
     await cluster.list_keys()
     await cluster.second.start()
     assert cluster.second.trust.allowlist == cluster.second.transport.key_list == cluster.key_list
-
-
-async def test_member_adds_a_list_to_the_ca_of_an_older_version(cluster: SimulatedCluster) -> None:
-    cluster.commit(CA_ENTRY, CaState(*cluster.first_ca, None).to_bytes())
-    await cluster.second.start()
-    await asyncio.sleep(POLL_S)
-    assert cluster.key_list.find_node(2) is not None
 
 
 async def test_members_register_and_follow_a_rotation_even_without_its_log_entry(

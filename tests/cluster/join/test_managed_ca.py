@@ -19,7 +19,7 @@ from neuro.cluster.pki.key_list import KeyList, describe_certificate, make_node_
 from neuro.kvstore.client_protocol.errors import InvalidRequest
 from neuro.kvstore.mtls.trust_store import has_signed
 from neuro.raft import Change, ChangeKind
-from tests.cluster.fake_driver import list_events, make_address
+from tests.cluster.fake_driver import make_address
 from tests.cluster.join.simulated_cluster import (
     SimulatedCluster,
     change_dates,
@@ -30,8 +30,6 @@ from tests.cluster.join.simulated_cluster import (
 from tests.support.certificate_files import write
 
 pytestmark = pytest.mark.virtual_time
-
-EXPOSED = "former members hold the cluster CA key"
 
 
 # -- Import
@@ -48,7 +46,7 @@ async def test_member_without_the_ca_key_imports_nothing(cluster: SimulatedClust
 
 
 async def test_stored_ca_is_not_replaced_by_the_files_of_a_lagging_member(
-    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+    cluster: SimulatedCluster,
 ) -> None:
     cluster.second.driver.is_lagging = True
     await cluster.first.ca.import_ca()
@@ -58,31 +56,22 @@ async def test_stored_ca_is_not_replaced_by_the_files_of_a_lagging_member(
     assert len(cluster.writes) == write_count
     assert cluster.second.ca.require().certificate == cluster.first_ca[0]
     assert cluster.key_list.is_endorsed_by(hash_ca(cluster.first_ca[0]))
-    assert not list_events(caplog, EXPOSED)
 
 
-async def test_ca_of_an_older_version_gets_a_list_and_earlier_removals_only_a_warning(
-    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_removal_before_the_import_causes_no_rotation(cluster: SimulatedCluster) -> None:
     cluster.remove(3)
-    cluster.commit(CA_ENTRY, CaState(*cluster.first_ca, None).to_bytes())
+    await cluster.first.ca.import_ca()
     assert cluster.second.ca.list_unprepared_members() == [1, 2]
     assert not (await cluster.second.send(make_key(), op="removed", node=2))["removed"]
-    for _ in range(2):
-        await cluster.second.ca.import_ca()
     assert not cluster.key_list.is_enforced
     assert not cluster.second.ca.is_rotation_due()
-    assert [event["members"] for event in list_events(caplog, EXPOSED)] == [(3,)]
 
 
-async def test_saved_list_of_the_same_ca_becomes_the_first_list(
-    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_saved_list_of_the_same_ca_becomes_the_first_list(cluster: SimulatedCluster) -> None:
     saved = replace(cluster.sign_list(5, 1), is_enforced=True, removed=(7,))
     cluster.first.trust.accept_keys(saved)
     await cluster.first.ca.import_ca()
     assert cluster.key_list == replace(saved, serial=6)
-    assert not list_events(caplog, EXPOSED)
 
 
 async def test_saved_list_of_another_ca_is_superseded(cluster: SimulatedCluster) -> None:
@@ -95,7 +84,7 @@ async def test_saved_list_of_another_ca_is_superseded(cluster: SimulatedCluster)
 async def test_ca_certificate_is_extended_in_its_last_two_years(cluster: SimulatedCluster) -> None:
     certificate, key = cluster.first_ca
     old = change_dates(certificate, key, -1, 700)
-    cluster.commit(CA_ENTRY, CaState(old, key, None).to_bytes())
+    cluster.commit(CA_ENTRY, CaState(old, key, cluster.sign_list(1)).to_bytes())
     extended = cluster.first.ca.require().certificate
     assert (extended.not_valid_after_utc - old.not_valid_after_utc).days > 365
     assert has_signed(extended, cluster.second.certificate)
@@ -207,8 +196,11 @@ async def test_key_file_follows_rotations_and_the_operators_copy_is_kept(
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
-async def test_key_file_is_not_replaced_by_a_ca_without_a_list(cluster: SimulatedCluster) -> None:
-    cluster.commit(CA_ENTRY, CaState(*ca.make_ca("other"), None).to_bytes())
+async def test_key_file_is_not_replaced_by_a_ca_whose_list_is_not_enforced(
+    cluster: SimulatedCluster,
+) -> None:
+    certificate, key = ca.make_ca("other")
+    cluster.commit(CA_ENTRY, CaState(certificate, key, KeyList.start(certificate)).to_bytes())
     cluster.first.ca.update_key_file()
     assert ca.read_ca(cluster.first.files.ca.parent)[0] == cluster.first_ca[0]
 
