@@ -643,9 +643,7 @@ def _suggest(path: str, is_section: bool) -> str:
         names = [*SECTIONS, SITES_KEY]
     else:
         names = [option.path for option in OPTIONS]
-        section, _, key = path.rpartition(".")
-        if hint := getattr(SECTIONS.get(section), "KEY_HINTS", {}).get(key):
-            return f"; {hint}"
+        key = path.rpartition(".")[2]
         same = [option.path for option in OPTIONS if option.key == key]
         if same:
             return f"; did you mean `{same[0]}`?"

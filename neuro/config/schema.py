@@ -12,7 +12,7 @@ import dataclasses
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 from neuro.config.option_declaration import FileUse, Values, keys_of, option
 from neuro.config.sections.acme_dns import AcmeDnsConfig
@@ -60,10 +60,6 @@ def _default_extra_binds(values: Values) -> tuple[Address, ...]:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeConfig:
     """Client listener: addresses, trusted proxies, connection limits and timeouts."""
-
-    KEY_HINTS: ClassVar[dict[str, str]] = {
-        "request_buffering": "use a `[[site.request_buffering]]` rule"
-    }
 
     bind: Address = option(
         ADDRESS,

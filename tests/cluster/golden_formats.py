@@ -1,8 +1,8 @@
 """Generator of golden data for disk and wire formats: `python -m tests.cluster.golden_formats`.
 
-Run it in a checkout of the last release, before `VERSION` is raised, and save the output next to
-this file. The next build must read those bytes and apply those commands identically. It must also
-write the same bytes while a member of that release may be in the cluster.
+Run it when you prepare a release, and save the output as golden_formats.json next to this file.
+Later builds must read those bytes and apply those commands identically. They must also write the
+same bytes while a member of that release may be in the cluster.
 """
 
 from __future__ import annotations

@@ -142,11 +142,6 @@ def test_all_errors_are_reported_with_their_lines(tmp_path: Path) -> None:
     )
 
 
-def test_removed_key_names_its_replacement(tmp_path: Path) -> None:
-    (error,) = errors_of(tmp_path, "[edge]\nrequest_buffering = false\n")
-    assert error.endswith("use a `[[site.request_buffering]]` rule")
-
-
 def test_misplaced_key_suggests_the_right_section(tmp_path: Path) -> None:
     assert errors_of(tmp_path, '[cache]\nmemory = "1GiB"\n') == (
         "neurocache.toml:2: unknown key `cache.memory`; did you mean `node.memory`?",

@@ -106,8 +106,7 @@ class FileImporter:
         """Compare the file with `state`, and return whether the file is to become a revision."""
         on_disk = None
         if (entry := state.find(state.stable)) is not None and entry != self._active_entry:
-            if (active := entry.settings_digest) is None:
-                active = await asyncio.to_thread(digest_settings, (await self._read(entry)).text)
+            active = entry.settings_digest
             if self._is_evaluated and self._loaded.file and active != self._loaded.own.digest:
                 on_disk = await asyncio.to_thread(_digest_file, self._loaded.file)
             self._active, self._active_entry = active, entry
@@ -180,7 +179,7 @@ class FileImporter:
         record, state, loaded = self.record, self._state, self._loaded.own.digest
         for entry in state.entries:
             is_own, digest = entry.is_import and entry.node == self._node.id, entry.settings_digest
-            if is_own and entry.was_active and entry.number > record.number and digest is not None:
+            if is_own and entry.was_active and entry.number > record.number:
                 record = record._replace(digest=digest, number=entry.number, pushed=None)
         if loaded == self._active and loaded != record.digest:
             record = record._replace(digest=loaded, number=state.stable, pushed=None)

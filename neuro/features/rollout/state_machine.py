@@ -101,8 +101,8 @@ class Entry:
     """Revision that a rollback from this one returns to."""
     purges_cache: bool = False
     """Whether this is a rollback that purges the objects of the sites it changes."""
-    settings_digest: str | None = None
-    """`digest_settings` of the text; None if an older version has written the state."""
+    settings_digest: str = ""
+    """`digest_settings` of the text."""
     is_import: bool = False
     """Whether the revision is the file of `node`, submitted by a start or a reload."""
     was_active: bool = False

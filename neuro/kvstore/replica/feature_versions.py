@@ -20,7 +20,7 @@ from neuro.raft import NodeId
 
 VERSION: Final = 3
 FIRST_VERSION: Final = 1
-"""Version assumed for builds that do not report one."""
+"""Version of a new cluster, and of a member that has not reported one."""
 HEAD_BYTES: Final = 3
 """Length of the prefix of every command: its kind, format version and operation."""
 FIRST_VERSIONS: Final[dict[bytes, int]] = {}

@@ -174,8 +174,7 @@ class FrameWriter:
 
     def offer(self, offer: SnapshotOffer) -> bytes:
         """Encode the frame that starts a snapshot transfer."""
-        message = [*encode_message(offer.message), False]  # The last field is reserved.
-        values = [message, offer.size_bytes, offer.digest]
+        values = [encode_message(offer.message), offer.size_bytes, offer.digest]
         return _encoder.encode({**self._mark, "offer": values})
 
     def resume_at(self, offset: int) -> bytes:
@@ -278,7 +277,7 @@ def decode_offer(frame: Frame, member: Member, to: NodeId) -> SnapshotOffer:
     values = frame.get("offer")
     if type(values) is not list or len(values) != 3 or type(values[0]) is not list:
         _reject("offer")
-    message, size_bytes, digest = decode_message(values[0][:-1]), _integer(values[1]), values[2]
+    message, size_bytes, digest = decode_message(values[0]), _integer(values[1]), values[2]
     if not isinstance(message, InstallSnapshot):
         _reject("offer")
     if message.sender != member.node or message.to != to:

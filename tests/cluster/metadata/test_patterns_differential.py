@@ -65,7 +65,7 @@ def test_every_member_keeps_the_same_newest_batches_also_after_a_snapshot(
     assert b"".join(first.snapshot()) == b"".join(second.snapshot())
 
 
-def test_snapshot_from_before_there_were_patterns_is_read() -> None:
+def test_snapshot_without_patterns_restores_none() -> None:
     state = ReplicatedState()
     state.apply(1, 1, make_command(Op.PURGE, 1, 0, b"purge"))
     before = b"".join(state.snapshot())

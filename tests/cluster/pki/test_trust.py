@@ -59,7 +59,7 @@ def test_one_certificate_is_revoked_by_its_file_once(tmp_path: Path) -> None:
         revoke_file(tmp_path / "two", lost.certificate)
 
 
-def test_a_certificate_from_before_the_record_is_found_beside_the_ca(
+def test_a_certificate_that_is_missing_from_the_record_is_found_next_to_the_ca(
     tmp_path: Path,
 ) -> None:
     ca.init_ca(tmp_path)

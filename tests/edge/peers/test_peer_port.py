@@ -38,8 +38,6 @@ async def test_requests_without_a_valid_peer_header_are_rejected(
 ) -> None:
     requests = [
         b"GET /a HTTP/1.1\r\nHost: site.test\r\n\r\n",
-        # The protocol of earlier releases.
-        b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\nNeuroCache-Asker: 2\r\n\r\n",
         CONTROL.replace(b"GET", b"PUT"),
         CONTROL.replace(b"GET /unknown", b"DELETE /cache/a").replace(b"control", b"object"),
         CONTROL.replace(b"control", b"all"),

@@ -178,8 +178,7 @@ def test_crashes_while_an_identity_is_saved_leave_the_old_one_or_the_new_one() -
     assert saved.incarnation > 50
 
 
-def test_the_identity_of_an_earlier_build_is_taken_over() -> None:
-    """The old identity file has no second copy and no space for a longer record."""
+def test_identity_without_its_copy_and_padding_is_repaired() -> None:
     disk = FaultDisk()
     open_storage(disk)
     disk.remove("identity-copy.json")

@@ -248,7 +248,7 @@ async def test_peer_without_a_cluster_id_is_accepted(plain: Net, known: str) -> 
     assert len(driver.messages) == 1
 
 
-META = [9, 1, 2, 3, [1, 1, b'{"voters":[1]}'], 4, False]
+META = [9, 1, 2, 3, [1, 1, b'{"voters":[1]}'], 4]
 OFFER = {**MARK, "offer": [META, 10, b"d"]}
 
 
@@ -262,7 +262,7 @@ END = {**MARK, "end": True}
 @pytest.mark.parametrize(
     ("frames", "reason"),
     [
-        ([{**MARK, "offer": [[*BEAT, False], 10, b"d"]}], "offer"),
+        ([{**MARK, "offer": [BEAT, 10, b"d"]}], "offer"),
         ([{**MARK, "offer": [META, 10]}], "offer"),
         ([{**MARK, "offer": [META, 10, b"d" * 65]}], "digest"),
         ([{**MARK, "m": [BEAT]}], "offer"),
