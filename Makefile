@@ -267,10 +267,7 @@ else
 endif
 
 soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
-	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)
-
-# The previous compatible build. After a release, set this to the commit of that release.
-UPGRADE_FROM ?= 829b0ed5b81e59649bd6434f425504a16982ebec
+	@tests/soak/run.sh $(or $(NAME),kv)
 
 # Without micromamba, this copies system libraries, so it must not run while apt upgrades them.
 freeze: tools | $(filter test-programs,$(MAKECMDGOALS)) ## build the unpacked (one-directory) program in build/out/freeze/neurocache

@@ -24,7 +24,7 @@ jobs:
       - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl debootstrap iproute2
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # make soak NAME=upgrade builds an earlier commit
+          fetch-depth: 0 # make soak NAME=upgrade builds the previous tag
       - name: The tag is the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import neuro; print(neuro.__version__)')"
       - run: git config --global --add safe.directory "$PWD"

@@ -1,26 +1,33 @@
 #!/usr/bin/env bash
-# Usage: version_before.sh COMMIT
-# Builds an earlier version for `make soak NAME=upgrade` and prints the path of its program.
-# Fails if the commit is missing or cannot be built. A successful build is reused.
+# Builds the previous release for `make soak NAME=upgrade` and prints the path of its program.
+# That is the highest tag vX.Y.Z among the ancestors of HEAD. If there is none, it prints nothing.
+# Fails if the release cannot be built. A successful build is reused.
 set -euo pipefail
 
-wanted=${1:?usage: version_before.sh COMMIT}
-if ! commit=$(git rev-parse --verify --quiet "$wanted^{commit}"); then
-    echo "soak: commit $wanted is not in this repository" >&2
-    echo "Run \`git fetch --unshallow\`, or set UPGRADE_FROM=COMMIT or OLD=PROGRAM" >&2
+shallow=$(git rev-parse --is-shallow-repository)
+if [[ $shallow == true ]]; then
+    echo "soak: cannot find the previous release in a shallow clone" >&2
+    echo "Run \`git fetch --unshallow --tags\`, or set OLD=PROGRAM" >&2
     exit 1
 fi
+tag=$(git for-each-ref --count=1 --sort=-version:refname --merged HEAD --no-contains HEAD \
+    --format='%(refname:short)' 'refs/tags/v[0-9]*')
+if [[ -z $tag ]]; then
+    echo "soak: there is no previous release, so this build is upgraded to itself" >&2
+    exit 0
+fi
+commit=$(git rev-parse "$tag^{commit}")
 
 directory=$PWD/build/out/before/$commit
 if [[ ! -e $directory/is-built ]]; then
-    echo "soak: building $commit; this takes several minutes" >&2
+    echo "soak: building $tag; this takes several minutes" >&2
     mkdir -p "$directory"
     git archive "$commit" | tar --extract --directory="$directory"
     if ! make --no-print-directory --directory="$directory" native >&2; then
-        echo "soak: cannot build $commit in $directory; see the output above" >&2
+        echo "soak: cannot build $tag in $directory; see the output above" >&2
         exit 1
     fi
     touch "$directory/is-built"
 fi
-echo "soak: upgrading from $commit" >&2
+echo "soak: upgrading from $tag" >&2
 echo "$directory/.venv/bin/neurocache"

@@ -1,7 +1,7 @@
 """Rolling upgrade: a cluster runs an older build and this one side by side, node by node.
 
 By default the older build is this one, announcing an older protocol version. `make soak NAME=upgrade`
-uses the real previous version. Run it after changing anything that is stored or sent between nodes.
+uses the previous release. Run it after changing anything that is stored or sent between nodes.
 """
 
 from __future__ import annotations

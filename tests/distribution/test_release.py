@@ -166,21 +166,23 @@ def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:
         assert layer.getmember("var/lib/neurocache").uid == 65532
 
 
-def test_previous_version_is_built_from_its_commit_or_the_script_fails(tmp_path: Path) -> None:
+def test_previous_release_is_built_from_its_tag_or_the_script_fails(tmp_path: Path) -> None:
     def run(*args: str | Path) -> str:
         return subprocess.check_output(args, cwd=tmp_path, text=True, timeout=60).strip()
 
-    def commit(recipe: str) -> str:
+    def commit(tag: str, recipe: str) -> None:
         (tmp_path / "Makefile").write_text(f"native:\n\t{recipe}\n")
         run("git", "add", "Makefile")
         run("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "-m", "change")
-        return run("git", "rev-parse", "HEAD")
+        run("git", "tag", tag)
 
     script = ROOT / "packaging/release/version_before.sh"
     run("git", "init", "--quiet")
-    working = commit("mkdir -p .venv/bin; echo old >.venv/bin/neurocache")
-    broken = commit("false")
-    assert Path(run(script, working)).read_text() == "old\n"
-    for unusable in (broken, broken, "1" * 40):  # A failed build must not be reused.
+    commit("v0.9.0", "mkdir -p .venv/bin; echo old >.venv/bin/neurocache")
+    assert run(script) == "", "the first release has no predecessor"
+    commit("v0.10.0", "false")
+    assert Path(run(script)).read_text() == "old\n"
+    commit("v0.11.0", "true")
+    for _ in range(2):  # A failed build must not be reused.
         with pytest.raises(subprocess.CalledProcessError):
-            run(script, unusable)
+            run(script)

@@ -83,10 +83,13 @@ join) # run the guide's `up` and `join` commands in network namespaces, expect H
 dns) # test `up --zone` under a private DNS root with Zonemaster, unbound, BIND, gdnsd and PowerDNS, and fail a node under load (3 minutes); needs root
     PATH=$PATH:/usr/sbin $python -m tests.soak.zone
     ;;
-upgrade) # rolling upgrade under load from the previous version, and one rollback; override with UPGRADE_FROM=COMMIT or OLD=PROGRAM
-    old=${OLD:-$(packaging/release/version_before.sh "$UPGRADE_FROM")}
-    [[ -x $old ]] || { echo "soak: '$old' is not an executable program" >&2; exit 2; }
-    NEUROCACHE_OLD_PROGRAM=$(realpath "$old") pytest tests/cluster/test_upgrade.py
+upgrade) # rolling upgrade under load from the previous release or from OLD=PROGRAM, and one rollback
+    old=${OLD:-$(packaging/release/version_before.sh)}
+    if [[ -n $old ]]; then
+        [[ -x $old ]] || { echo "soak: '$old' is not an executable program" >&2; exit 2; }
+        old=$(realpath "$old")
+    fi
+    NEUROCACHE_OLD_PROGRAM=$old pytest tests/cluster/test_upgrade.py
     ;;
 list)
     awk -F'[)] # ' '/^[a-z-]+[)] # / { printf "make soak NAME=%-12s %s\n", $1, $2 }' "$0"
