@@ -12,7 +12,7 @@
 //! Grants derive from the cluster's signing keys. The node that issues one can verify its
 //! signatures even while the peer has other keys.
 //!
-//! Source: docs/development/decisions/0111-peer-objects.md.
+//! Source: docs/development/decisions/0110-peer-protocol.md.
 
 const std = @import("std");
 const http_authority = @import("../http/authority.zig");
