@@ -24,12 +24,14 @@ retry() { for attempt in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.
 README_SCRIPT = """
 mkdir site
 echo '<h1>Hello</h1>' > site/index.html
+echo '<h1>News</h1>' > site/news.html
+echo '<urlset><url><loc>http://localhost:8080/news.html</loc></url></urlset>' > site/sitemap.xml
 python3 -m http.server 8000 --bind 127.0.0.1 --directory site >/dev/null 2>&1 &
 retry curl -s http://127.0.0.1:8000/
 {init}
 {serve_site} 2>log &
-is_hit() {{ curl -sD - http://localhost:8080/ | grep -i '^cache-status: .*; hit'; }}
-retry is_hit
+retry curl -f --compressed -A Mozilla/5.0 -H 'Sec-Fetch-Dest: document' http://localhost:8080/
+retry sh -c 'neurocache ctl purge --dry-run --host localhost:8080 | grep news.html'
 retry curl -f http://localhost:9001/
 kill $!
 wait $!
