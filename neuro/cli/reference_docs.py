@@ -62,9 +62,14 @@ def walk(command: Any = None, parent: Any = None) -> Iterator[Any]:
     ctx = command.context_class(command, info_name=command.name or "neurocache", parent=parent)
     yield ctx
     if isinstance(command, TyperGroup):
-        for name in command.list_commands(ctx):
-            if (child := command.get_command(ctx, name)) is not None and not child.hidden:
-                yield from walk(child, ctx)
+        for child in _list_children(ctx):
+            yield from walk(child, ctx)
+
+
+def _list_children(ctx: Any) -> list[Any]:
+    """Return the visible subcommands of a group."""
+    children = (ctx.command.get_command(ctx, name) for name in ctx.command.list_commands(ctx))
+    return [child for child in children if child is not None and not child.hidden]
 
 
 def render_reference() -> str:
@@ -103,11 +108,14 @@ def _render_command(ctx: Any) -> Iterator[str]:
     for paragraph in _to_markdown(command.help).split("\n\n"):
         is_preformatted = "\n" in paragraph
         yield f"```text\n{paragraph}\n```" if is_preformatted else _wrap(paragraph)
-    yield f"```text\n{' '.join([path, *command.collect_usage_pieces(ctx)])}\n```"
     if isinstance(command, TyperGroup):
-        children = (command.get_command(ctx, name) for name in command.list_commands(ctx))
-        links = (_render_link(path, child) for child in children if child and not child.hidden)
-        yield _render_table("Command | Description", links)
+        children = _list_children(ctx)
+        # The sections of a group without subgroups follow directly, and need no index.
+        if any(isinstance(child, TyperGroup) for child in children):
+            links = (_render_link(path, child) for child in children)
+            yield _render_table("Command | Description", links)
+    elif any(isinstance(each, TyperArgument) for each in command.params):
+        yield f"```text\n{' '.join([path, *command.collect_usage_pieces(ctx)])}\n```"
     visible = [each for each in command.params if not each.hidden]
     own = [e for e in visible if not _is_shared(ctx, e) and not isinstance(e, SchemaOption)]
     if own:
@@ -140,7 +148,8 @@ def _render_parameter(parameter: Any) -> str:
         choices = "|".join(map(str, getattr(parameter.type, "choices", ())))
         name += "" if parameter.is_flag else f" {parameter.metavar or choices or 'VALUE'}"
         text += " Required." if parameter.required else ""
-        text += " Can be repeated." if parameter.multiple else ""
+        if parameter.multiple and "repeat" not in text.lower():
+            text += " Can be repeated."
     if isinstance(parameter.show_default, str):
         text += f" Default: {parameter.show_default}."
     elif parameter.show_default and parameter.default:

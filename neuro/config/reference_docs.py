@@ -15,7 +15,7 @@ from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import (
     SITES_KEY,
     describe_values,
-    list_tables,
+    list_headers,
     render_help,
     render_tables,
 )
@@ -137,20 +137,6 @@ The request path is normalized before matching: percent-encoded characters are d
 `/`, and `.` and `..` are resolved. Rules that make more responses cacheable do not apply to paths
 that need this normalization. Redirects and rewrites decode all escapes except `%2F` and do not
 merge `//`; `$1` keeps the client's spelling.
-
-```toml
-[[site]]
-hosts = ["shop.example.org", "*.shop.example.org"]
-origins = ["http://10.0.0.5:8000"]
-
-[site.key]
-ignore_tracking_parameters = true
-
-[[site.ttl]]
-path = ["/static/*"]
-ttl = "1d"
-mode = "override"
-```
 """
 
 
@@ -172,30 +158,23 @@ def render_reference() -> str:
 
 
 def _render_common() -> str:
-    """Return the table of commonly used options, grouped by topic."""
+    """Return the table of the common flags by topic, with links to their sections."""
     options = {option.path: option for option in OPTIONS}
-    rows = ["| Topic | Option | Flag | Description |", "|---|---|---|---|"]
+    rows = ["| Topic | Flags |", "|---|---|"]
     for title, paths in COMMON.items():
-        for path in paths:
-            option = options[path]
-            link = f"[`{path}`](#{option.section})"
-            rows.append(f"| {title} | {link} | `{option.flag}` | {option.help} |")
-            title = ""
+        links = (f"[`{options[path].flag}`](#{options[path].section})" for path in paths)
+        rows.append(f"| {title} | {', '.join(links)} |")
     return "\n".join(rows) + "\n"
 
 
 def _render_index() -> str:
-    """Return the index table, which lists every section with its purpose and keys."""
-    rows = ["## Index", "", "| Section | Purpose | Keys |", "|---|---|---|"]
-    for section, section_type in SECTIONS.items():
-        keys = ", ".join(f"`{option.key}`" for option in OPTIONS if option.section == section)
-        text = (section_type.__doc__ or "").strip().splitlines()[0].rstrip(".")
-        rows.append(f"| [`[{section}]`](#{section}) | {text} | {keys} |")
-    for path, text, names_of_keys in list_tables(SiteConfig, SITES_KEY, is_array=True):
-        names = ", ".join(f"`{key}`" for key in names_of_keys)
-        anchor = path.strip("[]").replace(".", "")
-        rows.append(f"| [`{path}`](#{anchor}) | {text} | {names} |")
-    return "\n".join(rows) + "\n"
+    """Return the index, which links to every section and site table."""
+    links = [f"[`[{section}]`](#{section})" for section in SECTIONS]
+    site_links = []
+    for header in list_headers(SiteConfig, SITES_KEY, is_array=True):
+        anchor = header.strip("[]").replace(".", "")
+        site_links.append(f"[`{header}`](#{anchor})")
+    return f"## Index\n\nNode: {', '.join(links)}.\n\nSites: {', '.join(site_links)}.\n"
 
 
 def _render_option(option: Option) -> str:

@@ -234,12 +234,13 @@ def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterat
     """Yield the Markdown reference of a table and of its nested tables."""
     brackets = ("[[", "]]") if is_array else ("[", "]")
     yield f"### `{brackets[0]}{path}{brackets[1]}`\n\n{_paragraphs(table_type)}\n"
-    yield _render_keys(_list_own_keys(table_type))
+    if keys := _list_own_keys(table_type):
+        yield _render_keys(keys if table_type is SiteConfig else map(_refer_to_site, keys))
     if issubclass(table_type, Conditions):
         tested = "request and response" if issubclass(table_type, ResponseConditions) else "request"
-        yield f"The rule also takes the {tested} [conditions](#conditions), and `unless`.\n"
+        yield f"It also takes {tested} [conditions](#conditions).\n"
     elif "when" in subtables_of(table_type):
-        yield "The table also takes request [conditions](#conditions) in `when` and `unless`.\n"
+        yield "It also takes request [conditions](#conditions) in `when` and `unless`.\n"
     if table_type is SiteConfig:
         yield _CONDITIONS_TEXT
         yield _render_keys(keys_of(ResponseConditions).values())
@@ -259,6 +260,14 @@ tables; the rule is skipped if one of them matches. Only response rules take `st
 def render_help(option: Option) -> str:
     """Return the description of an option for the reference page."""
     return option.help if option.is_public else f"{option.help}. {_PRIVATE_NOTE}"
+
+
+def _refer_to_site(key: Option) -> Option:
+    """Replace the description of a key with a link, if `[[site]]` has the same key and text."""
+    same = keys_of(SiteConfig).get(key.key)
+    if same is None or same.help != key.help:
+        return key
+    return replace(key, help="As in [`[[site]]`](#site)")
 
 
 def _render_keys(keys: Iterable[Option]) -> str:
@@ -299,15 +308,11 @@ def describe_values(kind: ValueType, minimum: Any, maximum: Any) -> str:
     return f"{kind.name}, `{kind.format(minimum)}` to `{kind.format(maximum)}`"
 
 
-def list_tables(
-    table_type: type[Any], path: str, *, is_array: bool
-) -> Iterator[tuple[str, str, list[str]]]:
-    """Yield (TOML header, summary, keys) for a table and for each of its nested tables."""
-    header = f"[[{path}]]" if is_array else f"[{path}]"
-    keys = [key.key for key in _list_own_keys(table_type)]
-    yield header, _paragraphs(table_type).splitlines()[0].rstrip("."), keys
+def list_headers(table_type: type[Any], path: str, *, is_array: bool) -> Iterator[str]:
+    """Yield the TOML header of a table and of each of its nested tables."""
+    yield f"[[{path}]]" if is_array else f"[{path}]"
     for name, inner, inner_is_array in _list_own_tables(table_type):
-        yield from list_tables(inner, f"{path}.{name}", is_array=inner_is_array)
+        yield from list_headers(inner, f"{path}.{name}", is_array=inner_is_array)
 
 
 def _paragraphs(table_type: type[Any]) -> str:
