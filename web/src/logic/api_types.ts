@@ -549,7 +549,7 @@ export interface FreshnessTerm {
 
 /** Counts of the speculation rules sent to browsers, and of the prefetches that they caused. */
 export interface Hints {
-  /** Page views whose rules named at least one predicted page */
+  /** Page views for which a browser requested rules */
   rules: number;
   /** Pages that browsers prefetched, by prediction or on hover */
   prefetched: number;
@@ -713,11 +713,11 @@ export interface LearningCpu {
   cores: number;
   /** CPU time used since the node started */
   spent_s: number;
-  /** Whether a busy node with a full cache skips rarely requested pages and images */
-  is_reduced: boolean;
-  /** Whether the hand rule replaces GPT-2 on the busiest sites */
-  is_scarce: boolean;
-  /** Share of the clients of those sites that is processed, 0 to 1 */
+  /** The node's load: 0 is low, 1 is high, and 2 is overload */
+  level: number;
+  /** The sites whose load is not low */
+  sites: SiteLoad[];
+  /** Share of the clients of overloaded sites that is processed, 0 to 1 */
   sampled: number;
 }
 
@@ -1700,6 +1700,14 @@ export interface SiteList {
   sites: Site[];
   /** All sites that match, including those that are not listed */
   total: number;
+}
+
+/** The level of load that applies to the learning for one site. */
+export interface SiteLoad {
+  /** The site's first host */
+  site: string;
+  /** 1 is high, and 2 is overload */
+  level: number;
 }
 
 /** What people have experienced on one site since the nodes started. */
