@@ -33,15 +33,15 @@ CORES_MAX: Final = 0.5
 SPARE_SHARE: Final = 0.25
 SPARE_BURST_S: Final = 16.0
 """The debt from which the load is high, in seconds of `SPARE_SHARE` of the budget."""
-BURST_S: Final = 8.0
+BURST_S: Final = 4.0
 """The debt from which the node is overloaded, in seconds of the budget."""
 HALVING_S: Final = 1.0
 """Further debt that halves the sampled share."""
 VIEWS_SAMPLED_BELOW: Final = 1 / 16
 """The sampled share below which page views are sampled too."""
-EXHAUSTED_S: Final = 2 * BURST_S
+EXHAUSTED_S: Final = BURST_S + 8 * HALVING_S
 """The debt at which sampling has not been enough, because it has left less than 1% of the work."""
-DEBT_S_MAX: Final = 4 * BURST_S
+DEBT_S_MAX: Final = 32.0
 FAIR_SHARE_MARGIN: Final = 0.9
 """The site that needs the most is always at its fair share, and must get the node's level."""
 

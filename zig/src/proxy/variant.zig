@@ -70,6 +70,17 @@ pub fn find(
     return null;
 }
 
+/// Whether a variant has the nonce of a marker. A purge changes it, but a new variant does not.
+/// The result is false if the marker has no recipe.
+pub fn belongsTo(slab: *Slab, object: *Object, marker: *Object) bool {
+    if (marker.flags() & object_layout.flag_variants == 0) return false;
+    if (marker.bodyLength() == 0 or marker.isUnverified()) return false;
+    const body = slab.chunkAt(marker, 0);
+    const recipe = std.mem.cutPrefix(u8, body, marker_prefix) orelse return false;
+    const key = std.mem.cutPrefix(u8, object.key(), key_prefix) orelse return false;
+    return std.mem.eql(u8, std.mem.sliceTo(recipe, ' '), std.mem.sliceTo(key, ':'));
+}
+
 /// Return the normalized Accept-Encoding by which `request_rules.prepare` selects a variant.
 fn normalEncoding(request: *const Request, site: *const Site, out: []u8) !?[]const u8 {
     var buffer: [scratch_bytes]u8 = undefined;

@@ -14,6 +14,7 @@ const object_layout = @import("../../arena/object_layout.zig");
 const http_headers = @import("../../http/headers.zig");
 const sensitive_urls = @import("../../rules/sensitive_urls.zig");
 const browser_prefetch = @import("../../proxy/browser_prefetch.zig");
+const variant = @import("../../proxy/variant.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const control_plane = @import("../messages/control_plane.zig");
 const failure = @import("../failure.zig");
@@ -207,8 +208,10 @@ fn findPublic(input: *const Input, page: Page, may_be_stale: bool) ?*Object {
     var object = loop.slab.findByHash(page.primary_hash) orelse return null;
     if (page.stored_hash != page.primary_hash) {
         // A purge replaces the Vary marker, and leaves its variants to eviction.
-        if (loop.slab.handleOf(object) != page.primary_handle) return null;
+        const marker = object;
         object = loop.slab.findByHash(page.stored_hash) orelse return null;
+        const is_same_marker = loop.slab.handleOf(marker) == page.primary_handle;
+        if (!is_same_marker and !variant.belongsTo(loop.slab, object, marker)) return null;
     }
     const excluded = object_layout.flag_soft_purged | object_layout.flag_variants;
     if (object.flags() & excluded != 0 or loop.slab.needsRevalidation(object)) return null;
