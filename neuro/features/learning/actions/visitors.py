@@ -111,7 +111,7 @@ class Visitors:
         for match in _SPECULATIVE.finditer(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
             start = match.start() * RECORD_BYTES
             record = _Record._make(_RECORD.unpack_from(block, start))
-            if record.status not in _SERVED:
+            if _is_declined(record):
                 self.counts["declined"] += 1
             elif record.outcome != Outcome.BYPASS:
                 self._record_prefetch(record, block[start : start + RECORD_BYTES])
@@ -204,6 +204,12 @@ class Visitors:
         if used:
             for listener in self.view_listeners:
                 listener(used)
+
+
+def _is_declined(record: _Record) -> bool:
+    """A prefetch of the rules themselves gets empty ones, and its record has no client's hash."""
+    has_client = record.client >> _ADDRESS_SHIFT == record.visitor_id >> _ADDRESS_SHIFT
+    return record.status not in _SERVED or (record.outcome == Outcome.BYPASS and not has_client)
 
 
 def _has_left(visitor: _Visitor, now_us: int) -> bool:

@@ -115,7 +115,9 @@ async def test_another_variant_does_not_get_the_cached_rules(edge: Any) -> None:
     assert await count_queries(edge, range(61, 62)) == 0
 
 
-@pytest.mark.parametrize("header", [{"Cookie": "sid=1"}, {"Save_Data": "on"}, {"User_Agent": "bot"}])
+@pytest.mark.parametrize(
+    "header", [{"Cookie": "sid=1"}, {"Save_Data": "on"}, {"User_Agent": "bot"}]
+)
 async def test_clients_without_rules_do_not_get_the_cached_ones(
     edge: Any, header: dict[str, str]
 ) -> None:
@@ -138,6 +140,13 @@ async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: An
         await browser.client.get("/b", headers=SPECULATIVE)
         await poll_until(lambda: counts["prefetched"] == 2)
         assert await browser.view("/a") == []
+
+
+async def test_prefetch_of_the_rules_is_not_a_page_view(edge: Any) -> None:
+    counts = edge.service.prediction.visitors.counts
+    async with open_browser(edge, 60) as browser:
+        await browser.client.get(RULES_OF_A, headers=SPECULATIVE)
+    await poll_until(lambda: counts["declined"] == 1)
 
 
 async def test_status_names_the_site_and_scores_the_cached_rules(edge: Any) -> None:
