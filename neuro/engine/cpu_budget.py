@@ -32,7 +32,9 @@ CORES_MAX: Final = 0.5
 """Learning runs on the event loop, which also has other work."""
 SPARE_SHARE: Final = 0.25
 SPARE_BURST_S: Final = 16.0
-"""The debt from which the load is high, in seconds of `SPARE_SHARE` of the budget."""
+"""The debt from which the load is high, in seconds of `SPARE_SHARE` of the budget. It stays high for
+at least half that time, so that the level does not change with every request.
+"""
 BURST_S: Final = 4.0
 """The debt from which the node is overloaded, in seconds of the budget."""
 HALVING_S: Final = 1.0
@@ -84,6 +86,7 @@ class CpuBudget:
         """CPU time that was charged since the start."""
         self._bucket = TokenBucket(self.cores, debt_s_max=DEBT_S_MAX)
         self._spare_bucket = TokenBucket(SPARE_SHARE * self.cores, debt_s_max=DEBT_S_MAX)
+        self._high_until_s = -inf
         self._depth = 0
         self._entered_s = 0.0
 
@@ -103,6 +106,8 @@ class CpuBudget:
         now_s = monotonic()
         self._bucket.charge(cpu_s, now_s)
         self._spare_bucket.charge(cpu_s, now_s)
+        if (debt_s := self._spare_bucket.compute_debt_s(now_s)) > SPARE_BURST_S:
+            self._high_until_s = now_s + debt_s - SPARE_BURST_S / 2
 
     def get_load(self) -> Load:
         """Return the node's current load."""
@@ -110,7 +115,7 @@ class CpuBudget:
         excess_s = self._bucket.compute_debt_s(now_s) - BURST_S
         if excess_s > 0:
             return Load(Level.OVERLOAD, 0.5 ** (excess_s / HALVING_S))
-        is_high = self._spare_bucket.compute_debt_s(now_s) > SPARE_BURST_S
+        is_high = now_s < self._high_until_s
         return _UNSAMPLED_LOADS[Level.HIGH if is_high else Level.LOW]
 
     def find_essential_share(self) -> float:

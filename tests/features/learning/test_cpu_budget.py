@@ -119,6 +119,15 @@ def test_flooding_client_takes_nothing_from_others_on_its_site(node: Node) -> No
     assert node.run({"b": 16}, flood=600)["b"]["learned"] == 16 * 30
 
 
+def test_high_load_outlasts_a_short_pause(node: Node) -> None:
+    while node.cpu.get_load().level == Level.LOW:
+        node.cpu.charge(0.01)
+    node.clock.advance_ms(5_000)
+    assert node.cpu.get_load().level == Level.HIGH
+    node.clock.advance_ms(5_000)
+    assert node.cpu.get_load().level == Level.LOW
+
+
 def test_fair_share_gives_what_small_consumers_leave_to_the_large_ones() -> None:
     assert find_fair_share([100, 1, 50, 3], 24) == 10
     assert find_fair_share([2, 5], 100) == 5

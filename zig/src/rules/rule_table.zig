@@ -104,8 +104,7 @@ pub const PrefetchEdits = packed struct {
 
     /// The value of `Clear-Site-Data` that discards prefetched pages.
     pub const cleared_type = "\"prefetchCache\"";
-    /// Followed by the escaped target of a page. Mirrors `RULES_PATH` in
-    /// neuro/features/learning/actions/speculation_rules.py.
+    /// Followed by the escaped target of a page.
     pub const speculation_rules_path = "/.neurocache/next/";
 };
 
