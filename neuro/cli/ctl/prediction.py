@@ -42,15 +42,12 @@ _EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
     ("bot", "came from bots or had no `User-Agent`"),
     (
         "ineligible",
-        "were browser prefetches, not GET requests for a site, or had credentials or a signature",
-    ),
-    (
-        "not_stored",
         (
-            "were for speculation rules, or had no complete cached response; "
-            "`neurocache ctl explain URL` shows why"
+            "were browser prefetches, for speculation rules, not GET requests for a site, "
+            "or had credentials or a signature"
         ),
     ),
+    ("not_stored", "had no complete cached response; `neurocache ctl explain URL` shows why"),
     ("private_url", "had a URL that may contain a secret or matches `patterns.exclude`"),
     ("too_many", "were skipped to save CPU time"),
 )
@@ -113,7 +110,7 @@ def describe(state: "Prediction") -> Iterator[str]:
     yield from _describe_training(state.get("training", []))
     if any((hints := state.get("hints", {})).values()):
         yield "browser hints"
-        yield f"  speculation rules: {hints['rules']} sent"
+        yield f"  page views that requested speculation rules: {hints['rules']}"
         yield f"  pages prefetched by browsers: {hints['prefetched']}, used: {hints['used']}"
     if counts := state.get("requests"):
         total = counts["learned"] + sum(counts[name] for name, _ in _EXCLUSIONS)
@@ -122,7 +119,7 @@ def describe(state: "Prediction") -> Iterator[str]:
     yield "budgets"
     yield f"  origin time for prefetches: {100 * state['budget']:.0f}% left, for the lowest site"
     if cpu := state.get("cpu"):
-        yield f"  CPU time: limit of {cpu['cores']:g} cores"
+        yield f"  CPU time for learning: limit of {cpu['cores']:g} cores"
         yield from _describe_load(cpu)
     threshold = state["threshold"]
     yield f"  admission threshold: {threshold:g} (0.05 admits almost all, 10 almost none)"
@@ -149,9 +146,10 @@ def _describe_load(cpu: "LearningCpu") -> Iterator[str]:
         yield "    low load for all sites"
     for each in cpu["sites"]:
         if each["level"] == Level.OVERLOAD:
-            yield f"    overload for {each['site']}: learning from {cpu['sampled']:.0%} of visitors"
+            share = f"{100 * cpu['sampled']:.3g}%"
+            yield f"    overload for {each['site']}: learning from {share} of the clients"
         else:
-            yield f"    high load for {each['site']}: visitors share each page's rules"
+            yield f"    high load for {each['site']}: predicting per page instead of per visitor"
 
 
 def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:

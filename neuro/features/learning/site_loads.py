@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.sites.schema import DEFAULT_HOST
 from neuro.engine.cpu_budget import Level
 
 if TYPE_CHECKING:
@@ -82,6 +83,8 @@ class SiteLoads:
             "level": int(load.level),
             "sampled": load.share,
             "sites": [
-                {"site": name, "level": int(level)} for name, level in levels.items() if level
+                {"site": "default" if name in ("", DEFAULT_HOST) else name, "level": int(level)}
+                for name, level in levels.items()
+                if level
             ],
         }

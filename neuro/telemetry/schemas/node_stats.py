@@ -193,7 +193,7 @@ class Origin(TypedDict):
 class SiteLoad(TypedDict):
     """The level of load that applies to the learning for one site."""
 
-    site: Annotated[str, "The site's first host"]
+    site: Annotated[str, "The site's first host, or `default`"]
     level: Annotated[int, "1 is high, and 2 is overload"]
 
 

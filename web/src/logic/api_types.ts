@@ -1704,7 +1704,7 @@ export interface SiteList {
 
 /** The level of load that applies to the learning for one site. */
 export interface SiteLoad {
-  /** The site's first host */
+  /** The site's first host, or `default` */
   site: string;
   /** 1 is high, and 2 is overload */
   level: number;

@@ -99,8 +99,8 @@ const OVERLOAD = 2;
 function CpuNotice({ cpu, node }: { cpu: LearningCpu; node: string }) {
   return cpu.sites.map(({ site, level }) =>
     level === OVERLOAD
-      ? <p key={site} className="notice warning"><b>Learning is overloaded for {site} on node {node}.</b> Visitors share each page's rules, and the node learns from {percent(cpu.sampled)} of them.</p>
-      : <p key={site} className="notice"><b>The load is high for {site} on node {node}.</b> Visitors share each page's rules, instead of getting rules from their own history.</p>
+      ? <p key={site} className="notice warning"><b>Learning is overloaded for {site} on node {node}.</b> The node predicts per page instead of per visitor, and learns from {percent(cpu.sampled)} of the clients.</p>
+      : <p key={site} className="notice"><b>The load of learning is high for {site} on node {node}.</b> To save CPU time, the node predicts per page instead of per visitor.</p>
   );
 }
 

@@ -50,5 +50,5 @@ def test_fetches_accuracy_and_pauses_are_shown() -> None:
     assert "GPT-2 model: pretrained\n  error: it is corrupt\n" in text
     assert "to another: 9\n    with a prediction by GPT-2: 100%\n" in text
     assert "4 predicted pages: 70% (hand rule alone: 40%)" in text
-    assert "CPU time: limit of 0.4 cores\n    overload for a.test: learning from 50%" in text
+    assert "learning: limit of 0.4 cores\n    overload for a.test: learning from 50%" in text
     assert "http://origin: concurrency limit 1, paused for 50 s" in text
