@@ -4,71 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import time
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest import mock
-from urllib.parse import quote
 
-import httpx
 import pytest
 
 from neuro.edge.browser_headers import BROWSER_HEADERS, find_selecting_headers
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning.gpt.model_store import ModelStore
+from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser, view
 from tests.support.edge import poll_until
-from tests.support.http_client import make_http_client
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN, set_load
 from tests.support.site_toml import read_site
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-
-
-PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
-SITE = "predictive_delivery = true\ndictionary_compression = true\n"
-
-
-class Browser:
-    """A client with one connection."""
-
-    def __init__(self, client: httpx.AsyncClient) -> None:
-        self.client = client
-
-    async def view(self, *paths: str) -> list[str]:
-        """View the pages, and return those that the rules of the last one prefetch at once."""
-        rules = []
-        for path in paths:
-            assert (await self.client.get(path)).status_code == 200
-            response = await self.client.get("/.neurocache/next/" + quote(path, ""))
-            rules = json.loads(response.text)["prefetch"]
-        by_eagerness = {each["eagerness"]: each["urls"] for each in rules}
-        return list(by_eagerness.get("immediate", ()))
-
-
-@contextlib.asynccontextmanager
-async def open_browser(
-    edge: Any, address: int, *, has_http2: bool = True, **headers: str
-) -> AsyncIterator[Browser]:
-    transport = httpx.AsyncHTTPTransport(
-        verify=False, http1=not has_http2, http2=has_http2, local_address=f"127.0.1.{address}"
-    )
-    headers = {"Host": "site.test", "User-Agent": "Mozilla/5.0"} | {
-        name.replace("_", "-"): value for name, value in headers.items()
-    }
-    url = f"http://127.0.0.1:{edge.service.port}"
-    async with make_http_client(transport=transport, base_url=url, headers=headers) as client:
-        yield Browser(client)
-
-
-async def view(edge: Any, address: int, *paths: str, **options: Any) -> list[str]:
-    async with open_browser(edge, address, **options) as browser:
-        return await browser.view(*paths)
+    from collections.abc import Iterator
 
 
 @contextlib.contextmanager

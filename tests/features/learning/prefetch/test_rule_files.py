@@ -10,7 +10,7 @@ import pytest
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning import pipeline
-from tests.features.learning.prefetch.test_pipeline import PAGE, SITE, open_browser, view
+from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser, view
 from tests.support.edge import poll_until
 from tests.support.prefetch import GENEROUS, set_load
 from tests.support.site_toml import read_site
@@ -117,7 +117,9 @@ async def test_another_variant_does_not_get_the_cached_rules(edge: Any) -> None:
     assert await count_queries(edge, range(61, 62)) == 0
 
 
-@pytest.mark.parametrize("header", [{"Cookie": "sid=1"}, {"Save_Data": "on"}, {"User_Agent": "bot"}])
+@pytest.mark.parametrize(
+    "header", [{"Cookie": "sid=1"}, {"Save_Data": "on"}, {"User_Agent": "bot"}]
+)
 async def test_clients_without_rules_do_not_get_the_cached_ones(
     edge: Any, header: dict[str, str]
 ) -> None:
