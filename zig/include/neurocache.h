@@ -1176,7 +1176,7 @@ enum {
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */
     NC_CONTROL_SET_HIT_COUNT,
-    NC_CONTROL_RESET_RULE_FILES,     /* number: the version of the next ones (shared/rule_files.zig) */
+    NC_CONTROL_RESET_RULE_FILES,     /* number: the version of the next ones */
     NC_CONTROL_SET_PREFETCH_BUDGET,  /* number: a visitor; key: the Unix time when it is full, 4 bytes */
     NC_CONTROL_COUNT_DEMAND_FETCHES, /* returns the origin fetches for the cache, except prefetches */
     NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */

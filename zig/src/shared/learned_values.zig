@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const rule_files = @import("rule_files.zig");
+const Atomic = std.atomic.Value;
 const Hash = @import("../arena/object_layout.zig").Hash;
 const Mutex = @import("../threads.zig").Mutex;
 
@@ -22,8 +22,8 @@ pub const LearnedValues = struct {
     acme_targets: Table = .{},
     /// The expired objects that Python may have charged to a staleness budget.
     stale_queries: HandleSet = .{},
-    rule_files: rule_files.RuleFiles = .{},
-    prefetch_budgets: rule_files.PrefetchBudgets = .{},
+    rule_files: RuleFiles = .{},
+    prefetch_budgets: PrefetchBudgets = .{},
     /// Origin fetches for the cache that clients have caused. They refill the prefetch budget.
     demand_fetches: std.atomic.Value(u64) align(64) = .init(0),
 
@@ -95,10 +95,157 @@ const Table = struct {
     }
 };
 
+/// How long and how often a file may be served.
+pub const Validity = struct { until_ms: u64, use_count: u64 };
+
+/// The cached speculation rules of pages, for fetch/drivers/speculation_rules.zig. A new file
+/// replaces the one in its slot, which is then computed again.
+pub const RuleFiles = struct {
+    const slot_count = 16384;
+    const bytes_max = 8 << 20;
+
+    const Entry = struct { key: u64, validity: Validity, content: []const u8 };
+
+    mutex: Mutex = .{},
+    slots: [slot_count]?*Entry = @splat(null),
+    bytes: usize = 0,
+    /// The slot that is emptied next if the files need too much memory.
+    evicted_next: usize = 0,
+    /// Python increases it to discard all files, including those that are on their way.
+    version: u64 = 0,
+
+    /// Discard all files, and accept only those of `version` from now on.
+    pub fn reset(self: *RuleFiles, version: u64) void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        self.version = version;
+        for (&self.slots) |*slot| self.clear(slot);
+    }
+
+    /// Store a copy of a file, unless its version is outdated or memory is short.
+    pub fn put(
+        self: *RuleFiles,
+        key: u64,
+        version: u64,
+        validity: Validity,
+        content: []const u8,
+    ) void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        if (version != self.version or content.len > bytes_max) return;
+        const slot = &self.slots[key % slot_count];
+        self.clear(slot);
+        while (self.bytes + content.len > bytes_max) {
+            self.clear(&self.slots[self.evicted_next]);
+            self.evicted_next = (self.evicted_next + 1) % slot_count;
+        }
+        const copy = allocator.dupe(u8, content) catch return;
+        const entry = allocator.create(Entry) catch return allocator.free(copy);
+        entry.* = .{ .key = key, .validity = validity, .content = copy };
+        slot.* = entry;
+        self.bytes += copy.len;
+    }
+
+    /// Count one use of a file and return a copy, or null if there is no valid one.
+    pub fn use(
+        self: *RuleFiles,
+        key: u64,
+        now_ms: u64,
+        memory: std.mem.Allocator,
+    ) error{OutOfMemory}!?[]const u8 {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        const entry = self.slots[key % slot_count] orelse return null;
+        const validity = &entry.validity;
+        if (entry.key != key or now_ms >= validity.until_ms or validity.use_count == 0) return null;
+        validity.use_count -= 1;
+        return try memory.dupe(u8, entry.content);
+    }
+
+    fn clear(self: *RuleFiles, slot: *?*Entry) void {
+        const entry = slot.* orelse return;
+        self.bytes -= entry.content.len;
+        allocator.free(entry.content);
+        allocator.destroy(entry);
+        slot.* = null;
+    }
+};
+
+/// The visitors' token buckets for unused prefetches. Each is stored as the Unix time at which it
+/// is full again. A visitor whose slot another one takes has a full budget.
+pub const PrefetchBudgets = struct {
+    /// These mirror `BUDGET_BYTES` and `BUDGET_REFILL_S` in
+    /// neuro/features/learning/actions/visitors.py.
+    pub const budget_bytes = 128 << 10;
+    const refill_s = 600;
+    const slot_count = 32768;
+
+    const Bucket = packed struct(u64) { tag: u32, full_at_s: u32 };
+
+    slots: [slot_count]Atomic(u64) = @splat(.init(0)),
+
+    pub fn set(self: *PrefetchBudgets, visitor: u64, full_at_s: u32) void {
+        const bucket = Bucket{ .tag = @truncate(visitor), .full_at_s = full_at_s };
+        self.slotOf(visitor).store(@bitCast(bucket), .monotonic);
+    }
+
+    /// Return the bytes that a visitor may still prefetch.
+    pub fn findLeftBytes(self: *PrefetchBudgets, visitor: u64, now_s: u64) u64 {
+        const bucket: Bucket = @bitCast(self.slotOf(visitor).load(.monotonic));
+        if (bucket.tag != @as(u32, @truncate(visitor))) return budget_bytes;
+        const spent_bytes = (@as(u64, bucket.full_at_s) -| now_s) * budget_bytes / refill_s;
+        return budget_bytes -| spent_bytes;
+    }
+
+    fn slotOf(self: *PrefetchBudgets, visitor: u64) *Atomic(u64) {
+        return &self.slots[std.hash.int(visitor) % slot_count];
+    }
+};
+
 test "handles with the same bucket do not replace each other" {
     var set = HandleSet{};
     const step = set.buckets.len * HandleSet.ways;
     for (0..2 * HandleSet.ways) |index| set.add(1 + index % HandleSet.ways * step);
     for (0..HandleSet.ways) |index| try std.testing.expect(set.remove(1 + index * step));
     try std.testing.expect(!set.remove(1));
+}
+
+test "a file ends with its time, its uses or its version" {
+    const files = try std.testing.allocator.create(RuleFiles);
+    defer std.testing.allocator.destroy(files);
+    files.* = .{};
+    defer files.reset(0);
+    var arena = std.heap.ArenaAllocator.init(std.testing.allocator);
+    defer arena.deinit();
+    const memory = arena.allocator();
+    const validity = Validity{ .until_ms = 10, .use_count = 1 };
+    files.put(7, 0, validity, "rules");
+    try std.testing.expect(try files.use(7, 10, memory) == null);
+    try std.testing.expect(try files.use(7 + RuleFiles.slot_count, 9, memory) == null);
+    try std.testing.expectEqualStrings("rules", (try files.use(7, 9, memory)).?);
+    try std.testing.expect(try files.use(7, 9, memory) == null);
+    files.reset(1);
+    files.put(7, 0, validity, "late");
+    try std.testing.expect(try files.use(7, 9, memory) == null);
+}
+
+test "the files stay within their memory" {
+    const files = try std.testing.allocator.create(RuleFiles);
+    defer std.testing.allocator.destroy(files);
+    files.* = .{};
+    defer files.reset(0);
+    const content: [64 << 10]u8 = @splat(0);
+    for (0..200) |key| files.put(key, 0, .{ .until_ms = 1, .use_count = 1 }, &content);
+    try std.testing.expectEqual(RuleFiles.bytes_max, files.bytes);
+}
+
+test "a budget refills, and belongs to one visitor" {
+    const budgets = try std.testing.allocator.create(PrefetchBudgets);
+    defer std.testing.allocator.destroy(budgets);
+    budgets.* = .{};
+    const full = PrefetchBudgets.budget_bytes;
+    budgets.set(5, 1000 + PrefetchBudgets.refill_s);
+    try std.testing.expectEqual(0, budgets.findLeftBytes(5, 1000));
+    try std.testing.expectEqual(full / 2, budgets.findLeftBytes(5, 1300));
+    try std.testing.expectEqual(full, budgets.findLeftBytes(6, 1000));
 }

@@ -1,4 +1,4 @@
-"""The speculation rules of a page, as zig/src/fetch/learning/speculation_rules.zig reads them."""
+"""The speculation rules of a page, as zig/src/fetch/drivers/speculation_rules.zig reads them."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ earlier pages or the home page link to. Counts and GPT-2 rank these pages, but c
 A visitor's history is used only while the site's load is low. Otherwise the rules depend on the
 page alone, and the engine serves them to further visitors without a query. It leaves out the pages
 that are no longer cached, and applies each visitor's byte budget
-(zig/src/fetch/learning/speculation_rules.zig).
+(zig/src/fetch/drivers/speculation_rules.zig).
 
 Source: HTML Standard section 7.6 (speculative loading).
 """
