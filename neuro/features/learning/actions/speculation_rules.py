@@ -52,6 +52,8 @@ if TYPE_CHECKING:
     from neuro.native import NextPages, Url
 
 TOPIC: Final = "speculation-rules"
+PREDICTED_MAX: Final = 8
+"""Predicted pages in a file. The engine names the first 4 that are fresh and fit the budget."""
 PROBABILITIES_MIN: Final = (0.05, 0.05, 0.05, 0.05)
 DELTA_PROBABILITIES_MIN: Final = (0.02, 0.031, 0.031, 0.031)
 """For each place in the list, the probability of being the next view that a page needs. A wrong
@@ -350,7 +352,8 @@ class SpeculationRules(Service):
         minimums = DELTA_PROBABILITIES_MIN if has_deltas else PROBABILITIES_MIN
         pages: list[CachedPage] = []
         for url, p in view.next_pages.rank(minimums[0]) if view.next_pages else ():
-            if len(pages) == len(minimums) or p < minimums[len(pages)]:
+            place = min(len(pages), len(minimums) - 1)
+            if len(pages) == PREDICTED_MAX or p < minimums[place]:
                 break
             page = self._find_page(url.key, view)
             if page is None or (page.is_cached_by_browsers and url.key_hash in view.history):

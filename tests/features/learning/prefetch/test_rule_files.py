@@ -112,6 +112,12 @@ async def test_link_that_an_edit_removes_leaves_the_rules(origin: Any, edge: Any
     assert (await list_named(edge, 62))["moderate"] == ["/c"]
 
 
+async def test_new_variant_of_a_page_does_not_remove_it_from_the_rules(edge: Any) -> None:
+    async with open_browser(edge, 61, Accept_Language="fr") as browser:
+        await browser.client.get("/b")
+    assert (await list_named(edge, 60))["immediate"] == ["/b"]
+
+
 async def test_another_variant_does_not_get_the_cached_rules(edge: Any) -> None:
     assert await list_named(edge, 60, Accept_Language="fr") == {}
     assert await count_queries(edge, range(61, 62)) == 0
