@@ -32,8 +32,8 @@ CORES_MAX: Final = 0.5
 """Learning runs on the event loop, which also has other work."""
 SPARE_SHARE: Final = 0.25
 SPARE_BURST_S: Final = 16.0
-"""The debt from which the load is high, in seconds of `SPARE_SHARE` of the budget. It stays high for
-at least half that time, so that the level does not change with every request.
+"""The debt from which the load is high, in seconds of `SPARE_SHARE` of the budget. It stays high
+for at least half that time, so that the level does not change with every request.
 """
 BURST_S: Final = 4.0
 """The debt from which the node is overloaded, in seconds of the budget."""
