@@ -54,7 +54,7 @@ full-cache) # compare waiting times with a full cache with nginx and Varnish (5 
 next-page) # measure the share of clicks that GPT-2 and the hand rule predict (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.next_page ${BENCH_ARGS:-}
     ;;
-prefetch-load) # replay real clicks against an idle node, a saturated site and its quiet neighbor (3 minutes); BENCH_ARGS="--traces DIR"
+prefetch-load) # replay real clicks against an idle node, a saturated site and its quiet neighbor (7 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.under_load ${BENCH_ARGS:-}
     ;;
 links) # measure what a page's links add to prediction, on the clicks of Wikispeedia (1 minute); BENCH_ARGS="--traces DIR"

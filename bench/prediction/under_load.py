@@ -42,7 +42,7 @@ QUIET_HOST: Final = "quiet.test"
 RANDOM_LINKS: Final = 10
 VISIT_CLICKS_MAX: Final = 10
 """A longer visit is split, so that it does not outlast the replay of all the others."""
-CACHE_BYTES: Final = 64 << 20
+CACHE_BYTES: Final = 256 << 20
 LOAD_VISITS: Final = 20_000
 LOAD_S_MAX: Final = 3_600
 WARM_UP_SHARE: Final = 0.4
@@ -286,7 +286,7 @@ def main(arguments: list[str] | None = None) -> int:
     add = parser.add_argument
     add("--name", choices=LOGS, default="nasa-august", help="the log in --traces")
     add("--scenarios", nargs="+", choices=tuple(SCENARIOS), default=list(SCENARIOS))
-    add("--seconds", type=float, default=30, help="time in which all visits start")
+    add("--seconds", type=float, default=90, help="time in which all visits start")
     add("--program", type=os.path.abspath, help="another build of neurocache")
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
     add("--write", action="store_true", help="update docs/benchmarks/next-page.md")
