@@ -8,8 +8,8 @@ The load has three levels:
 - *Overload*: it exceeds the budget, and also processes only a sample of the clients. Page views are
   sampled last, because they are few and all speculation rules depend on them.
 
-The level of a site is at most that of the node. It is lower if the site uses less than its fair
-share of the CPU time that the lower level has.
+A site that needs less than its fair share of the budget has at most the level that it would have
+alone. The other sites have the level of the node.
 
 Source: Maggs and Sitaraman, "Algorithmic Nuggets in Content Delivery", 2015, section 4.
 """
@@ -125,8 +125,8 @@ class CpuBudget:
 
     def assign_levels(self, demands: Sequence[float]) -> list[Level]:
         """Return the highest level for each site, given the cores that each one needs."""
-        low_max = FAIR_SHARE_MARGIN * find_fair_share(demands, SPARE_SHARE * self.cores)
         high_max = FAIR_SHARE_MARGIN * find_fair_share(demands, self.cores)
+        low_max = min(high_max, SPARE_SHARE * self.cores)
         return [
             Level.LOW if each <= low_max else Level.HIGH if each <= high_max else Level.OVERLOAD
             for each in demands

@@ -106,7 +106,7 @@ def test_work_settles_at_the_budget_and_the_load_ends_with_the_traffic(node: Nod
 
 
 def test_flooded_site_takes_nothing_from_a_quiet_one(node: Node) -> None:
-    assert node.run({"a": 2, "b": 300})["a"] == {"learned": 60, "predicted": 60}
+    assert node.run({"a": 4, "b": 300})["a"] == {"learned": 120, "predicted": 120}
     assert node.predictor.loads.describe()["sites"] == [{"site": "b", "level": Level.OVERLOAD}]
 
 
