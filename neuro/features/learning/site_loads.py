@@ -59,7 +59,8 @@ class SiteLoads:
         for site, level in zip(sites, levels, strict=True):
             if site.offered_work and level == Level.LOW:
                 self._has_quiet_site = True
-            site.level_max = level
+            # At high load the same traffic needs less work, so overload may not be necessary.
+            site.level_max = min(level, site.level_max + 1)
             site.offered_work = site.done_work = 0
 
     def _update_cost_s(self, sites: list[Site]) -> float:
