@@ -156,7 +156,7 @@ class Demo(NamedTuple):
         admin = await start_failover_proxy(self.dashboard_port, [n.admin for n in state.nodes])
         with contextlib.closing(site), contextlib.closing(admin):
             async with asyncio.TaskGroup() as group:
-                origin = group.create_task(Origin().serve(state.origin_port))
+                origin = group.create_task(Origin(state.origin_port).serve())
                 visitors = group.create_task(self._send_visitors())
                 while owner.is_running():
                     await asyncio.sleep(_POLL_S)

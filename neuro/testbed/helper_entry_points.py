@@ -29,7 +29,7 @@ def run_role(args: Sequence[str]) -> int:
     """
     name, *rest = args
     if name == "origin":
-        return _run_until_stopped(Origin().serve(int(rest[0])))
+        return _run_until_stopped(Origin(int(rest[0])).serve())
     if name == "demo":
         return _run_demo_helper(Path(rest[0]), *map(int, rest[1:]))
     if name == "monitor":

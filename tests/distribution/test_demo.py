@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import re
 import signal
@@ -25,17 +26,19 @@ from tests.web import browser as web
 pytestmark = pytest.mark.slow
 
 POSITIVE = re.compile(r"^[1-9]")
+EDIT_S_MAX = 10
+DEPLOYMENT_S_MAX = 60
 
 
-def wait_until_all_cache(demo: RunningDemo, headline: bytes) -> None:
-    """The front page's TTL is an hour, so a new headline cannot appear through expiry."""
+def wait_until_all_cache(demo: RunningDemo, text: bytes) -> None:
+    """The front page's TTL is an hour, so a new text cannot appear through expiry."""
 
     def is_cached() -> bool:
         headers = {"Host": f"localhost:{demo.site}", "User-Agent": "Mozilla/5.0"}
         responses = [fetch(port, "/", headers=headers, timeout_s=DEADLINE_S) for port in demo.edges]
-        return sum(each.is_hit and headline in each.body for each in responses) == 3
+        return sum(each.is_hit and text in each.body for each in responses) == 3
 
-    wait_until(is_cached, f"all nodes have cached {headline!r}", poll_s=SLOW_POLL_S)
+    wait_until(is_cached, f"all nodes have cached {text!r}", poll_s=SLOW_POLL_S)
 
 
 def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
@@ -129,6 +132,23 @@ async def see_chart_lines(page: Page) -> None:
     await web.navigate(page, "Learning")
 
 
+async def see_a_deployment(browser: Browser, demo: RunningDemo) -> float:
+    """Return the time from a deployment until all nodes show it, also on a rarely visited page."""
+    page = await browser.new_page()
+    await demo.deploy(page)
+    deployed_s = time.monotonic()
+    async with asyncio.timeout(2 * DEPLOYMENT_S_MAX):
+        for port, path in itertools.product([demo.site, *demo.edges], ["/", "/moors/"]):
+            while True:
+                await page.goto(f"http://localhost:{port}{path}")
+                if await page.inner_text(".release") == "Release 2":
+                    break
+                await asyncio.sleep(1)
+    delay_s = time.monotonic() - deployed_s
+    await page.close()
+    return delay_s
+
+
 async def see_an_edit(browser: Browser, demo: RunningDemo) -> float:
     """Return the time from a save until all nodes serve the new front page from their caches."""
     page = await browser.new_page()
@@ -181,12 +201,18 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
             await asyncio.sleep(20)
             cores = (demo.read_cpu_s() - cpu_s) / (time.monotonic() - learned_s)
             print(f"learned after {learned_s - started_s:.0f} s, with {cores:.2f} cores")
+            await page.locator(".site-summary h2 a").click()
+            await page.get_by_text("Nothing to fix").wait_for()
+            changes = page.get_by_role("table", name="Last changes").locator("tbody tr")
+            # The deployment comes first, because a save would cause checks that find it.
+            deployment_s = await see_a_deployment(browser, demo)
+            print(f"every node served the deployment after {deployment_s:.1f} s")
+            await expect(changes).to_contain_text(["Scripts or stylesheets"])
             edit_s = await see_an_edit(browser, demo)
             print(f"every node served the edit after {edit_s:.1f} s")
-            await page.get_by_text(
-                re.compile(r"^[1-9]\d* pages?(: .+)?; origin checked")
-            ).wait_for()
-            assert edit_s <= 10
+            await expect(changes).to_contain_text(["Sitemap or feed", "Scripts or stylesheets"])
+            assert deployment_s <= DEPLOYMENT_S_MAX
+            assert edit_s <= EDIT_S_MAX
             assert learned_s - started_s <= 60
             assert cores <= 0.5
             await see_an_election(page, demo)

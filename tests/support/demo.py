@@ -33,6 +33,7 @@ class RunningDemo:
             int, re.findall(r"localhost:(\d+)", self.banner)
         )
         (self.editor,) = re.findall(r"Editor +(\S+)", self.banner)
+        (self.deployment,) = re.findall(r"Deployment +(\S+)", self.banner)
         self.stop_leader, self.restart = re.findall(r".* --node .*", self.banner)
 
     def paste(self, command: str) -> str:
@@ -51,6 +52,11 @@ class RunningDemo:
         await page.goto(self.editor)
         await page.get_by_role("button", name="Log in").click()
         await page.get_by_label("Headline").fill(text)
+
+    async def deploy(self, page: Page) -> None:
+        """Deploy the next release on the origin's own port."""
+        await page.goto(self.deployment)
+        await page.get_by_role("button", name="Deploy release").click()
 
     def list_processes(self) -> list[Path]:
         """Return the /proc directories of all processes that have inherited the environment."""

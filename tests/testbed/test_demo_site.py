@@ -18,16 +18,18 @@ from neuro.errors import ConfigError
 from neuro.testbed import cluster_port_assignment, demo_cluster
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import ClusterLocation
-from neuro.testbed.demo.editor import EDITOR_PATH, LOGIN_PATH, Editor
-from neuro.testbed.demo.site import Headline, find_resource
+from neuro.testbed.demo.forms import DEPLOY_PATH, EDITOR_PATH, LOGIN_PATH, Forms
+from neuro.testbed.demo.site import Site, find_resource
 from neuro.testbed.errors import LocalClusterError
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+DEPLOY_URL = "http://origin.test/deploy"
 
-def read(path: str, headline: Headline | None = None) -> bytes:
-    resource = find_resource(path, 0, "localhost", headline or Headline())
+
+def read(path: str, site: Site | None = None) -> bytes:
+    resource = find_resource(site or Site(DEPLOY_URL), path, 0, "localhost")
     assert resource is not None, path
     return resource.body
 
@@ -38,22 +40,32 @@ def test_all_links_work_and_the_site_is_larger_than_all_caches() -> None:
         html = read(path).decode()
         paths.extend(set(re.findall(r'href="(/.*?)"', html)) - {*paths, EDITOR_PATH})
         pictures.update(re.findall(r'<img src="(.*?)"', html))
+        assert all(map(read, re.findall(r'src="(.*?\.(?:svg|js))"', html)))
     picture = read(min(pictures))
     Image.open(io.BytesIO(picture)).load()
     assert len(pictures) * len(picture) > demo_cluster.NODE_COUNT * demo_cluster.CACHE_MIB << 20
 
 
 def test_only_a_logged_in_editor_changes_the_front_page_and_the_sitemap() -> None:
-    editor = Editor()
+    editor = Forms(site := Site(DEPLOY_URL))
     assert not editor.respond(LOGIN_PATH, "", "password=wrong", 1).headers
     assert editor.respond(EDITOR_PATH, "~session=1", "headline=x", 1).headers == (
         "Location: /login",
     )
-    assert editor.headline == Headline()
+    assert site == Site(DEPLOY_URL)
     cookie = editor.respond(LOGIN_PATH, "", "password=demo", 1).headers[1].split()[1]
     editor.respond(EDITOR_PATH, f"{cookie} other=1", "headline=%3Cb%3E", 1)
-    assert b"<h1>&lt;b&gt;</h1>" in read("/", editor.headline)
-    assert read("/sitemap.xml", editor.headline) != read("/sitemap.xml")
+    assert b"<h1>&lt;b&gt;</h1>" in read("/", site)
+    assert read("/sitemap.xml", site) != read("/sitemap.xml")
+
+
+def test_only_a_submitted_deployment_changes_the_stylesheet_of_a_page() -> None:
+    forms = Forms(site := Site(DEPLOY_URL))
+    forms.respond(DEPLOY_PATH, "", None, 1)
+    assert b"/demo.css?release=1" in read("/alps/", site)
+    forms.respond(DEPLOY_PATH, "", "", 1)
+    assert b"/demo.css?release=2" in read("/alps/", site)
+    assert read("/sitemap.xml", site) == read("/sitemap.xml")
 
 
 def test_a_port_in_use_is_reported_and_replaced(

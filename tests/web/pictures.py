@@ -20,7 +20,8 @@ from tests.web import browser as web
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-EDIT_S = 10
+DEPLOY_S = 70
+"""By then, all pages are cached."""
 TRAFFIC_S = 180
 """The charts have one point per minute."""
 SHOW_DEFAULT_DIRECTORY = """(temporary) => {
@@ -46,17 +47,18 @@ async def save(page: Page, name: str, last: str = "main > :last-child") -> None:
 async def take_pictures(demo: RunningDemo) -> None:
     async with web.open_browser() as browser:
         editor = await browser.new_page()
-        await demo.type_headline(editor, "The pass is open")
-        await asyncio.sleep(EDIT_S)
-        await web.press(editor, "Save")
-        await asyncio.sleep(TRAFFIC_S - EDIT_S)
+        await asyncio.sleep(DEPLOY_S)
+        await demo.deploy(editor)
+        await asyncio.sleep(TRAFFIC_S - DEPLOY_S)
         status = demo.read("status")
         link = demo.paste(
             f"{shlex.join(SOURCES)} ctl dashboard --admin {status['admin']['address']}"
         )
         page = await web.open_page(browser, link.strip())
         await page.locator(".site-summary h2 a").click()
-        await page.get_by_role("table", name="Last changes").wait_for()
+        await demo.type_headline(editor, "The pass is open")
+        await web.press(editor, "Save")
+        await page.get_by_text("1 page: the front page").wait_for()
         await save(page, "overview", ".columns")
         await page.get_by_role("link", name="All sites").click()
         await web.navigate(page, "Learning")

@@ -6,7 +6,7 @@ import contextlib
 import signal
 from typing import TYPE_CHECKING, Final
 
-from neuro.testbed.demo.editor import EDITOR_PATH, PASSWORD
+from neuro.testbed.demo.forms import EDITOR_PATH, PASSWORD, make_deploy_url
 from neuro.testbed.demo.site import count_picture_bytes
 from neuro.testbed.demo.visitors import VISITOR_COUNT
 from neuro.testbed.demo_cluster import CACHE_MIB, NODE_COUNT, Demo
@@ -47,9 +47,11 @@ The NeuroCache demo is running.
 {VISITOR_COUNT} simulated visitors browse it. Watch the dashboard for a minute, then
 browse it yourself: Chrome and Edge get predicted pages before you click.
 
-Change the front page's headline. Every node shows it at once, without a purge:
+Change the front page's headline, or deploy a release directly on the origin.
+Every node shows the change without a purge, and the dashboard lists it:
 
   Editor      http://localhost:{demo.site_port}{EDITOR_PATH}  (password: {PASSWORD})
+  Deployment  {make_deploy_url(demo.cluster.state.origin_port)}
   Each node   {nodes}
 
 To see an election, stop the leader in another terminal, and start it again:

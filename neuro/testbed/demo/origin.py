@@ -25,8 +25,8 @@ from functools import lru_cache
 from typing import Final, cast
 from urllib.parse import parse_qs, urlsplit
 
-from neuro.testbed.demo.editor import EDITOR_PATH, LOGIN_PATH, Editor
-from neuro.testbed.demo.site import Resource, find_resource
+from neuro.testbed.demo.forms import FORM_PATHS, Forms, make_deploy_url
+from neuro.testbed.demo.site import Resource, Site, find_resource
 
 STATS_PATH: Final = "/_stats"
 _TTL_S: Final = 3_600
@@ -37,7 +37,6 @@ _SIZE_STEP: Final = 256
 _HEADER: Final = re.compile(
     r"\r\n(content-length|cookie|host|if-none-match): *([^\r]+)", re.IGNORECASE
 )
-_FORM_PATHS: Final = (EDITOR_PATH, LOGIN_PATH)
 _CACHED_RESPONSES: Final = 4_096
 
 
@@ -129,7 +128,7 @@ class _Connection(asyncio.Protocol):
             match head.partition("\r\n")[0].split(" "):
                 case ["GET" | "HEAD" as method, target, _]:
                     self._respond(target, headers, is_head=method == "HEAD")
-                case ["POST", target, _] if target in _FORM_PATHS:
+                case ["POST", target, _] if target in FORM_PATHS:
                     self._respond(target, headers, form=rest[:length].decode("latin-1"))
                 case _:
                     self._send(b"HTTP/1.1 405 Method Not Allowed\r\nContent-Length: 0\r\n\r\n")
@@ -148,11 +147,10 @@ class _Connection(asyncio.Protocol):
             self._send(head % len(text) + text)
             return
         self._origin.request_count += 1
-        editor = self._origin.editor
         resource = (
-            editor.respond(target, headers.get("cookie", ""), form, time.time())
-            if target in _FORM_PATHS
-            else find_resource(target, time.time(), headers.get("host", ""), editor.headline)
+            self._origin.forms.respond(target, headers.get("cookie", ""), form, time.time())
+            if target in FORM_PATHS
+            else find_resource(self._origin.site, target, time.time(), headers.get("host", ""))
         )
         etag = headers.get("if-none-match", "").removeprefix("W/").encode("latin-1")
         head, body, delay_ms = _encode(resource, ["site"]) if resource else make_response(target)
@@ -179,23 +177,25 @@ class _Connection(asyncio.Protocol):
 class Origin:
     """The demo origin server. It counts the requests and body bytes that reach it."""
 
-    def __init__(self) -> None:
+    def __init__(self, port: int) -> None:
+        self._port = port
         self.request_count = 0
         self.body_bytes = 0
-        self.editor = Editor()
+        self.site = Site(make_deploy_url(port))
+        self.forms = Forms(self.site)
 
     def stats(self) -> dict[str, int]:
         """Return the numbers of requests received and body bytes sent since startup."""
         return {"requests": self.request_count, "body_bytes": self.body_bytes}
 
-    async def serve(self, port: int) -> None:
-        """Serve HTTP on the loopback `port` until cancelled.
+    async def serve(self) -> None:
+        """Serve HTTP on loopback until cancelled.
 
         Raises:
             OSError: The port is in use.
         """
         loop = asyncio.get_running_loop()
-        server = await loop.create_server(lambda: _Connection(self), "127.0.0.1", port)
+        server = await loop.create_server(lambda: _Connection(self), "127.0.0.1", self._port)
         async with server:
             with contextlib.suppress(asyncio.CancelledError):
                 await server.serve_forever()

@@ -1,13 +1,14 @@
 """The demo site: a fictional hiking guide with regions, trails and a page for each day's walk.
 
-It behaves like a slow content management system, but its TTLs are seconds instead of minutes, so
-that pages expire while a person watches. The weather on a trail's page changes every 10 minutes.
-The front page has a TTL of an hour, so an edit of it cannot appear through expiry.
+It behaves like a slow content management system. Pages have a TTL of an hour, so neither an edit
+nor a deployment can appear through expiry. The pictures exceed the caches, and each trail's weather
+report expires after 10 s, so that evictions and refreshes start while a person watches.
 """
 
 from __future__ import annotations
 
 import zlib
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache
 from html import escape
@@ -25,12 +26,15 @@ _TRAILS: Final = (
     *("Eagle", "Larch", "Ibex", "Echo", "Raven", "Amber", "Otter", "Slate"),
     *("Heron", "Fern", "Lynx", "Mist", "Aspen", "Flint", "Wren", "Moss"),
 )
-_DAYS: Final = 5
+_TRAILS_PER_REGION: Final = 4
+_DAYS: Final = 3
+_PICTURES: Final = ("view.png", "morning.png", "evening.png")
+_WEATHER_REPORT: Final = "weather.svg"
 _PLACES: Final = ("the old mill", "a stone bridge", "the high hut", "a cold lake", "the saddle")
 _WEATHER: Final = ("clear", "windy", "foggy", "showery", "mild")
 _WEATHER_S: Final = 600
-_PAGE_POLICY: Final = "public, max-age=10"
-_FRONT_PAGE_POLICY: Final = "public, max-age=0, s-maxage=3600"
+_WEATHER_POLICY: Final = "public, max-age=10"
+_PAGE_POLICY: Final = "public, max-age=0, s-maxage=3600"
 _FILE_POLICY: Final = "public, max-age=3600"
 _FILES: Final = {"/demo.css": "text/css", "/demo.js": "text/javascript"}
 HTML: Final = "text/html; charset=utf-8"
@@ -47,11 +51,16 @@ class Resource(NamedTuple):
     headers: tuple[str, ...] = ()
 
 
-class Headline(NamedTuple):
-    """The title of the front page, and the Unix time of its last edit."""
+@dataclass(slots=True)
+class Site:
+    """The parts of the site that can change while it runs."""
 
-    text: str = "Where will you walk next?"
+    deploy_url: str
+    """The URL of the form for a deployment, on the origin's own port."""
+    release: int = 1
+    headline: str = "Where will you walk next?"
     saved_s: float = 0.0
+    """The Unix time of the headline's last edit."""
 
 
 class _Page(NamedTuple):
@@ -59,44 +68,59 @@ class _Page(NamedTuple):
     text: str
     hue: int
     links: list[str]
-    has_weather: bool = False
+    trail: str = ""
+    """The path of the trail whose weather the page shows, if any."""
 
 
 def count_picture_bytes() -> int:
     """Return a lower bound on the size of the site: the pixels of its pictures."""
-    return len(_list_pages()) * WIDTH * HEIGHT
+    return len(_list_pages()) * len(_PICTURES) * WIDTH * HEIGHT
 
 
-def find_resource(target: str, now_s: float, host: str, headline: Headline) -> Resource | None:
+def find_resource(site: Site, target: str, now_s: float, host: str) -> Resource | None:
     """Generate the response for a request target, or return None if it is not part of the site."""
-    if target in _FILES:
-        return Resource(read_file(target[1:]).encode(), _FILES[target], _FILE_POLICY, 50)
+    if (file := target.partition("?")[0]) in _FILES:
+        return Resource(read_file(file[1:]).encode(), _FILES[file], _FILE_POLICY, 50)
     if target == "/robots.txt":
         return Resource(b"User-agent: *\nDisallow: /admin/\n", "text/plain", "no-cache", 0)
     if target == "/sitemap.xml":
-        return Resource(_render_sitemap(host, headline).encode(), "application/xml", "no-cache", 50)
-    path = target.removesuffix("view.png")
+        return Resource(_render_sitemap(site, host).encode(), "application/xml", "no-cache", 50)
+    name = target.rpartition("/")[2]
+    path = target.removesuffix(name)
     if (page := _list_pages().get(path)) is None:
         return None
     number = zlib.crc32(target.encode())
-    if path != target:
-        picture = paint_landscape(path, page.hue)
-        return Resource(picture, "image/png", _FILE_POLICY, 100 + number % 300)
-    delay_ms, text = 300 + number % 500, page.text
-    if page.has_weather:
-        text += f" It is {_WEATHER[int(now_s + number) // _WEATHER_S % len(_WEATHER)]} there now."
-    links = "\n".join(f'<a href="{each}">{_list_pages()[each].title}</a>' for each in page.links)
-    title, policy = (
-        (headline.text, _FRONT_PAGE_POLICY) if path == "/" else (page.title, _PAGE_POLICY)
-    )
-    html = read_file("demo.html").format(
-        title=escape(title), text=text, hue=page.hue, path=path, links=links, delay_ms=delay_ms
-    )
-    return Resource(html.encode(), HTML, policy, delay_ms)
+    delay_ms = 200 + number % 300
+    if name in _PICTURES:
+        return Resource(paint_landscape(target, page.hue), "image/png", _FILE_POLICY, delay_ms // 2)
+    if name == _WEATHER_REPORT:
+        weather = _WEATHER[int(now_s + number) // _WEATHER_S % len(_WEATHER)]
+        report = read_file("demo-weather.svg").format(weather=weather)
+        return Resource(report.encode(), "image/svg+xml", _WEATHER_POLICY, delay_ms)
+    if name:
+        return None
+    return Resource(_render_page(site, path, delay_ms).encode(), HTML, _PAGE_POLICY, delay_ms)
 
 
-def _render_sitemap(host: str, headline: Headline) -> str:
-    saved = datetime.fromtimestamp(headline.saved_s, UTC).isoformat()
+def _render_page(site: Site, path: str, delay_ms: int) -> str:
+    pages = _list_pages()
+    page = pages[path]
+    weather = f'<img class="weather" src="{page.trail}{_WEATHER_REPORT}" alt="Weather report">'
+    return read_file("demo.html").format(
+        title=escape(site.headline if path == "/" else page.title),
+        text=page.text,
+        hue=page.hue,
+        path=path,
+        weather=weather if page.trail else "",
+        links="\n".join(f'<a href="{each}">{pages[each].title}</a>' for each in page.links),
+        delay_ms=delay_ms,
+        release=site.release,
+        deploy_url=site.deploy_url,
+    )
+
+
+def _render_sitemap(site: Site, host: str) -> str:
+    saved = datetime.fromtimestamp(site.saved_s, UTC).isoformat()
     dates = {"/": f"<lastmod>{saved}</lastmod>"}
     urls = "".join(
         f"<url><loc>http://{escape(host)}{path}</loc>{dates.get(path, '')}</url>\n"
@@ -118,20 +142,21 @@ def _list_pages() -> dict[str, _Page]:
     pages = {"/": _Page("", intro, 235, [])}
     for region, hue in _REGION_HUES.items():
         home = f"/{region.lower()}/"
-        trails = {f"{home}{name.lower()}/": name for name in rng.sample(_TRAILS, len(_TRAILS))}
+        names = rng.sample(_TRAILS, _TRAILS_PER_REGION)
+        trails = {f"{home}{name.lower()}/": name for name in names}
         pages["/"].links.append(home)
         pages[home] = _Page(f"The {region}", "Our trails, most popular first.", hue, list(trails))
         for trail, name in trails.items():
             days = [f"{trail}day-{day + 1}/" for day in range(_DAYS)]
             others = [each for each in trails if each != trail]
-            text = f"{_DAYS} days and {rng.randint(60, 110)} km through the {region}."
-            pages[trail] = _Page(f"{name} Trail", text, hue, [*days, home], has_weather=True)
+            text = f"{_DAYS} days and {rng.randint(40, 65)} km through the {region}."
+            pages[trail] = _Page(f"{name} Trail", text, hue, [*days, home], trail)
             for day, path in enumerate(days, 1):
                 start, rest, end = rng.sample(_PLACES, 3)
                 text = (
                     f"Set out early from {start}, and climb {rng.randrange(200, 900, 50)} m to "
                     f"{rest}. After {rng.randint(12, 22)} km, the day ends at {end}."
                 )
-                links = [*days[day : day + 1], home, trail, *rng.sample(others, 3)]
-                pages[path] = _Page(f"{name} Trail, day {day}", text, hue, links)
+                links = [*days[day : day + 1], home, trail, *rng.sample(others, 2)]
+                pages[path] = _Page(f"{name} Trail, day {day}", text, hue, links, trail)
     return pages
