@@ -83,6 +83,13 @@ class Change:
     updated_s: float = -inf
 
 
+def _may_be_other_variant(page: Page, fetched: Fetched) -> bool:
+    """Whether a client's fetch of a cached page may be for a variant that is newer than the rest."""
+    if fetched.outcome == Outcome.UNCHANGED:
+        return page.is_outdated
+    return fetched.outcome == Outcome.STORED
+
+
 class SitePlan:
     """The state of the five rules for one site."""
 
@@ -200,8 +207,8 @@ class SitePlan:
         for wait in [wait for wait in self._waiting if wait[1] == page.key]:
             self._waiting.remove(wait)
         was_cached = page.state == State.CACHED
-        if was_cached and reason is None and fetched.outcome == Outcome.STORED:
-            return False  # A client has got another variant, which says nothing about this one.
+        if was_cached and reason is None and _may_be_other_variant(page, fetched):
+            return False  # It says nothing about the variant that is checked.
         if fetched.previous_born_s:
             self._record_old_copy(started_s - (fetched.born_s - fetched.previous_born_s), now_s)
         must_replace = self._must_replace(page, fetched, reason)
@@ -222,8 +229,8 @@ class SitePlan:
         """Whether other nodes may have an outdated copy of a page that has just been fetched."""
         if fetched.outcome in (Outcome.FAILED, Outcome.FOUND):
             return False
-        if page.is_outdated and reason == Reason.NAMED:
-            return True  # Even an unchanged page may have changed in another variant.
+        if page.is_outdated and reason is not None:
+            return True  # Even if this copy is unchanged, another one may be older.
         if fetched.outcome == Outcome.CHANGED:
             # Several changes of the whole site in a row make every page seem unstable.
             predates_change = bool(self.changes) and page.checked_s < self.changes[-1].updated_s

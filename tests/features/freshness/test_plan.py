@@ -461,6 +461,32 @@ def test_client_that_fetches_another_variant_does_not_cancel_a_check(site: Plann
     assert not site.list_outdated()
 
 
+def deploy(site: PlannedSite) -> None:
+    """Change the assets of all pages, and run until a probe has found that."""
+    site.assets += 1
+    while not site.plan.changes:
+        site.run(0.5)
+
+
+def test_client_that_revalidates_a_newer_variant_does_not_hide_a_deployment(
+    site: PlannedSite,
+) -> None:
+    deploy(site)
+    unchanged = Fetched(site.keys[-1], Outcome.UNCHANGED, ttl_s=TTL_S)
+    site.plan.record_fetch(unchanged, site.now_s + 0.1, site.now_s + 0.1)
+    site.run(MINUTE_S)
+    assert not site.list_outdated()
+    assert len(site.plan.changes) == 1
+
+
+def test_deployment_replaces_a_page_on_other_nodes_if_its_owner_is_current(
+    site: PlannedSite,
+) -> None:
+    deploy(site)
+    unchanged = Fetched(site.keys[-1], Outcome.UNCHANGED, ttl_s=TTL_S)
+    assert site.plan.record_fetch(unchanged, site.now_s, site.now_s, Reason.SWEEP)
+
+
 def test_every_change_of_the_whole_site_replaces_a_page_on_other_nodes(site: PlannedSite) -> None:
     for _ in range(5):
         site.edit(*site.keys)
@@ -529,9 +555,7 @@ def test_page_is_not_served_once_its_form_tokens_may_have_expired(site: PlannedS
 
 
 def test_only_two_visitors_wait_after_a_deployment(site: PlannedSite) -> None:
-    site.assets += 1
-    while not site.plan.changes:
-        site.run(0.5)
+    deploy(site)
     site.run(0.5)
     decisions = [site.view(key) for key in site.keys[-4:]]
     assert decisions == [Decision.WAIT] * WAITING_MAX + [Decision.SERVE_OUTDATED] * 2
