@@ -24,6 +24,11 @@ test("data that has not arrived is neither 0 nor off nor healthy", () => {
   assert.deepEqual(listValues(makeFacts({ sitemap: "pending", probed_at: null })), ["–", "52.4%", "–"]);
 });
 
+test("a full cache is a problem only if many pages are missing", () => {
+  assert.equal(findNextStep(makeFacts({ state: "cache_full", cached: 19 })).label, "Nothing to fix");
+  assert.match(findNextStep(makeFacts({ state: "cache_full", cached: 10 })).text, /The cache is full/);
+});
+
 test("a site has nothing to fix only once its pages are cached", () => {
   assert.deepEqual(listValues(makeFacts()), ["20 of 20", "52.4%", "none"]);
   assert.equal(findNextStep(makeFacts()).label, "Nothing to fix");

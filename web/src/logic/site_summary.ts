@@ -139,8 +139,9 @@ function describeUncached({ skipped, skipped_count, pages, cached }: SiteChecks)
   return `The background checks could not cache ${count(skipped_count)} of ${plural(pages, "page")}. For example, \`${example!.url}\`: ${example!.reason}.`;
 }
 
-function describeCheckProblem({ state, probe_interval_s, sitemap, sitemap_detail }: SiteChecks): string {
-  if (state === "cache_full") return "The cache is full, so pages are not fetched before their first visitor. Raise `node.cache_size`.";
+function describeCheckProblem({ state, cached, pages, probe_interval_s, sitemap, sitemap_detail }: SiteChecks): string {
+  // A full cache is normal, and matters only if many pages are missing from it.
+  if (state === "cache_full" && pages - cached > UNCACHED_SHARE_MAX * pages) return "The cache is full, so pages are not fetched before their first visitor. Raise `node.cache_size`.";
   if (state === "out_of_budget") return "The background checks have used up their origin time, so they are delayed. Raise `site.checks.origin_percent`.";
   if (probe_interval_s > PROBE_INTERVAL_S_MAX) {
     return `The origin has responded slowly, so it is checked only every ${duration(probe_interval_s)}, and a change can take that long to appear. If this lasts, raise \`site.checks.origin_percent\`.`;
