@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from neuro.testbed.cluster_state import ClusterLocation
 
 NODE_COUNT: Final = 3
-CACHE_MIB: Final = 12
+CACHE_MIB: Final = 24
 SITE_PORT: Final = 8080
 DASHBOARD_PORT: Final = 9000
 _POLL_S: Final = 0.2

@@ -210,7 +210,11 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
             await expect(changes).to_contain_text(["Scripts or stylesheets"])
             edit_s = await see_an_edit(browser, demo)
             print(f"every node served the edit after {edit_s:.1f} s")
-            await expect(changes).to_contain_text(["Sitemap or feed", "Scripts or stylesheets"])
+            # A visitor's request may show the edit before the sitemap does.
+            edit = re.compile(
+                rf"(Sitemap or feed|Content of a page)http://localhost:{demo.site}/1$"
+            )
+            await expect(changes).to_contain_text([edit, "Scripts or stylesheets"])
             assert deployment_s <= DEPLOYMENT_S_MAX
             assert edit_s <= EDIT_S_MAX
             assert learned_s - started_s <= 60

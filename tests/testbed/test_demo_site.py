@@ -38,9 +38,9 @@ def test_all_links_work_and_the_site_is_larger_than_all_caches() -> None:
     paths, pictures = ["/"], set()
     for path in paths:
         html = read(path).decode()
-        paths.extend(set(re.findall(r'href="(/.*?)"', html)) - {*paths, EDITOR_PATH})
-        pictures.update(re.findall(r'<img src="(.*?)"', html))
-        assert all(map(read, re.findall(r'src="(.*?\.(?:svg|js))"', html)))
+        paths.extend(set(re.findall(r'<a href="(/.*?)"', html)) - {*paths})
+        pictures.update(re.findall(r'="(/[^"]*\.png)"', html))
+        assert all(map(read, re.findall(r'="(/[^"]*\.(?:svg|js|css)[^"]*)"', html)))
     picture = read(min(pictures))
     Image.open(io.BytesIO(picture)).load()
     assert len(pictures) * len(picture) > demo_cluster.NODE_COUNT * demo_cluster.CACHE_MIB << 20

@@ -10,7 +10,6 @@ from __future__ import annotations
 import colorsys
 import struct
 import zlib
-from functools import cache
 from itertools import pairwise
 from random import Random
 from typing import Final
@@ -23,7 +22,6 @@ _EDGE_SHADES: Final = 16
 """Palette entries from the color of one ridge to that of the next, for antialiasing."""
 
 
-@cache
 def paint_landscape(seed: str, hue: int) -> bytes:
     """Return a PNG file that depends only on the arguments. `hue` is in degrees."""
     rng = Random(seed)

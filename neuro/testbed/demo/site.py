@@ -1,8 +1,8 @@
 """The demo site: a fictional hiking guide with regions, trails and a page for each day's walk.
 
 It behaves like a slow content management system. Pages have a TTL of an hour, so neither an edit
-nor a deployment can appear through expiry. The pictures exceed the caches, and each trail's weather
-report expires after 10 s, so that evictions and refreshes start while a person watches.
+nor a deployment can appear through expiry. The photos exceed the caches, and the weather reports
+and warnings expire after 10 s, so that evictions and refreshes start while a person watches.
 """
 
 from __future__ import annotations
@@ -26,14 +26,17 @@ _TRAILS: Final = (
     *("Eagle", "Larch", "Ibex", "Echo", "Raven", "Amber", "Otter", "Slate"),
     *("Heron", "Fern", "Lynx", "Mist", "Aspen", "Flint", "Wren", "Moss"),
 )
-_TRAILS_PER_REGION: Final = 4
-_DAYS: Final = 3
-_PICTURES: Final = ("view.png", "morning.png", "evening.png")
+_TRAILS_PER_REGION: Final = 3
+_DAYS: Final = 2
+_PHOTOS: Final = tuple(f"photo-{number}.png" for number in range(1, 13))
+_PICTURES: Final = ("view.png", *_PHOTOS)
 _WEATHER_REPORT: Final = "weather.svg"
+_WARNINGS: Final = "warnings.svg"
 _PLACES: Final = ("the old mill", "a stone bridge", "the high hut", "a cold lake", "the saddle")
 _WEATHER: Final = ("clear", "windy", "foggy", "showery", "mild")
 _WEATHER_S: Final = 600
 _WEATHER_POLICY: Final = "public, max-age=10"
+_WARNINGS_POLICY: Final = "public, max-age=10, must-revalidate"
 _PAGE_POLICY: Final = "public, max-age=0, s-maxage=3600"
 _FILE_POLICY: Final = "public, max-age=3600"
 _FILES: Final = {"/demo.css": "text/css", "/demo.js": "text/javascript"}
@@ -68,8 +71,8 @@ class _Page(NamedTuple):
     text: str
     hue: int
     links: list[str]
-    trail: str = ""
-    """The path of the trail whose weather the page shows, if any."""
+    notice: str
+    """The path of the weather report or the warnings that the page shows."""
 
 
 def count_picture_bytes() -> int:
@@ -95,24 +98,33 @@ def find_resource(site: Site, target: str, now_s: float, host: str) -> Resource 
         return Resource(paint_landscape(target, page.hue), "image/png", _FILE_POLICY, delay_ms // 2)
     if name == _WEATHER_REPORT:
         weather = _WEATHER[int(now_s + number) // _WEATHER_S % len(_WEATHER)]
-        report = read_file("demo-weather.svg").format(weather=weather)
-        return Resource(report.encode(), "image/svg+xml", _WEATHER_POLICY, delay_ms)
+        return _render_notice(f"It is {weather} there now.", _WEATHER_POLICY, delay_ms)
+    if name == _WARNINGS:
+        return _render_notice("All trails are open.", _WARNINGS_POLICY, delay_ms)
     if name:
         return None
     return Resource(_render_page(site, path, delay_ms).encode(), HTML, _PAGE_POLICY, delay_ms)
 
 
+def _render_notice(text: str, policy: str, delay_ms: int) -> Resource:
+    picture = read_file("demo-notice.svg").format(text=text)
+    return Resource(picture.encode(), "image/svg+xml", policy, delay_ms)
+
+
 def _render_page(site: Site, path: str, delay_ms: int) -> str:
     pages = _list_pages()
     page = pages[path]
-    weather = f'<img class="weather" src="{page.trail}{_WEATHER_REPORT}" alt="Weather report">'
     return read_file("demo.html").format(
         title=escape(site.headline if path == "/" else page.title),
         text=page.text,
         hue=page.hue,
         path=path,
-        weather=weather if page.trail else "",
+        notice=page.notice,
         links="\n".join(f'<a href="{each}">{pages[each].title}</a>' for each in page.links),
+        photos=" ".join(
+            f'<a class="photo" href="{path}{name}">{number}</a>'
+            for number, name in enumerate(_PHOTOS, 1)
+        ),
         delay_ms=delay_ms,
         release=site.release,
         deploy_url=site.deploy_url,
@@ -139,18 +151,20 @@ def read_file(name: str) -> str:
 def _list_pages() -> dict[str, _Page]:
     rng = Random(0)
     intro = "This fictional guide has a slow server. Follow a trail, and see how each page arrives."
-    pages = {"/": _Page("", intro, 235, [])}
+    pages = {"/": _Page("", intro, 235, [], f"/{_WARNINGS}")}
     for region, hue in _REGION_HUES.items():
         home = f"/{region.lower()}/"
         names = rng.sample(_TRAILS, _TRAILS_PER_REGION)
         trails = {f"{home}{name.lower()}/": name for name in names}
         pages["/"].links.append(home)
-        pages[home] = _Page(f"The {region}", "Our trails, most popular first.", hue, list(trails))
+        text = "Our trails, most popular first."
+        pages[home] = _Page(f"The {region}", text, hue, list(trails), home + _WARNINGS)
         for trail, name in trails.items():
             days = [f"{trail}day-{day + 1}/" for day in range(_DAYS)]
+            weather = trail + _WEATHER_REPORT
             others = [each for each in trails if each != trail]
-            text = f"{_DAYS} days and {rng.randint(40, 65)} km through the {region}."
-            pages[trail] = _Page(f"{name} Trail", text, hue, [*days, home], trail)
+            text = f"{_DAYS} days and {rng.randint(28, 42)} km through the {region}."
+            pages[trail] = _Page(f"{name} Trail", text, hue, [*days, home], weather)
             for day, path in enumerate(days, 1):
                 start, rest, end = rng.sample(_PLACES, 3)
                 text = (
@@ -158,5 +172,5 @@ def _list_pages() -> dict[str, _Page]:
                     f"{rest}. After {rng.randint(12, 22)} km, the day ends at {end}."
                 )
                 links = [*days[day : day + 1], home, trail, *rng.sample(others, 2)]
-                pages[path] = _Page(f"{name} Trail, day {day}", text, hue, links, trail)
+                pages[path] = _Page(f"{name} Trail, day {day}", text, hue, links, weather)
     return pages

@@ -1,8 +1,8 @@
 """Simulated visitors, which browse the demo site as Chromium would.
 
 A visitor has its own loopback address. It loads each page with its subresources, follows the
-speculation rules, pauses, and picks a random link, preferring the first ones. It knows the site
-only from the responses, and its choice never depends on what a node has predicted.
+speculation rules, may open a photo, pauses, and picks a random link, preferring the first ones. It
+knows the site only from the responses, and its choice never depends on what a node has predicted.
 """
 
 from __future__ import annotations
@@ -28,6 +28,10 @@ _VIEWS: Final = (3, 14)
 """Ranges of the time on a page, and of the pages in a visit."""
 _POSITION_EXPONENT: Final = 1.7
 """The n-th link is chosen with a weight of 1/n to this power."""
+_PHOTO_SHARE: Final = 0.4
+"""The share of the page views that open a photo. The caches then fill up in about 40 s, which is
+after all pages have been fetched. Background checks add no page to a full cache.
+"""
 _TIMEOUT_S: Final = 5.0
 _BROWSER: Final = {
     "User-Agent": "Mozilla/5.0 (simulated visitor of the NeuroCache demo)",
@@ -39,6 +43,7 @@ _NAVIGATION: Final = {
     "Sec-Fetch-Mode": "navigate",
 }
 _LINK: Final = re.compile(r'<a href="(/[^"]*)"')
+_PHOTO: Final = re.compile(r'<a class="photo" href="(/[^"]*)"')
 _SUBRESOURCE: Final = re.compile(r'(?:src|"stylesheet" href)="(/[^"]*)"')
 
 
@@ -86,6 +91,8 @@ class _Visitor:
                 if each not in loaded:
                     loaded.add(each)
                     await self._get(each, {"Accept": "*/*"})
+            if (photos := _PHOTO.findall(html)) and self._rng.random() < _PHOTO_SHARE:
+                await self._get(self._rng.choice(photos), {"Accept": "image/*"})
             await asyncio.sleep(self._rng.uniform(*_PAUSE_S))
             if not (links := _LINK.findall(html)):
                 return
