@@ -23,7 +23,8 @@ TAGS_MAX: Final = 4 * SEGMENTS_MAX
 URL_LENGTH_MAX: Final = 512
 _MAP: Final = re.compile(r'#EXT-X-MAP:.*?URI="([^"]+)"')
 _IDENTIFIER: Final = re.compile(r"\$(\w+)(?:%0([0-9]{1,2})d)?\$")
-_NUMBERED_FIRST: Final = 2
+_ASSUMED_SEGMENTS: Final = 2
+"""The segments that a DASH template without a timeline is assumed to have."""
 
 
 def read_manifest(url: str, text: bytes) -> list[list[str]]:
@@ -118,17 +119,21 @@ def _find_segments(group: ElementTree.Element, quality: ElementTree.Element) -> 
 
     yield fill(template.get("initialization", ""))
     first_number = int(template.get("startNumber", "1"))
-    for number, time in enumerate(_find_times(template), first_number):
+    for number, time in enumerate(_list_start_times(template), first_number):
         values["Number"] = str(number)
         values["Time"] = str(time)
         yield fill(template.get("media", ""))
 
 
-def _find_times(template: ElementTree.Element) -> Iterator[int]:
-    """Yield each segment's start time. Without a timeline, assume the first segments exist."""
+def _list_start_times(template: ElementTree.Element) -> Iterator[int]:
+    """Yield the start time of each segment of a DASH `SegmentTemplate`.
+
+    Each `S` element of its timeline is a run of segments, with a start time `t`, a duration `d`
+    and `r` repetitions. Without a timeline, URLs have only numbers, and the times are placeholders.
+    """
     runs = template.findall("{*}SegmentTimeline/{*}S")
     if not runs:
-        yield from range(_NUMBERED_FIRST)
+        yield from range(_ASSUMED_SEGMENTS)
         return
     time = 0
     for run in runs:

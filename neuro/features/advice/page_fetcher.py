@@ -147,9 +147,13 @@ class PageFetcher:
             raise NoResponse(text) from None
 
     async def list_pages(self, front_page: FetchedPage) -> Listing:
-        """Return pages of the sitemap, or else the front page's links. A failure gives none."""
+        """Return pages of the sitemap, or the front page's links if there is no sitemap.
+
+        After a timeout or an unusable file, the listing is empty and has the problem `FAILED`.
+        """
+        # Parse a page only to start the parser's process, which must not count toward the timeout.
         with contextlib.suppress(FetchFailed):
-            await self._find_tokens(front_page.response)  # Starts the worker before the timeout.
+            await self._find_tokens(front_page.response)
         with contextlib.suppress(TimeoutError, FileUnusable):
             async with asyncio.timeout(LISTING_TIMEOUT_S):
                 return await self._list_pages(front_page)

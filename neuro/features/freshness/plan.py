@@ -183,11 +183,12 @@ class SitePlan:
     def record_fetch(
         self, fetched: Fetched, started_s: float, now_s: float, reason: Reason | None = None
     ) -> bool:
-        """Learn from a check or a client's fetch.
+        """Update a page's state with the result of a check or of a client's fetch.
 
         Args:
-            started_s: When the request started, or when a copy that was only found was fetched.
-            reason: The reason of a check.
+            started_s: When the origin request started. For `Outcome.FOUND`, which has no request,
+                this is when the cached copy was fetched.
+            reason: Why the check was sent, or None for a client's fetch.
 
         Returns:
             Whether the copies on other nodes must be purged.
@@ -197,13 +198,13 @@ class SitePlan:
             if fetched.outcome != Outcome.FAILED:
                 self.pages.record_single_fetch(fetched.key)
             return False
-        for wait in [wait for wait in self._waiting if wait[1] == page.key]:
-            self._waiting.remove(wait)
+        self._end_waits(page.key)
         was_cached = page.state == State.CACHED
         if was_cached and reason is None and fetched.outcome == Outcome.STORED:
             return False  # A client has got another variant, which says nothing about this one.
         if fetched.previous_born_s:
-            self._record_old_copy(started_s - (fetched.born_s - fetched.previous_born_s), now_s)
+            previous_age_s = fetched.born_s - fetched.previous_born_s
+            self._record_old_copy(started_s - previous_age_s, now_s)
         must_replace = self._must_replace(page, fetched, reason)
         match fetched.outcome:
             case Outcome.UNCHANGED:
@@ -214,9 +215,16 @@ class SitePlan:
             case Outcome.CHANGED:
                 self._record_changed(page, fetched, now_s)
             case Outcome.UNUSABLE if was_cached or fetched.previous_born_s:
+                # A cached page that is gone, moved or private has changed too.
                 self._record_changed(page, fetched, now_s)
         self._record_state(page, fetched, started_s, now_s)
         return must_replace
+
+    def _end_waits(self, key: bytes) -> None:
+        """Stop counting the visitors that have waited for a page toward `WAITING_MAX`."""
+        for since_s, awaited_key in list(self._waiting):
+            if awaited_key == key:
+                self._waiting.remove((since_s, awaited_key))
 
     def _must_replace(self, page: Page, fetched: Fetched, reason: Reason | None) -> bool:
         """Whether other nodes may have an outdated copy of a page that has just been fetched."""

@@ -308,7 +308,12 @@ class SiteWatcher:
         await asyncio.sleep(_reserve(self._parts.active_probes))
 
     def _follow_listed_base(self, sitemap: Sitemap) -> bool:
-        """Start again if the sitemap names another base URL, and return whether it does."""
+        """Adopt the base URL of the sitemap's entries, if the node may request it.
+
+        Returns:
+            Whether the base has changed. The plan has then been replaced, because its keys all
+            begin with the old base.
+        """
         listed = sitemap.listed_base
         if not listed or not self._parts.fetcher.may_download(listed + b"/robots.txt"):
             return False

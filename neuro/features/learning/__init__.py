@@ -31,8 +31,7 @@ decides admission and eviction in the engine. `stale` enforces the staleness bud
 `train.service` starts those automatically. Jobs are separate processes, so a node never imports
 torch.
 
-`feature` and `training_feature` connect all of this to a node. `page_views` measures the effect on
-visitors. `routes` and `model_routes` serve the admin API, in the schemas of `status`. For the
-Learning page, `training_feature` reports on each node with `navigation_report`, and
-web/src/logic/learning_report.ts merges the reports.
+`feature` and `training_feature` connect all of this to a node. `routes` and `model_routes` serve
+the admin API, in the schemas of `status`. For the Learning page, `training_feature` reports on each
+node with `navigation_report`, and web/src/logic/learning_report.ts merges the reports.
 """

@@ -97,14 +97,19 @@ class AnnouncedPaths(Service):
 def parse_announced_paths(authority: bytes, header: bytes) -> list[Selector]:
     """Parse Ghost's `X-Cache-Invalidate`: paths or URLs, where a final `*` selects a prefix.
 
-    Invalid items and the URLs of other hosts are ignored.
+    Invalid items and the URLs of other hosts are ignored. More than `PATHS_MAX` items select the
+    whole host.
     """
     items = header.replace(b",", b" ").split(maxsplit=PATHS_MAX)
-    base, selectors = b"http://" + authority, []
-    for item in items if len(items) <= PATHS_MAX else [b"/*"]:
+    if len(items) > PATHS_MAX:
+        items = [b"/*"]
+    base = b"http://" + authority
+    selectors = []
+    for item in items:
         url = (base + item if item.startswith(b"/") else item).decode("latin-1")
+        kind = "prefix" if url.endswith("*") else "url"
         with contextlib.suppress(PurgeInvalid):
-            selector = parse_selector("prefix" if url.endswith("*") else "url", url.rstrip("*"))
+            selector = parse_selector(kind, url.rstrip("*"))
             if selector.text.startswith(base + b"/"):
                 selectors.append(selector)
     return selectors

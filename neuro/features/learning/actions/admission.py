@@ -68,8 +68,9 @@ class PrefetchRecord:
     def record_hit(self, now_s: float, lifetime_s: float) -> None:
         """Record a hit on the prefetched object, whose TTL is `lifetime_s`.
 
-        If the object would have expired without the prefetch, that has avoided a miss and is
-        refunded.
+        A hit after `would_expire_s` would have been a miss without the prefetch, so the prefetch
+        is refunded. That miss would have cached the object for another TTL, in which further hits
+        save nothing.
         """
         self.was_used = True
         if now_s < self.would_expire_s:

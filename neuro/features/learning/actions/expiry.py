@@ -263,8 +263,8 @@ class ExpiryPolicy:
         state = self._objects.inspect(tracked.handle)
         if state is not None and state.expires_s > tracked.state.expires_s:
             self._begin_again(tracked, state, now_s)
-            if tracked.record is None and self._find_hits_min(state.key):
-                self._drop(tracked)
+            if tracked.record is None and not self._is_load_low(state.key):
+                self._drop(tracked)  # It was not refreshed, and the tracked set must not grow.
         elif state is None or (tracked.is_over and not tracked.periodic_s):
             self._drop(tracked)
         elif tracked.is_watched:
@@ -405,7 +405,7 @@ class ExpiryPolicy:
             return False
         tracked.periodic_s = 0
         history = self._histories.get(hash(state.key))
-        if history is not None and history.repeats and not self._find_hits_min(state.key):
+        if history is not None and history.repeats and self._is_load_low(state.key):
             forecast = _Forecast(EXPIRY_CELLS + history.repeats - 1, now_s + state.ttl_s)
             would_expire_s = max(state.expires_s + state.grace_s, tracked.would_expire_s)
             features = history.describe(state, 0, now_s)
@@ -511,12 +511,12 @@ class ExpiryPolicy:
         lead_s = least_s if lead_s <= least_s else lead_s * (1 + jitter)
         return max(lead_s, least_s + min(self.delay_s, state.ttl_s / 4))
 
-    def _find_hits_min(self, key: bytes) -> int:
-        """Return the hits in a lifetime that the baseline requires for a refresh, or 0 at low load.
+    def _is_load_low(self, key: bytes) -> bool:
+        """Whether the load of learning is low for the site of an object."""
+        return self._find_load(key).level == Level.LOW
 
-        Under load, objects that expire without a refresh are dropped, so that the tracked set
-        cannot keep growing.
-        """
+    def _find_hits_min(self, key: bytes) -> int:
+        """Return how many hits an object needs within one TTL to be considered for a refresh."""
         load = self._find_load(key)
         return 0 if load.level == Level.LOW else count_requests_min(load)
 

@@ -115,7 +115,7 @@ class Visitors:
                 self.counts["declined"] += 1
             elif record.outcome != Outcome.BYPASS:
                 self._record_prefetch(record, block[start : start + RECORD_BYTES])
-            elif (view := self._record_view(record)) is not None:
+            elif (view := self._record_rules_request(record)) is not None:
                 result[start : start + RECORD_BYTES] = view
         self._report_used()
         return bytes(result)
@@ -152,18 +152,24 @@ class Visitors:
             visitor.full_at_s = start_s + BUDGET_REFILL_S * size_bytes / BUDGET_BYTES
             self._learned.set_prefetch_budget(record.visitor_id, visitor.full_at_s)
 
-    def _record_view(self, record: _Record) -> bytes | None:
-        """Record a request for rules. If its page was prefetched, return the record of the view."""
+    def _record_rules_request(self, record: _Record) -> bytes | None:
+        """Record a request for a page's speculation rules, which shows that it was displayed.
+
+        Returns:
+            An access record for the page view if the browser had prefetched the page. Otherwise
+            None, because the request for the page itself has already been recorded as a view.
+        """
         self.counts["rules"] += 1
         count_max = self._urls.bytes_max // VISITOR_BYTES
-        visitor = _open(self._visitors, record.visitor_id, _Visitor, count_max)
-        prefetches = _open(self._prefetches, record.client >> _ADDRESS_SHIFT, bytearray, count_max)
+        visitor = _get_or_create(self._visitors, record.visitor_id, _Visitor, count_max)
+        address = record.client >> _ADDRESS_SHIFT
+        prefetches = _get_or_create(self._prefetches, address, bytearray, count_max)
         prefetch = _pop_record(prefetches, record.page_hash)
         view = self._use_prefetch(visitor, prefetch, record) if prefetch else None
         if _has_left(visitor, record.time_us):
             visitor.history.clear()
-        is_shared = record.visitor_id == record.client
-        if not is_shared and visitor.history[-1:] != [record.page_hash]:
+        is_reload = visitor.history[-1:] == [record.page_hash]
+        if not _is_shared_connection(record) and not is_reload:
             visitor.history.append(record.page_hash)
             del visitor.history[:-HISTORY_MAX]
         visitor.viewed_us = record.time_us
@@ -181,8 +187,7 @@ class Visitors:
         if prefetch.time_us < visitor.viewed_us:
             return view
         # A refund to a shared budget would let others test which pages were prefetched.
-        is_shared = rules.visitor_id == rules.client
-        if prefetch.visitor_id == rules.visitor_id and not is_shared:
+        if prefetch.visitor_id == rules.visitor_id and not _is_shared_connection(rules):
             self._charge(rules, -prefetch.size_bytes)
         self.counts["used"] += 1
         self.counts["used_bytes"] += prefetch.size_bytes
@@ -212,11 +217,16 @@ def _is_declined(record: _Record) -> bool:
     return record.status not in _SERVED or (record.outcome == Outcome.BYPASS and not has_client)
 
 
+def _is_shared_connection(rules: _Record) -> bool:
+    """Whether several people may use the connection. The visitor's ID is then the address hash."""
+    return rules.visitor_id == rules.client
+
+
 def _has_left(visitor: _Visitor, now_us: int) -> bool:
     return abs(now_us - visitor.viewed_us) > _SESSION_GAP_US
 
 
-def _open(
+def _get_or_create(
     table: OrderedDict[int, _Item], key: int, create: Callable[[], _Item], count_max: int
 ) -> _Item:
     """Make an entry the newest one, and return it. In a full table, it replaces the oldest."""
