@@ -54,8 +54,8 @@ REFERENCES: Final = _LOG_REFERENCES | {
     for name, row in _EDIT_REFERENCES.items()
     for variant, outdated in zip((SAVES, WRITES, NO_SAVES), row, strict=True)
 }
-"""The percentage of outdated views of version 0.5 on each log, and with edits that of a prototype
-of the plan.
+"""The recorded percentages of outdated views that the targets refer to. On the logs, the reference
+invalidates a site at each recognized save. With edits, it is a prototype of the plan.
 """
 WAIT_POINTS_MAX: Final = 0.5
 OUTDATED_POINTS_MAX: Final = 0.2

@@ -23,7 +23,7 @@ class SimulatedOrigin:
 
     @property
     def is_busy(self) -> bool:
-        """Whether latency is so high that overload protection would shed background requests."""
+        """Whether latency is so high that the simulated cache sends no background requests."""
         return self.factor > _BUSY_FACTOR
 
     def set_load(self, load: float) -> None:
