@@ -84,7 +84,7 @@ class Change:
 
 
 def _may_be_other_variant(page: Page, fetched: Fetched) -> bool:
-    """Whether a client's fetch of a cached page may be for a variant that is newer than the rest."""
+    """Whether a client's fetch of a cached page may be for a newer variant than the others."""
     if fetched.outcome == Outcome.UNCHANGED:
         return page.is_outdated
     return fetched.outcome == Outcome.STORED
