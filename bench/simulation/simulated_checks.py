@@ -17,10 +17,10 @@ from bench.simulation.log_clients import is_probably_listed
 from bench.simulation.simulated_cache import Fetch, SimulatedCache
 from neuro.engine.cache.change_rates import PAGE, CachedCopy
 from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Outcome, View
-from neuro.features.freshness.pages import PageAllowance, Pages
+from neuro.features.freshness.pages import INTERVAL_S_MIN, PageAllowance, Pages
 from neuro.features.freshness.plan import PROBE_KEY, SitePlan
 from neuro.features.freshness.queue import Reason, RequestQueue
-from neuro.features.freshness.sitemap import SEARCH_INTERVAL_S, Sitemap
+from neuro.features.freshness.sitemap import Sitemap
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -217,7 +217,7 @@ class CheckedCache(SimulatedCache):
 
     def _probe(self) -> Iterator[float]:
         started_s = self._now_s
-        if started_s >= self._robots_s + SEARCH_INTERVAL_S:
+        if started_s >= self._robots_s + INTERVAL_S_MIN:
             self._robots_s = started_s
             yield from self._download()
         yield from self._download()

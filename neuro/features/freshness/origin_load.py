@@ -11,12 +11,12 @@ from math import inf
 from typing import Final
 
 from neuro.engine.cache.change_rates import RECENT
+from neuro.features.freshness.probes import RECHECK_S
 
 ERRORS_MAX: Final = 2
 """Consecutive server errors that start a pause. One may concern only its page."""
-PAUSE_S_MIN: Final = 10.0
 PAUSE_S_MAX: Final = 300.0
-"""A pause doubles within this range while the first request after it fails too."""
+"""A pause starts at `RECHECK_S`, and doubles up to this while the request after it fails too."""
 RETRY_AFTER_S_MAX: Final = 3_600
 PARALLEL_S: Final = 2.0
 PARALLEL_MAX: Final = 48
@@ -58,7 +58,7 @@ class OriginLoad:
         if not is_busy and self._error_count < ERRORS_MAX:
             return
         if now_s >= self.paused_until_s:
-            self._pause_s = min(PAUSE_S_MAX, max(PAUSE_S_MIN, 2 * self._pause_s))
+            self._pause_s = min(PAUSE_S_MAX, max(RECHECK_S, 2 * self._pause_s))
         pause_s = max(self._pause_s, min(retry_after_s, RETRY_AFTER_S_MAX))
         self.paused_until_s = max(self.paused_until_s, now_s + pause_s)
         self.failed_status = status
@@ -66,4 +66,4 @@ class OriginLoad:
 
     def record_hint(self) -> None:
         """Shorten the pause, because an editor may have ended the origin's maintenance mode."""
-        self.paused_until_s = min(self.paused_until_s, self._failed_s + PAUSE_S_MIN)
+        self.paused_until_s = min(self.paused_until_s, self._failed_s + RECHECK_S)

@@ -28,6 +28,7 @@ LISTED_MAX: Final = 20_000
 """If a sitemap is larger, only the pages that are viewed or named are kept."""
 UNLISTED_MAX: Final = 2_000
 INTERVAL_S_MIN: Final = 600.0
+"""The least time between routine checks of a page, and between searches for a missing file."""
 INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
 CHECK_PRICE: Final = 0.005
 """The outdated views that a routine check must be expected to avoid."""

@@ -20,12 +20,12 @@ INCOME_SHARE: Final = 0.25
 """The share of the budget's income that decides the interval. A slow origin's probes may take twice
 as much, and beyond that they exceed `INTERVAL_S_MAX`.
 """
-COST_PROBES: Final = 3
-"""Consecutive probes that must be slow before the interval grows. One may meet a cold origin."""
 AFTER_HINT_S: Final = (0, 5, 15, 60)
 """The delays of the probes after a hint, because an edit can take effect late."""
 MISSED_MAX: Final = 3
-"""Intervals after which the last probe is no longer recent."""
+"""Consecutive probes that must be missed before the last one is no longer recent, or slow before
+the interval grows. A single one may meet a cold origin.
+"""
 
 
 class Probes:
@@ -37,7 +37,7 @@ class Probes:
         self.started_s = -inf
         self.succeeded_s = -inf
         self._is_running = False
-        self._costs_s = deque([0.0], maxlen=COST_PROBES)
+        self._costs_s = deque([0.0], maxlen=MISSED_MAX)
 
     @property
     def interval_s(self) -> float:

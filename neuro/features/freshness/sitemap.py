@@ -2,7 +2,7 @@
 
 Every probe is one read:
 
-1. Every `SEARCH_INTERVAL_S`, search for the sitemaps: `checks.sitemap`, those in robots.txt, or
+1. Every `INTERVAL_S_MIN`, search for the sitemaps: `checks.sitemap`, those in robots.txt, or
    sitemap.xml. That may be in the directory of the front page or of the visitors' pages.
 2. Request the first sitemap, and the files that are new or whose lastmod in an index has changed.
 3. Request other files in rotation, for as long as the caller allows.
@@ -45,7 +45,7 @@ from neuro.features.freshness.listed_pages import (
     PageDecoder,
     adopt_base,
 )
-from neuro.features.freshness.pages import UNSTABLE_CHANGES
+from neuro.features.freshness.pages import INTERVAL_S_MIN, UNSTABLE_CHANGES
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -55,8 +55,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Download", "Sitemap", "SitemapReader", "State"]
 
-SEARCH_INTERVAL_S: Final = 600.0
-"""Time for which robots.txt, a redirect and a missing file are trusted."""
 COMPLETE_S_MAX: Final = 3.0
 """Origin time after which a complete read leaves the rest of the rotation to later reads."""
 READ_S_MAX: Final = 60.0
@@ -212,7 +210,7 @@ class SitemapReader:
         if self._list_roots() or self._configured:
             self._set_feed(None)
         if is_search:
-            self._next_search_s = monotonic() + SEARCH_INTERVAL_S
+            self._next_search_s = monotonic() + INTERVAL_S_MIN
         if self._feed is not None and not self._feed.is_absent:
             await self._read_file(self._feed)
 

@@ -23,7 +23,12 @@ from zlib import crc32
 from neuro.engine.cache.change_rates import RECORDS_MAX
 from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning.actions.admission import SAMPLES_MAX, MovingMean, Outcomes
-from neuro.features.learning.actions.request_history import REFRESH, REPEATS_MAX, RequestHistory
+from neuro.features.learning.actions.request_history import (
+    REFRESH,
+    REPEATS_MAX,
+    REQUESTS_MIN,
+    RequestHistory,
+)
 from neuro.features.learning.ppo.learner import Learner
 from neuro.util.record_table import RecordTable
 from neuro.util.scaled_clock import to_real_s
@@ -41,7 +46,6 @@ LIFETIME_S_MAX: Final = 86_400.0
 """Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
 HIGH_LOAD_LIFETIME_S_MAX: Final = 3_600.0
 """The same under load. A busy cache evicts most such objects before they expire."""
-HIGH_LOAD_REQUESTS_MIN: Final = 2
 USAGE_CHECK_S: Final = 5.0
 """A prefetched object is checked for use after this time, then at growing intervals. Until its
 use is known, it counts as wasted and ties up budget.
@@ -620,4 +624,4 @@ def count_requests_min(load: Load) -> int:
     """Return the requests that an object needs to be tracked. Overload leaves the most popular."""
     if load.level == Level.LOW:
         return 1
-    return max(HIGH_LOAD_REQUESTS_MIN, round(1 / load.share))
+    return max(REQUESTS_MIN, round(1 / load.share))

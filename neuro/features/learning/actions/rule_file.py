@@ -16,10 +16,7 @@ LIFETIME_S: Final = 60
 LIFETIME_S_MAX: Final = 600
 """How long the engine keeps a file at low load, at high load, and at most in overload."""
 LOW_LOAD_USES_PER_VIEW: Final = 1 / 16
-USES_PER_VIEW: Final = 1.0
-"""How often a file is served, relative to the earlier views of its page. The counts of a new page
-change the most, so its file is replaced soon.
-"""
+"""How often a file is served at low load, relative to the earlier views of its page."""
 
 
 class Validity(NamedTuple):
@@ -54,10 +51,13 @@ class RuleFile(NamedTuple):
 
 
 def choose_validity(load: Load, view_count: float) -> Validity:
-    """Return the validity of a file without any visitor's history, for a page with these views."""
+    """Return the validity of a file without any visitor's history, for a page with these views.
+
+    The counts of a new page change the most, so its file is replaced after fewer uses.
+    """
     if load.level == Level.LOW:
         use_count = int(LOW_LOAD_USES_PER_VIEW * view_count)
         return Validity(1_000 * LOW_LOAD_LIFETIME_S, use_count, is_for_first_views_only=True)
     lifetime_s = min(LIFETIME_S_MAX, LIFETIME_S / load.view_share)
-    use_count = int(USES_PER_VIEW * max(1, view_count) / load.view_share)
+    use_count = int(max(1, view_count) / load.view_share)
     return Validity(int(1_000 * lifetime_s), use_count)
