@@ -203,6 +203,8 @@ fn hashVariant(
 // ---------------------------------------------------------------- the response
 
 /// Return the response of a page if it is still cached and public, and has not been purged.
+/// It must be fresh or within `stale-while-revalidate`. With `may_be_stale`, an older response is
+/// accepted too, unless it had already expired when it was stored.
 fn findPublic(input: *const Input, page: Page, may_be_stale: bool) ?*Object {
     const loop = input.loop();
     var object = loop.slab.findByHash(page.primary_hash) orelse return null;
