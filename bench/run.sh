@@ -35,6 +35,10 @@ cluster-nodes) # count the log entries of 3, 9 and 21 real nodes on Raft and on 
 cluster-members) # purge with the control planes of 21 to 300 members on etcd, and kill a third (4 minutes)
     $python -m bench.cluster_size.members ${BENCH_ARGS:-}
     ;;
+applications) # time the changes of real applications behind a node and behind nginx (20 minutes); downloads 2 GB; needs micromamba
+    make --no-print-directory program build/out/applications/.fetched
+    TEST_PROGRAM=$PWD/dist/neurocache $python -m bench.applications ${BENCH_ARGS:-}
+    ;;
 freshness) # simulate background checks and nginx with a crawler on access logs (5 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.freshness.run ${BENCH_ARGS:-}
     ;;

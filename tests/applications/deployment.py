@@ -87,6 +87,8 @@ class Deployment(Installation):
         self.cluster = Cluster(self.folder.parent, count=0)
         self.cms: Deployment | None = None
         """The WordPress on another host that has this site's content."""
+        self.entry_port = self.port
+        """The port that clients use while there is no node."""
         self._entry: int | None = None
         self._recorder = Installation(self.folder.parent / "recorder", reserve_port(), "", stack)
         self.origin = self.open_direct_client()
@@ -191,7 +193,7 @@ class Deployment(Installation):
     def _list_entries(self) -> list[Address]:
         if self._entry is not None:
             return [self.cluster.nodes[self._entry].edge]
-        return [node.edge for node in self.nodes] or [Address("127.0.0.1", self.port)]
+        return [node.edge for node in self.nodes] or [Address("127.0.0.1", self.entry_port)]
 
     def _open_client(self, list_addresses: Callable[[], list[Address]]) -> httpx.Client:
         transport = _Balancer(list_addresses)

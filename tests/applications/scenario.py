@@ -50,11 +50,15 @@ class Scenario:
         assert len(self.listed) >= 95
         self.paths = self.listed + application.unlisted
         self._unlisted = set(application.unlisted)
-        self._pages = {path: self._read_origin(path) for path in self.paths}
+        self._pages = {path: self.read_origin(path) for path in self.paths}
         """What the origin has last sent."""
 
-    def start(self, node_count: int = 1) -> None:
-        """Start the nodes, and expect that they cache the listed pages without any visitor."""
+    def start(self, node_count: int = 1) -> float:
+        """Start the nodes, and expect that they cache the listed pages without any visitor.
+
+        Returns:
+            The seconds that this took after the nodes were ready.
+        """
         self.site.start_nodes(self.application.recipe, node_count)
         started_s = time.time()
         _wait(self._is_warm, started_s + WARM_S)
@@ -63,6 +67,7 @@ class Scenario:
         print(f"warm after {took_s:.0f} s; {wait_count} first views waited")
         self.expect(wait_count == 0, f"first views waited: {self.site.read_checks()}")
         self._view(self.application.unlisted)
+        return took_s
 
     def follow(self, change: Change, *, may_view_early: bool = True) -> None:
         """Expect that all pages are current within the limits, after a change was just made."""
@@ -79,7 +84,7 @@ class Scenario:
         for path in paths:
             _wait(self._is_origin_idle, deadline_s)  # The checks share the host's cores.
             if time.time() < deadline_s:
-                self._pages[path] = self._read_origin(path)
+                self._pages[path] = self.read_origin(path)
         changed = self._list_changed(old)
         _wait(lambda: may_view_early and self._has_checked(changed, changed_s), deadline_s)
         viewed_s = time.time()
@@ -113,6 +118,15 @@ class Scenario:
         view()
         requests = self.site.list_origin_requests(since_s)
         return sum(1 for each in requests if each.method == "GET" and not each.is_background)
+
+    def read_origin(self, path: str) -> str:
+        """Return the origin's page, in a form that can be compared."""
+        self.site.origin.cookies.clear()
+        return self._read(self.site.origin.get(path))
+
+    def read_view(self, path: str) -> str:
+        """Return the page that a new visitor gets, in the same form as `read_origin`."""
+        return self._read(self.site.view(path))
 
     def expect(self, is_met: bool, problem: str) -> None:
         if not is_met:
@@ -170,7 +184,7 @@ class Scenario:
         for path, response in views:
             page = self._read(response)
             if page != self._pages.get(path):
-                self._pages[path] = self._read_origin(path)
+                self._pages[path] = self.read_origin(path)
             if page != self._pages[path]:
                 outdated.append((path, response))
         if outdated:
@@ -182,10 +196,6 @@ class Scenario:
                 f"{change.name}: {len(outdated)} outdated views: {[p for p, _ in outdated[:9]]}\n"
                 f"{response.headers['cache-status']}\n{difference}\n{self.site.read_checks()}",
             )
-
-    def _read_origin(self, path: str) -> str:
-        self.site.origin.cookies.clear()
-        return self._read(self.site.origin.get(path))
 
     def _read(self, response: httpx.Response) -> str:
         """Return the status and the body, without the volatile parts."""
