@@ -104,8 +104,9 @@ class TtlRule(ResponseRule):
 
     status: tuple[StatusRange, ...] = option(
         STATUSES,
-        "Response statuses that the rule applies to. If empty: 200, 203, 204, 206, 300, 301 and "
-        "308; the TTL of a 404, 405, 410, 414 or 501 is then only shortened",
+        "Response statuses that the rule applies to; 200 includes 206. If empty: 200, 203, 204, "
+        "206, 300, 301 and 308; the TTL of a 404, 405, 410, 414 or 501 is then only "
+        "shortened",
         default=(),
         is_public=True,
     )

@@ -596,12 +596,13 @@ def _ttl_rules(site: SiteConfig) -> Iterator[Row]:
 
     for index, rule in enumerate(site.ttl):
         is_cap = rule.mode == "cap"
-        implied = statuses(HEURISTIC_STATUSES if is_cap else CONTENT_STATUSES)
-        mode, extra = (
-            PathMode.DECODED if is_cap else PathMode.STRICT,
-            () if rule.status else implied,
-        )
-        yield Row("ttl", index, rule, _ttl(rule), mode, extra=extra, is_shared=True)
+        mode = PathMode.DECODED if is_cap else PathMode.STRICT
+        implied: tuple[Conditions, ...] = ()
+        if not rule.status:
+            implied = statuses(HEURISTIC_STATUSES if is_cap else CONTENT_STATUSES)
+        elif StatusRange(200, 200) in rule.status:
+            implied = statuses([206])  # The cache stores a 206 as a part of the 200.
+        yield Row("ttl", index, rule, _ttl(rule), mode, extra=implied, is_shared=True)
     # A rule without `status` never extends the TTL of an error, but it may shorten it.
     errors = statuses(HEURISTIC_STATUSES - CONTENT_STATUSES)
     for index, rule in enumerate(site.ttl):

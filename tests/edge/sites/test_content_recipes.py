@@ -13,6 +13,7 @@ from neuro.edge.files.responses import TTL_S
 from neuro.engine.cache.purge_rule import parse_selector
 from tests.support.edge import run_edge
 from tests.support.site_toml import TEXT, read_site
+from tests.support.video import MIB
 
 if TYPE_CHECKING:
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
@@ -181,6 +182,20 @@ async def test_api_response_does_not_get_the_ttl_of_build_assets(origin: Scripte
         for _ in range(2):
             await edge.get(path)
     assert origin.counts[path] == 2
+
+
+@pytest.mark.parametrize("total_bytes", [4, 4 * MIB], ids=["whole", "sliced"])
+async def test_file_that_is_first_requested_with_a_range_gets_the_ttl_for_status_200(
+    origin: ScriptedOrigin, total_bytes: int
+) -> None:
+    """Video players send `Range: bytes=0-`, so the origin responds with 206."""
+    part = b"x" * min(total_bytes, MIB)
+    content_range = b"Content-Range: bytes 0-%d/%d" % (len(part) - 1, total_bytes)
+    origin.gives(b"/0.ts", part, content_range, b'ETag: "1"', status=b"206 Partial Content")
+    async with run_edge(origin.url, rules=read_site('recipe = "video"'), slice_bytes=MIB) as edge:
+        for _ in range(2):
+            reply = await edge.get(b"/0.ts", b"Range: bytes=0-3")
+    assert (reply.body, origin.counts[b"/0.ts"]) == (b"xxxx", 1)
 
 
 async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrigin) -> None:
