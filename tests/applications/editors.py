@@ -19,7 +19,7 @@ import httpx
 
 from tests.applications import mediawiki_site, wordpress_site
 from tests.applications.deployment import Deployment, submit_form
-from tests.applications.harness import FETCHED, HERE, PASSWORD
+from tests.applications.harness import FETCHED, HERE, LONG_S, PASSWORD
 from tests.applications.mediawiki_site import LONG_PASSWORD, maintain
 from tests.applications.other_sites import run_django, start_django
 from tests.applications.static_site import StaticSite
@@ -207,7 +207,12 @@ def install_ghost(site: Deployment) -> None:
     (site.folder / "current").symlink_to(ghost)  # The layout of Ghost-CLI.
     site.start(ghost / "node/bin/node", ghost / "index.js", NODE_ENV="production")
     client, setup = site.open_client(), f"{_GHOST_API}/authentication/setup/"
-    wait_until(lambda: client.get(setup).is_success, "Ghost has started", poll_s=SLOW_POLL_S)
+    wait_until(
+        lambda: client.get(setup).is_success,
+        "Ghost has created its database",
+        poll_s=SLOW_POLL_S,
+        deadline_s=LONG_S,
+    )
     client.post(setup, json={"setup": [_GHOST_USER | {"blogTitle": "Blog"}]}).raise_for_status()
     log_in_to_ghost(client)
     # Ghost would download this image for each page, to find its size.

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from tests.applications.harness import DEBIAN, FETCHED, HERE, PASSWORD, Installation
+from tests.applications.harness import DEBIAN, FETCHED, HERE, LONG_S, PASSWORD, Installation
 from tests.support.node_process import DEADLINE_S
 
 PLONE_PAGES = ["/", "/news", "/events", "/stories", *(f"/stories/story-{n}" for n in range(30))]
@@ -111,6 +111,10 @@ def start_plone(site: Installation, *, has_sitemap: bool = False) -> None:
     """Start Plone, which has no sitemap by default."""
     command = (sys.executable, "-S", HERE / "plone_site.py", str(site.port), PASSWORD)
     site.start(*command, "sitemap" if has_sitemap else "default", PYTHONPATH=f"{FETCHED}/plone")
+    # The first view of each template compiles it, which can outlast the site test's timeout.
+    for path in PLONE_PAGES[:5]:
+        url = f"http://127.0.0.1:{site.port}{path}"
+        httpx.get(url, timeout=LONG_S, trust_env=False).raise_for_status()
 
 
 def start_django_cms(site: Installation) -> None:
