@@ -155,22 +155,30 @@ def follow_nginx(scenario: Scenario, ttl_s: int) -> dict[str, float]:
     return measure_delays_s(scenario, list(make_changes(scenario)))
 
 
+def install(names: Sequence[str], stack: contextlib.ExitStack) -> dict[str, Scenario]:
+    """Install each of these applications once."""
+    sites = [stack.enter_context(open_deployment()) for _ in names]
+    with ThreadPoolExecutor() as pool:
+        scenarios = pool.map(Scenario, sites, [APPLICATIONS[name] for name in names])
+    return dict(zip(names, scenarios, strict=True))
+
+
 def measure(names: Sequence[str]) -> list[Result]:
-    """Install each application once for each cache. Only the waiting runs in parallel."""
+    """Measure both caches. The nodes fill their caches one at a time, and then all runs overlap."""
     ttls_s = {name: read_page_ttl_s(APPLICATIONS[name].recipe) for name in names}
     nginx_runs, node_runs, warm_s = {}, {}, {}
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(2 * len(names)) as pool:
-        for name in names:
-            print_progress(f"starting {name} behind nginx")
-            scenario = Scenario(stack.enter_context(open_deployment()), APPLICATIONS[name])
-            start_nginx(scenario, ttls_s[name], stack)
-            nginx_runs[name] = pool.submit(follow_nginx, scenario, ttls_s[name])
-
-            print_progress(f"starting {name} behind NeuroCache")
-            scenario = Scenario(stack.enter_context(open_deployment()), APPLICATIONS[name])
+        print_progress("installing the applications")
+        behind_nginx = install(names, stack)
+        behind_node = install(names, stack)
+        for name, scenario in behind_node.items():
+            print_progress(f"starting a node for {name}")
             warm_s[name] = scenario.start()
             assert not scenario.problems
             node_runs[name] = pool.submit(follow_node, scenario)
+        for name, scenario in behind_nginx.items():
+            start_nginx(scenario, ttls_s[name], stack)
+            nginx_runs[name] = pool.submit(follow_nginx, scenario, ttls_s[name])
     return [
         Result(name, ttls_s[name], warm_s[name], node_runs[name].result(), run.result())
         for name, run in nginx_runs.items()
