@@ -18,7 +18,7 @@ expect() { # EXPECTED COMMAND...
     printf 'ok: %s\n' "$words"
 }
 
-create_clean_root() { # SUITE [PACKAGE]
+create_clean_root() { # SUITE [PACKAGE,...]
     local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1${2:+-$2}
     [[ ! -e $clean/etc/ssl/certs/ca-certificates.crt ]] || return 0
     say "debootstrap $1"

@@ -13,6 +13,7 @@ from tests.support.node_process import wait_until
 from tests.support.repository import ROOT
 
 _SUITE = "bookworm"
+_PACKAGES = "systemd,curl"
 _ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin", "HOME": "/root", "LC_ALL": "C.UTF-8"}
 # Without systemd on the host, nspawn does not give each container a cgroup of its own.
 _BOOT = """
@@ -27,9 +28,10 @@ class SystemdHost:
     """A container in the new directory `root`."""
 
     def __init__(self, root: Path, address: str) -> None:
-        script = f"source packaging/clean_root.sh; create_clean_root {_SUITE} systemd"
+        script = f"source packaging/clean_root.sh; create_clean_root {_SUITE} {_PACKAGES}"
         subprocess.run(["bash", "-ec", script], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
-        subprocess.run(["cp", "-a", ROOT / f"build/out/roots/{_SUITE}-systemd", root], check=True)
+        clean_root = ROOT / f"build/out/roots/{_SUITE}-{_PACKAGES}"
+        subprocess.run(["cp", "-a", clean_root, root], check=True)
         self.root, self.address = root, address
         self._init_pid = 0
 

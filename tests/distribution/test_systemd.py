@@ -1,15 +1,18 @@
 """A cluster from `up` and `join` under real systemd, with the hardened unit, a recipe and ACME.
 
-The tests share one cluster and run in order. It starts with the binary that `PREVIOUS_BINARY`
-names, or with this build under another ID, and is then upgraded.
+The first test installs a single node with the install script. The others share one cluster and run
+in order. It starts with the binary that `PREVIOUS_BINARY` names, or with this build under another
+ID, and is then upgraded.
 """
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import itertools
 import json
 import os
+import platform
 import shutil
 import socket
 import ssl
@@ -19,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from http.client import HTTPResponse
+from pathlib import Path
 
 import pytest
 
@@ -29,6 +33,7 @@ from tests.support.node_process import DEADLINE_S, wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.program import find_single_binary
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+from tests.support.repository import ROOT
 
 pytestmark = [
     pytest.mark.release,
@@ -140,6 +145,43 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             " && grep peer_scope /opt/sites && neurocache ctl config push /opt/sites --canary 0s"
         )
         yield cluster
+
+
+def test_install_script_and_up_start_a_service_on_a_host_without_python(tmp_path: Path) -> None:
+    name, binary = f"neurocache-linux-{platform.machine()}", find_single_binary().read_bytes()
+    files = {
+        "install.sh": (ROOT / "packaging/release/install.sh").read_bytes(),
+        "SHA256SUMS": f"{hashlib.sha256(binary).hexdigest()}  {name}\n".encode(),
+        name: binary + b"corrupt",
+    }
+    host = SystemdHost(tmp_path / "host", get_address(0))
+    with contextlib.ExitStack() as stack:
+        stack.callback(shutil.rmtree, host.root)
+        network = stack.enter_context(contextlib.closing(Network({(0, 1): 0.0})))
+        with network.enter(0):
+            origin = stack.enter_context(RecordingOrigin())
+            releases = stack.enter_context(RecordingOrigin())
+            stack.enter_context(host.booted())
+        origin.default = respond
+        releases.default = lambda request: request.respond(
+            files[request.target.decode().removeprefix("/latest/download/")]
+        )
+        assert host.try_run("command -v python3").returncode != 0
+        install = (
+            f"export NEUROCACHE_RELEASES={releases.url};"
+            ' curl -fsSL "$NEUROCACHE_RELEASES/latest/download/install.sh" | sh'
+        )
+
+        assert "checksum mismatch" in host.try_run(install).stderr
+        assert not any((host.root / "usr/local/bin").iterdir())
+
+        files[name] = binary
+        assert __version__ in host.run(install)
+        # No ACME server is reachable, so the certificate is from the built-in CA.
+        host.run(f"neurocache up --site {NAME}={origin.url} --address {host.address}")
+        assert host.read_property("ActiveState") == "active"
+        fetch = f"curl -fsSk --resolve {NAME}:443:{host.address} https://{NAME}/about/"
+        assert host.run(fetch) == "/about/"
 
 
 def test_services_share_the_certificate_the_cache_and_the_recipe(cluster: Cluster) -> None:
