@@ -53,6 +53,15 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self, executor: Any, func: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
         job = super().run_in_executor(executor, func, *args)
+        self._stop_clock_during(job)
+        return job
+
+    async def shutdown_default_executor(self, *args: Any) -> None:
+        # Python 3.13 limits this wait with a timer, which a jump of the clock would fire at once.
+        job = self.create_task(super().shutdown_default_executor(*args))
+        self._stop_clock_during(job)
+        await job
+
+    def _stop_clock_during(self, job: asyncio.Future[Any]) -> None:
         self._jumping_selector.thread_jobs.add(job)
         job.add_done_callback(self._jumping_selector.thread_jobs.discard)
-        return job

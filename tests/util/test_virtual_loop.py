@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 
 import pytest
@@ -23,3 +24,18 @@ async def test_clock_jumps_to_the_next_timer() -> None:
 async def test_work_in_a_thread_takes_no_time() -> None:
     async with asyncio.timeout(0.001):
         await asyncio.to_thread(time.sleep, 0.02)
+
+
+async def test_shutdown_of_the_executor_takes_no_virtual_time() -> None:
+    loop = asyncio.get_running_loop()
+    started = threading.Event()
+
+    def work() -> None:
+        started.set()
+        time.sleep(0.05)
+
+    job = loop.run_in_executor(None, work)
+    started.wait()
+    job.cancel()  # The thread continues, so the shutdown has to wait for it.
+    async with asyncio.timeout(1):
+        await loop.shutdown_default_executor()
