@@ -14,8 +14,6 @@ from tests.engine.slab.crash_images import ARENA_BYTES, make_image
 from tests.engine.slab.crash_oracle import NEVER, wait_until_attached
 from tests.features.objects.memory_nodes import KEY, FaultyStore, StartCluster
 
-pytestmark = pytest.mark.virtual_time
-
 OLD_BODY = b"o" * 200_000
 
 
@@ -57,6 +55,7 @@ def is_recovered(path: Path, image: bytearray) -> bool:
         return found is not None
 
 
+# This runs in real time, because the virtual clock does not wait for the threads of a cache file.
 @pytest.mark.parametrize(("method", "status"), [(b"PUT", 201), (b"DELETE", 404)])
 async def test_evicted_version_does_not_return_after_a_write_and_a_host_crash(
     start_cluster: StartCluster, tmp_path: Path, method: bytes, status: int
@@ -74,6 +73,7 @@ async def test_evicted_version_does_not_return_after_a_write_and_a_host_crash(
     assert not is_recovered(tmp_path / "after", make_image(old_copy, store.synced_copy))
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("method", [b"PUT", b"DELETE"])
 async def test_write_that_cannot_be_synced_is_not_acknowledged(
     start_cluster: StartCluster, method: bytes
