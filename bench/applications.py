@@ -33,7 +33,6 @@ APPLICATIONS = {
     "WordPress": editors.WORDPRESS,
     "Ghost": editors.GHOST,
     "MediaWiki": editors.MEDIAWIKI,
-    "Wagtail": editors.WAGTAIL,
     "Static files": editors.STATIC,
 }
 CHANGES = ("edit", "scheduled post", "deployment")
