@@ -193,8 +193,8 @@ async def test_file_that_is_first_requested_with_a_range_gets_the_ttl_for_status
     content_range = b"Content-Range: bytes 0-%d/%d" % (len(part) - 1, total_bytes)
     origin.gives(b"/0.ts", part, content_range, b'ETag: "1"', status=b"206 Partial Content")
     async with run_edge(origin.url, rules=read_site('recipe = "video"'), slice_bytes=MIB) as edge:
-        for _ in range(2):
-            reply = await edge.get(b"/0.ts", b"Range: bytes=0-3")
+        await edge.get(b"/0.ts", b"Range: bytes=0-3")
+        reply = await edge.get(b"/0.ts", b"Range: bytes=0-3")
     assert (reply.body, origin.counts[b"/0.ts"]) == (b"xxxx", 1)
 
 
