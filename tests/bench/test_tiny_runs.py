@@ -36,4 +36,4 @@ def test_flood_is_measured_with_the_settings_of_the_guide(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     overload.main(["--seconds", "1"])
-    assert re.search(r"\| Limit and challenge \|.* 0 of \d+ \|", capsys.readouterr().out)
+    assert re.search(r"\| Limit and challenge \|.* 0 of [\d,]+ \|", capsys.readouterr().out)

@@ -211,9 +211,8 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
             edit_s = await see_an_edit(browser, demo)
             print(f"every node served the edit after {edit_s:.1f} s")
             # A visitor's request may show the edit before the sitemap does.
-            edit = re.compile(
-                rf"(Sitemap or feed|Content of a page)http://localhost:{demo.site}/1$"
-            )
+            # Its count of pages includes those that the deployment's sweep had not yet reached.
+            edit = re.compile(rf"(or feed|of a page)http://localhost:{demo.site}/[1-9]\d*$")
             await expect(changes).to_contain_text([edit, "Scripts or stylesheets"])
             assert deployment_s <= DEPLOYMENT_S_MAX
             assert edit_s <= EDIT_S_MAX

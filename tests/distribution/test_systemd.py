@@ -184,25 +184,31 @@ def test_install_script_and_up_start_a_service_on_a_host_without_python(tmp_path
         assert host.run(fetch) == "/about/"
 
 
+def count_misses(cluster: Cluster, target: bytes) -> int:
+    """Count the origin requests for a page, except the background checks that follow a start."""
+    requests = [each for each in list(cluster.origin.requests) if each.target == target]
+    return sum(each.get(b"NeuroCache-Purpose") is None for each in requests)
+
+
 def test_services_share_the_certificate_the_cache_and_the_recipe(cluster: Cluster) -> None:
     for host in cluster.hosts:
         assert host.read_property("ActiveState") == "active"
         assert host.read_property("User") == "neurocache"
         cluster.get(host, "/about/")
-    assert cluster.origin.count(b"/about/") == 1
+    assert count_misses(cluster, b"/about/") == 1
     for host in cluster.hosts:
         assert "fwd=bypass" in cluster.get(host, "/about/", "Cookie: wordpress_logged_in_1=a\r\n")
 
 
 def test_rolling_upgrade_fails_no_request_and_keeps_the_cache(cluster: Cluster) -> None:
-    fetch_count = cluster.origin.count(b"/about/")
+    fetch_count = count_misses(cluster, b"/about/")
     with cluster.under_traffic():
         for host in cluster.hosts:
             shutil.copy(find_single_binary(), host.root / "opt")
             host.run("install -m 755 /opt/neurocache /usr/local/bin/neurocache")
             assert __version__ in host.run("neurocache ctl restart")
             assert host.read_property("NRestarts") == "0"
-    assert cluster.origin.count(b"/about/") == fetch_count
+    assert count_misses(cluster, b"/about/") == fetch_count
 
 
 def test_killed_worker_is_replaced_without_a_refused_connection(cluster: Cluster) -> None:
