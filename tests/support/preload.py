@@ -8,11 +8,14 @@ from pathlib import Path
 
 from bench.compiler import find_c_compiler
 
+# Without the last three, Zig first compiles its runtime libraries, which takes a minute.
+_FLAGS = ("-shared", "-fPIC", "-fno-sanitize=undefined", "-nostdlib", "-lc")
+
 
 def build_library(source: Path, directory: Path) -> Path:
     """Compile a C file into a shared library in `directory`, and return the library."""
     library = directory / f"{source.stem}.so"
-    subprocess.run([*find_c_compiler(), "-shared", "-fPIC", "-o", library, source], check=True)
+    subprocess.run([*find_c_compiler(), source, *_FLAGS, "-o", library], check=True)
     return library
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -22,9 +23,15 @@ FUZZED = ("frames", "responses", "stream resets", "origin requests", "closed by 
 FUZZED_OVER_QUIC = ("HTTP/3 frames", "path challenges", "key updates", "retries", "0-RTT packets")
 
 
-def check_seeds(seeds: range, count: int, workload: str = "requests") -> Counter[str]:
+@pytest.fixture(scope="module")
+def program() -> Path:
+    return build("debug")
+
+
+def check_seeds(
+    program: Path, seeds: range, count: int, workload: str = "requests"
+) -> Counter[str]:
     """Run the seeds, and the first two a second time. Return the sum of the counters."""
-    program = build("debug")
     totals: Counter[str] = Counter()
     for seed in seeds:
         result = run_seed(program, seed, count, workload=workload)
@@ -35,20 +42,20 @@ def check_seeds(seeds: range, count: int, workload: str = "requests") -> Counter
     return totals
 
 
-def test_short_runs_pass_and_repeat_exactly() -> None:
-    totals = check_seeds(range(1, 25), 250)
+def test_short_runs_pass_and_repeat_exactly(program: Path) -> None:
+    totals = check_seeds(program, range(1, 25), 250)
     assert not [name for name in REACHED if not totals[name]]
 
 
 @pytest.mark.slow
-def test_more_seeds_pass() -> None:
+def test_more_seeds_pass(program: Path) -> None:
     first = choose_seed(100)
-    check_seeds(range(first, first + 80), 400)
+    check_seeds(program, range(first, first + 80), 400)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_fuzzed_connections_do_not_abort_the_node(protocol: str) -> None:
-    totals = check_seeds(range(1, 9), 40, protocol)
+def test_fuzzed_connections_do_not_abort_the_node(program: Path, protocol: str) -> None:
+    totals = check_seeds(program, range(1, 9), 40, protocol)
     expected = FUZZED if protocol == "http2" else (*FUZZED, *FUZZED_OVER_QUIC)
     assert not [name for name in expected if not totals[name]]
 
