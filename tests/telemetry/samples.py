@@ -84,7 +84,7 @@ PAGE_VIEWS: SitePageViews = {
     "outdated": 0.5,
     "checks": CHECKS,
 }
-POLICY: Policy = {"schema_version": 5, "goal": "latency", "origin_cost": "normal"}
+POLICY: Policy = {"schema_version": 2, "goal": "latency", "origin_cost": "normal"}
 
 
 def engine_stats(**changes: Any) -> EdgeStats:

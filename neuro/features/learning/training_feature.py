@@ -23,6 +23,7 @@ from neuro.features.learning.train.eviction_task import EvictionTask
 from neuro.features.learning.train.gpt_task import GptTask
 from neuro.features.learning.train.model_sync import ModelSync
 from neuro.features.learning.train.service import TrainingService
+from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.util.ml_runtime_loader import explain_missing
 from neuro.util.service import run_tasks
 from neuro.util.tasks import Watcher
@@ -144,7 +145,7 @@ class TrainingFeature(Feature):
         learning = self._prediction.agent.describe()
         learning["savings"].append(self._eviction.describe_savings())
         return {
-            "schema_version": 5,
+            "schema_version": SCHEMA_VERSION,
             "goal": self._policy.goal,
             "origin_cost": self._policy.origin_cost,
             "stale": self._prediction.stale_budget.describe(),
