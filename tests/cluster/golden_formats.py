@@ -1,6 +1,8 @@
 """Generator of golden data for disk and wire formats: `python -m tests.cluster.golden_formats`.
 
-Run it when you prepare a release, and save the output as golden_formats.json next to this file.
+When you prepare a release, update `RELEASED_VERSION`, run the generator, and save its output as
+golden_formats.json next to this file.
+
 Later builds must read those bytes and apply those commands identically. They must also write the
 same bytes while a member of that release may be in the cluster.
 """
@@ -24,7 +26,6 @@ from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.engine.cache.purge_rule import Purge, PurgePosition, Selector, SelectorKind
 from neuro.features.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.kvstore.log import snapshot_format, wal_format
-from neuro.kvstore.replica.feature_versions import FIRST_VERSION
 from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.kvstore.state_machine import commands as keys
 from neuro.kvstore.transport import codec, frames
@@ -32,8 +33,12 @@ from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, Snapsho
 from neuro.raft import messages as kinds
 
 FILE: Final = Path(__file__).with_name("golden_formats.json")
+RELEASED_VERSION: Final = 3
+"""The feature version of the release that wrote the golden data."""
 MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), bootstrap_id="g")
 META: Final = SnapshotMeta(8, 2, MEMBERS)
+RELEASED_VERSION: Final = 3
+"""The feature version of the release that wrote the golden data."""
 MEMBER: Final = frames.Member("cluster", 1, 4)
 PURGE: Final = Purge(
     1, 1_800_000_000, True, "operator", (Selector(SelectorKind.URL, b"http://a/"),)
@@ -203,7 +208,7 @@ def read_former() -> dict[str, bytes]:
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as made:
         found = {
-            **write_samples(frames.FrameWriter(MEMBER, FIRST_VERSION)),
+            **write_samples(frames.FrameWriter(MEMBER, RELEASED_VERSION)),
             **write_files(Path(made)),
         }
     packed = {name: b64encode(zlib.compress(data, 9)).decode() for name, data in found.items()}

@@ -20,7 +20,6 @@ from neuro.framing import FrameDecoder
 from neuro.kvstore.log import snapshot_format, wal_format
 from neuro.kvstore.log.snapshot_format import SnapshotCorrupt, SnapshotReader
 from neuro.kvstore.log.wal_format import SegmentHead, WalCorrupt
-from neuro.kvstore.replica.feature_versions import FIRST_VERSION
 from neuro.kvstore.state_machine import commands as key_commands
 from neuro.kvstore.state_machine import snapshot_codec
 from neuro.kvstore.state_machine.state import State
@@ -31,7 +30,7 @@ from neuro.raft.types import SnapshotMeta
 from tests.cluster import golden_formats as former
 
 FORMER = former.read_former()
-SEALER = frames.FrameWriter(former.MEMBER, FIRST_VERSION)
+SEALER = frames.FrameWriter(former.MEMBER, former.RELEASED_VERSION)
 NEXT = 3
 META = SnapshotMeta(0, 0, Configuration(voters=(1,)))
 
@@ -83,7 +82,7 @@ def test_a_member_and_an_object_of_the_last_release_are_understood() -> None:
     hello, welcome, messages, offer = [frame for frame, _ in decoder]
     assert frames.decode_hello(hello).member == former.MEMBER
     assert frames.decode_welcome(welcome) == former.MEMBER
-    assert frames.read_version(messages) == FIRST_VERSION
+    assert frames.read_version(messages) == former.RELEASED_VERSION
     assert frames.decode_messages(messages, former.MEMBER, 2) == former.make_messages()
     assert frames.decode_offer(offer, former.MEMBER, 2).message.snapshot == former.META
 
