@@ -1,7 +1,7 @@
 // Runs the suite's tests against a base URL and prints each verdict, as the suite itself words it.
 //
-// Owns: the way from a suite's directory to its runner and its verdict function, which lie elsewhere
-// in newer editions. Never: what a test expects, or what counts as passed.
+// This script locates the suite's runner and scoring function, whose paths differ between versions.
+// The suite itself decides what passes.
 //
 // Arguments: directory of the suite, base URL, tests at a time, ids of the tests to run (none: all).
 

@@ -1,8 +1,8 @@
 // Runs the suite's own origin server on loopback only, on a port that the kernel chooses.
 //
-// Owns: where that server listens; the first argument is the suite's server module. Never: what it
-// answers. The server prints its address and ends with its standard input, so that it cannot
-// outlive whoever started it.
+// The first argument is the suite's server module, of which only the listen address is changed.
+// The server prints its address and exits when its standard input closes, so that it cannot
+// outlive its parent.
 
 import net from 'node:net'
 import process from 'node:process'
