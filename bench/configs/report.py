@@ -187,7 +187,7 @@ def _render_summary(results: Sequence[Result]) -> list[str]:
     return [
         f"- Served without Python (at least 99%): {in_engine} of {len(results)} cells.",
         f"- Geometric mean of the CPU time: {mean:.2f} times nginx's.",
-        f"- More CPU time than nginx: {sum(result.ratio > 1 for result in results)} cells.",
+        f"- Cells with more CPU time than nginx: {sum(result.ratio > 1 for result in results)}.",
         f"- Worst cell: `{worst.row}`, `{worst.column}`, {worst.ratio:.2f} times nginx's.",
     ]
 
