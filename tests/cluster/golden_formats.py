@@ -37,8 +37,6 @@ RELEASED_VERSION: Final = 3
 """The feature version of the release that wrote the golden data."""
 MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), bootstrap_id="g")
 META: Final = SnapshotMeta(8, 2, MEMBERS)
-RELEASED_VERSION: Final = 3
-"""The feature version of the release that wrote the golden data."""
 MEMBER: Final = frames.Member("cluster", 1, 4)
 PURGE: Final = Purge(
     1, 1_800_000_000, True, "operator", (Selector(SelectorKind.URL, b"http://a/"),)
