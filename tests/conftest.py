@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+from neuro.config.sections.node import default_data_home
 from neuro.util import config_paths
 from tests.support import deadlines, seeds
 from tests.support.closable_loop import ClosableLoop
@@ -81,6 +82,9 @@ def _hide_host_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterat
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(home))
         patch.setattr(config_paths, "SYSTEM_FILE", home / "missing.toml")
+        if default_data_home(os.environ).exists():  # A node saves its sites there.
+            patch.delenv("STATE_DIRECTORY", raising=False)
+            patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("data")))
         yield
 
 
