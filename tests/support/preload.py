@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bench.compiler import find_c_compiler
 
-# Without the last three, Zig first compiles its runtime libraries, which takes a minute.
+# Without the last three flags, Zig first compiles its runtime libraries, which takes a minute.
 _FLAGS = ("-shared", "-fPIC", "-fno-sanitize=undefined", "-nostdlib", "-lc")
 
 
