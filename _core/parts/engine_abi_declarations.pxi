@@ -76,8 +76,6 @@ cdef extern from "neurocache.h" nogil:
         uint64_t challenges_issued, challenge_passes_accepted, challenge_passes_rejected
         uint64_t buffer_bytes, buffer_pressure, buffer_drops, requests_aborted
         uint64_t tunnels_open, tunnels_joined, tunnels_dropped, spill_bytes, spill_errors
-        uint64_t delta_responses, delta_sent_bytes, delta_saved_bytes
-        uint64_t deltas_created, deltas_declined
         uint64_t timeouts_idle, timeouts_send, timeouts_body, access_recorded, access_dropped
         uint64_t text_dropped
         uint64_t requests_in_flight

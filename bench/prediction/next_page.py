@@ -19,7 +19,7 @@ import numpy as np
 from bench.prediction import log_formats
 from bench.prediction.page_views import LogLine, PageView, find_page_views, read_page_views
 from bench.results import write_section
-from neuro.features.learning.actions.speculation_rules import DELTA_PROBABILITIES_MIN
+from neuro.features.learning.actions.speculation_rules import PROBABILITY_MIN
 from neuro.features.learning.actions.visitors import HISTORY_MAX
 from neuro.features.learning.gpt.examples import View, hash_url, make_examples, replay
 from neuro.features.learning.gpt.inference import BATCH_MAX, OnnxModel
@@ -27,7 +27,8 @@ from neuro.features.learning.gpt.model_file import read_pretrained
 from neuro.features.learning.train import gpt_job
 from neuro.native import NextPages
 
-NEXT_MAX: Final = len(DELTA_PROBABILITIES_MIN)
+NEXT_MAX: Final = 4
+"""The predicted pages that the engine names in one rule file."""
 REQUESTS_MAX: Final = 20_000
 LOGS: Final = ("nasa", "nasa-august", "epa", "semicomplete", "wordpress-2016", "worldcup98")
 TRAINING_SHARE: Final = 0.7
@@ -42,7 +43,7 @@ class Ranking(NamedTuple):
     @property
     def is_listed(self) -> np.ndarray:
         """Whether the rules would list each page: bool [views, NEXT_MAX]."""
-        is_listed: np.ndarray = self.probabilities >= DELTA_PROBABILITIES_MIN
+        is_listed: np.ndarray = self.probabilities >= PROBABILITY_MIN
         return is_listed
 
     def count_named(self, page_count: int) -> int:

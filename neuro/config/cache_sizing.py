@@ -19,7 +19,7 @@ from neuro.util.units import format_size_bytes, format_size_rounded
 _MIB: Final = 1 << 20
 
 TRAFFIC_BYTES: Final = 96 * _MIB
-"""Memory that the cache leaves for connections, queues, dictionaries and the admin API."""
+"""Memory that the cache leaves for connections, queues and the admin API."""
 
 MEMORY_BYTES_MIN: Final = 32 * _MIB
 """Lower bound for the memory available to the cache, however small the host is."""

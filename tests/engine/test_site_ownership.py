@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
-import hashlib
-import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -27,7 +24,6 @@ from tests.support.edge import MIB, Edge, poll_until
 from tests.support.peer_cluster import run_cluster
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
-from tests.support.waiting import DEADLINE_S
 
 LOGIN = b"Authorization: Basic c3RhZmY6YS1sb25nLXBhc3N3b3Jk"
 PASSWORD = 'access.password_file = "password"'
@@ -294,25 +290,6 @@ async def test_slices_do_not_cross_sites(node: Node) -> None:
             assert await node.get(b"Range: bytes=5-6") == 2 * filler
         await node.reload(DEFAULT)
     assert node.fetch_count == 2
-
-
-async def test_dictionaries_do_not_cross_sites(node: Node) -> None:
-    async def is_delta(dictionary: bytes) -> bool:
-        assert node.edge is not None
-        digest = base64.b64encode(hashlib.sha256(dictionary).digest())
-        offer = (b"Accept-Encoding: zstd, dcz", b"Available-Dictionary: :%b:" % digest)
-        return (await node.edge.get(b"/page", *offer)).get(b"content-encoding") == b"dcz"
-
-    rules = 'dictionary_compression = true\ncompression.encodings = ["zstd"]'
-    common = random.Random(0).randbytes(10_000).hex().encode()
-    await node.restart(site("site.test", "a", rules) + site("*", "b", rules))
-    for body in (common + b"old", common + b"new"):
-        node.publish(body, FRESH, b"Content-Type: text/javascript")
-        async with asyncio.timeout(DEADLINE_S):
-            while not await is_delta(body):
-                await asyncio.sleep(0.01)
-        await node.reload(site("*", "b", rules))
-    assert not await is_delta(common + b"old")
 
 
 @pytest.mark.parametrize("sent_early", [b"", b"HTTP/1.1 200 OK\r\n"])

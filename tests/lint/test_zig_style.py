@@ -17,7 +17,6 @@ FILES = {file: file.read_text() for file in sources(".zig")}
 
 REQUEST_PATH = {
     "compression",
-    "dictionary",
     "downstream",
     "fetch",
     "http",
@@ -31,15 +30,12 @@ REQUEST_PATH = {
     "upstream",
 }
 UNCOUNTED_MEMORY = {
-    "dictionary/jobs.zig": "the buffers of the one job that is running",
-    "dictionary/negotiation.zig": "one workspace per thread",
     "downstream/thread_state.zig": "one receive buffer per thread",
     "http3/endpoint.zig": "tables that the connection limit bounds",
     "net/geo_database.zig": "configuration",
     "net/struct_pool.zig": "a record is charged while it is in use",
     "proxy/event_loop_context.zig": "the rings of a thread",
     "rules/site_table.zig": "configuration",
-    "shared/dictionary_store.zig": "a cache with its own limit",
     "shared/cache_groups.zig": "has its own limit",
     "shared/cache_lock.zig": "at most one small record per miss",
     "shared/cluster.zig": "configuration",

@@ -27,7 +27,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 28u
+#define NC_ABI_VERSION 29u
 
 uint32_t nc_abi_version(void);
 
@@ -967,11 +967,6 @@ typedef struct nc_engine_stats {
     uint64_t tunnels_dropped; /* closed to give their slot to another client */
     uint64_t spill_bytes;     /* part of spill_bytes_max that is reserved */
     uint64_t spill_errors;    /* failed operations on the files of buffered bodies */
-    uint64_t delta_responses; /* responses sent as a delta against a dictionary */
-    uint64_t delta_sent_bytes; /* body bytes of the responses sent as a delta */
-    uint64_t delta_saved_bytes; /* body bytes that deltas have saved */
-    uint64_t deltas_created; /* deltas created by dictionary compression */
-    uint64_t deltas_declined; /* deltas not created because of a resource limit */
 } nc_engine_stats;
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);

@@ -5,7 +5,6 @@
 const std = @import("std");
 const http1 = @import("http1.zig");
 const world = @import("world.zig");
-const Sha256 = @import("../src/sha2.zig").Sha256;
 const pick = world.pick;
 
 pub const host = "site.test";
@@ -34,11 +33,6 @@ pub fn init() void {
             typical.vary = if (world.oneIn(3)) .none else .@"accept-encoding";
             typical.framing, typical.change_period = .{ .length, pick(u32, &.{ 0, 20 }) };
         },
-        .deltas => {
-            typical.extension = if (world.oneIn(2)) .js else .html;
-            typical.cache_control = world.pickText(&.{ "max-age=1", "max-age=600" });
-            typical.size_bytes = pick(usize, &.{ 1500, 5000, 20_000, 70_000, 140_000 });
-        },
         .images => {
             typical.extension = .png;
             typical.cache_control = world.pickText(&.{ "max-age=1", "public" });
@@ -51,9 +45,7 @@ pub fn init() void {
 
 /// Return the bytes that belong to a seed.
 pub fn bytesOf(seed: u64, count: usize) []const u8 {
-    // Only bodies that overlap have a useful delta.
-    const offset_count = if (world.scenario.theme == .deltas) 4096 else noise.len - count;
-    return noise[std.hash.int(seed) % offset_count ..][0..count];
+    return noise[std.hash.int(seed) % (noise.len - count) ..][0..count];
 }
 
 /// Return a body size. Many are next to a buffer size, a window or a slice boundary.
@@ -71,7 +63,7 @@ pub fn convertImage(original: []const u8) []const u8 {
 const Properties = struct {
     /// Selects the site's rules; see tests/engine/sim/sites.py.
     directory: []const u8,
-    extension: enum { html, js, mp4, png, events },
+    extension: enum { html, mp4, png, events },
     size_bytes: usize,
     /// With `public` alone, Expires sets the lifetime.
     cache_control: []const u8,
@@ -183,7 +175,6 @@ pub const Resource = struct {
     pub fn mediaType(self: *const Resource) []const u8 {
         return switch (self.properties.extension) {
             .html => "text/html",
-            .js => "text/javascript",
             .mp4 => "video/mp4",
             .png => "image/png",
             .events => "text/event-stream",
@@ -215,12 +206,6 @@ pub const Representation = extern struct {
     pub fn format(self: Representation, out: *std.Io.Writer) std.Io.Writer.Error!void {
         const numbers = .{ self.resource, self.version, self.language, self.request_id };
         try out.print("{d}-{d}-{d}-{d}", numbers);
-    }
-
-    pub fn digest(self: Representation) [32]u8 {
-        var hasher = Sha256.init();
-        hasher.update(self.body());
-        return hasher.peek();
     }
 
     pub fn body(self: Representation) []const u8 {

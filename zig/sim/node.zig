@@ -100,7 +100,6 @@ pub const Node = struct {
         expectNone("tunnel slots", stats.tunnels_open);
         expectNone("spill space", stats.spill_bytes + shared.spill_space.files.taken.raw);
         expectNone("background fetches", shared.background_count.raw);
-        expectNone("queued deltas", shared.delta_budget.queued_bytes.raw);
         expectNone("image bytes", shared.buffer_budget.image_bytes.raw);
         expectNone("bytes of messages", shared.buffer_budget.messages.usedBytes());
         expectNone("client shares", shared.client_counts.counts.count());

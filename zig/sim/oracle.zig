@@ -20,7 +20,7 @@ pub const Exchange = struct {
     status: u64 = 0,
     /// The decoded body bytes that have yet to arrive. For `multipart`, the whole representation.
     expected: []const u8 = "",
-    format: enum { identity, gzip, zstd, dcz, multipart, local_text } = .identity,
+    format: enum { identity, gzip, zstd, multipart, local_text } = .identity,
     /// A compressed or multipart body, which is checked when it has ended or broken off.
     collected: std.ArrayList(u8) = .empty,
 
@@ -89,12 +89,8 @@ pub const Exchange = struct {
         }
         if (head.get("content-encoding")) |coding| {
             self.format = std.meta.stringToEnum(@TypeOf(self.format), coding).?;
-            const is_accepted = std.mem.eql(u8, coding, request.coding orelse "") or
-                (self.format == .dcz and request.dictionary != null);
+            const is_accepted = std.mem.eql(u8, coding, request.coding orelse "");
             self.require(is_accepted, "unacceptable coding");
-        }
-        if (self.format == .dcz or head.get("use-as-dictionary") != null) {
-            self.require(!request.resource.isPrivate(), "private content in a delta or dictionary");
         }
         if (self.status != 206) return;
         const ranges = request.ranges orelse self.fail("no range was requested");
@@ -146,7 +142,7 @@ pub const Exchange = struct {
         const is_whole = switch (self.format) {
             .identity, .local_text => self.expected.len == 0,
             .gzip => self.checkGzip() and self.expected.len == 0,
-            .zstd, .dcz => self.checkZstd() and self.expected.len == 0,
+            .zstd => self.checkZstd() and self.expected.len == 0,
             .multipart => self.checkParts(),
         };
         self.collected.deinit(world.allocator);
@@ -172,7 +168,7 @@ pub const Exchange = struct {
         if (may_be_sliced and resource.version > self.request.version_min) return true;
         // A fill of unknown length that outgrows the limit continues for its first client only.
         const has_length = resource.properties.framing == .length and
-            resource.properties.extension != .html and resource.properties.extension != .js;
+            resource.properties.extension != .html;
         return !has_length and size_bytes > object_bytes_min;
     }
 
@@ -195,15 +191,7 @@ pub const Exchange = struct {
     fn checkZstd(self: *Exchange) bool {
         const stream = c.ZSTD_createDStream();
         defer _ = c.ZSTD_freeDStream(stream);
-        var input = self.collected.items;
-        if (self.format == .dcz) {
-            const held = self.request.dictionary.?;
-            const header = [_]u8{ 0x5e, 0x2a, 0x4d, 0x18, 0x20, 0, 0, 0 } ++ held.digest();
-            if (input.len < header.len) return false;
-            self.require(std.mem.startsWith(u8, input, &header), "a delta for another dictionary");
-            input = input[header.len..];
-            _ = c.ZSTD_DCtx_refPrefix(stream, held.body().ptr, held.body().len);
-        }
+        const input = self.collected.items;
         var from = c.ZSTD_inBuffer{ .src = input.ptr, .size = input.len, .pos = 0 };
         var to = c.ZSTD_outBuffer{ .dst = &decoded, .size = decoded.len, .pos = 0 };
         const result = c.ZSTD_decompressStream(stream, &to, &from);

@@ -56,7 +56,7 @@ var frequent_fault: ?Fault = null;
 fn pickFault() Fault {
     if (!world.oneIn(world.scenario.faults.origin)) return .none;
     if (frequent_fault == null) frequent_fault = switch (world.scenario.theme) {
-        .mixed, .deltas => world.pickTag(Fault),
+        .mixed => world.pickTag(Fault),
         .large_files => world.pick(Fault, &.{ .ignored_range, .short_range }),
         .images => world.pick(Fault, &.{ .truncated, .stalled }),
     };

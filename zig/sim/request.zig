@@ -43,8 +43,6 @@ pub const Request = struct {
     /// The value of Range without its unit.
     ranges: ?[]const u8 = null,
     coding: ?[]const u8 = null,
-    /// The body that Available-Dictionary names.
-    dictionary: ?content.Representation = null,
     /// The version that If-None-Match names.
     known_version: ?u64 = null,
     /// The status, if the node responds without an origin.
@@ -147,25 +145,10 @@ pub const Request = struct {
             self.add("accept", if (oneIn(4)) "*/*" else "image/webp");
         }
         const is_text = extension == .html or extension == .events;
-        if (world.scenario.theme == .deltas and !oneIn(8)) return self.drawDictionary();
         if (if (is_text) oneIn(world.scenario.compression) else !oneIn(8)) {
             self.coding = if (oneIn(10)) "gzip" else "zstd";
             self.add("accept-encoding", self.coding.?);
         }
-    }
-
-    /// Offer a recent version of a popular resource, which the node may never have seen.
-    fn drawDictionary(self: *Request) void {
-        self.coding = "zstd";
-        self.add("accept-encoding", "zstd, dcz");
-        self.add("sec-fetch-dest", "document");
-        if (oneIn(4)) return;
-        const resource = content.Resource.pickPopular(count);
-        var held = resource.select(self.language, self.id -| world.below(8));
-        held.version -|= world.below(2);
-        self.dictionary = held;
-        self.add("available-dictionary", self.print(":{b64}:", .{&held.digest()}));
-        if (oneIn(4)) self.add("dictionary-id", self.print("\"{s}\"", .{resource.path}));
     }
 
     fn drawRange(self: *Request) []const u8 {

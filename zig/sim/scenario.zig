@@ -25,7 +25,7 @@ const Faults = struct {
 
 pub const Scenario = struct {
     /// What the site mostly serves. Slices and image conversion have the most states.
-    theme: enum { mixed, large_files, images, deltas },
+    theme: enum { mixed, large_files, images },
     node_count: u16,
     thread_count: u32,
     client_count: u32,
@@ -93,7 +93,6 @@ pub const Scenario = struct {
             self.turnover_count = 5;
             self.range, self.slow_origin = .{ 2, 2 };
         }
-        if (self.theme == .mixed and world.oneIn(6)) self.theme = .deltas;
         if (self.theme == .large_files and world.oneIn(2)) self.purge_during_lookup = 20;
         // The protocol libraries leak memory after some failed allocations.
         if (world.isFuzzing()) self.node_count, self.faults.allocation = .{ 1, 0 };

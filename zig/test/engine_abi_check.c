@@ -22,7 +22,7 @@ static_assert(sizeof(nc_access) == 64, "nc_access");
 static_assert(offsetof(nc_access, status) == 52, "nc_access.status");
 static_assert(sizeof(nc_access_text) == 48, "nc_access_text");
 static_assert(sizeof(nc_site_counts) == 20 * 8, "nc_site_counts");
-static_assert(sizeof(nc_engine_stats) == 109 * 8, "nc_engine_stats");
+static_assert(sizeof(nc_engine_stats) == 104 * 8, "nc_engine_stats");
 static_assert(offsetof(nc_engine_stats, outcomes) == 24 * 8, "nc_engine_stats.outcomes");
 static_assert(sizeof(nc_origin_options) == 64, "nc_origin_options");
 static_assert(sizeof(nc_origin_stats) == 50 * 8, "nc_origin_stats");

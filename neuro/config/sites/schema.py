@@ -414,14 +414,6 @@ class SiteConfig(OriginsConfig, _CachesProperties):
         effect=CacheEffect.NONE,
         is_public=True,
     )
-    dictionary_compression: bool = option(
-        BOOLEAN,
-        "Send cached pages, scripts and styles as deltas against files that the browser already "
-        "has (RFC 9842). This saves bandwidth, and costs CPU time and up to 96 MiB of memory",
-        default=False,
-        effect=CacheEffect.NONE,
-        is_public=True,
-    )
     key: KeyConfig = table(KeyConfig, CacheEffect.STORED_RESPONSE)
     cache: SiteCacheConfig = table(SiteCacheConfig, CacheEffect.STORED_RESPONSE)
     purge: PurgeConfig = table(PurgeConfig, CacheEffect.STORED_RESPONSE)

@@ -153,15 +153,6 @@ class EngineStats(EdgeCounters):
     spill_errors: Annotated[
         int, Counter("spill_errors", "Failures to buffer a body on disk, such as a full disk")
     ]
-    delta_sent_bytes: Annotated[
-        int, Counter("delta_sent_bytes", "Body bytes of the responses sent as a delta")
-    ]
-    deltas_created: Annotated[
-        int, Counter("deltas_created", "Deltas created by dictionary compression")
-    ]
-    deltas_declined: Annotated[
-        int, Counter("deltas_declined", "Deltas not created because of a resource limit")
-    ]
     outcomes: Annotated[
         dict[str, int], Counter("requests", "Completed responses by cache status", by="cache")
     ]

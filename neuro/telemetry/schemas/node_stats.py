@@ -55,12 +55,6 @@ class EdgeCounters(TypedDict):
     ]
     bytes_received: Annotated[int, Counter("received_bytes", "Bytes received from clients")]
     bytes_sent: Annotated[int, Counter("sent_bytes", "Bytes sent to clients")]
-    delta_saved_bytes: Annotated[
-        int, Counter("delta_saved_bytes", "Body bytes that deltas have saved")
-    ]
-    delta_responses: Annotated[
-        int, Counter("delta_responses", "Responses sent as a delta against a dictionary")
-    ]
 
 
 class Edge(EdgeCounters):

@@ -43,7 +43,7 @@ _AUDIO_HEADER = struct.pack(
 _TLS_HANDSHAKE = b"\x16"
 _HTML = "text/html; charset=utf-8"
 _FOOTER = " ".join(str(zlib.crc32(bytes([number]))) for number in range(200))
-"""Text that all pages share, so that a delta is worth sending."""
+"""Text that all pages share, so that they are large enough to be compressed."""
 
 
 class Received(NamedTuple):

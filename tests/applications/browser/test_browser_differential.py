@@ -22,7 +22,7 @@ from tests.applications.browser.visits import (
 from tests.support.program import find_single_binary
 from tests.support.repository import ROOT
 
-FEATURES = {"challenge", "navigational-prefetch", "dcz"}
+FEATURES = {"challenge", "navigational-prefetch"}
 TOUR = Visit("tour", Site("predictive"), ("open /account", "click /", "hover /cart", "click /cart"))
 TOURS_MAX = 40
 

@@ -129,7 +129,7 @@ class Visitor:
             for frame in self._page.frames:
                 await frame.evaluate(_WAIT_FOR_WORKER)
         if name in ("open", "click"):
-            self._events |= {page["timing"].get(key) for key in ("deliveryType", "contentEncoding")}
+            self._events.add(page["timing"].get("deliveryType"))
         return Observation(
             url=page["url"],
             headings=tuple(each["heading"] for each in (page, *frames)),

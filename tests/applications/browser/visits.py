@@ -14,9 +14,8 @@ from tests.applications.browser.shop import ACTIONS, LINKS, PAGES, STYLESHEET
 
 DELIVERY = {
     "plain": {"predictive_delivery": False},
-    "predictive": {"predictive_delivery": True, "dictionary_compression": True},
-    "rules": {"predictive_delivery": True},
-    "deltas": {"predictive_delivery": False, "dictionary_compression": True},
+    "predictive": {"predictive_delivery": True},
+    "rules": {"predictive_delivery": True},  # Without a cookie in the cache key.
 }
 CHALLENGES = ("off", "all", "misses")
 WORKERS = (
@@ -24,7 +23,7 @@ WORKERS = (
     *("new-request", "preload", "workbox-cache-first", "workbox-network-first"),
 )
 DOMAINS = {"https": "shop.localhost", "http": "shop.test"}
-"""Chromium uses dictionaries with a private CA only on localhost, which is always a secure context."""
+"""Plain HTTP needs another domain, because localhost is always a secure context."""
 _AUDIO_RULES = [
     {"path": ["/audio/cookie*"], "action": "deny", "unless": {"cookies": ["_ga=1"]}},
     {"path": ["/audio/referer*"], "action": "deny", "unless": {"headers": ["Referer: */cart"]}},

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import re
 import zlib
 from collections.abc import Iterable
@@ -62,8 +60,6 @@ class Response:
     interims: list[tuple[int, Headers]] = field(default_factory=list)
     error: str = ""
     encoded_body: bytearray = field(default_factory=bytearray, repr=False)
-    dictionary: bytes = field(default=b"", repr=False)
-    """The compression dictionary that the client has offered."""
 
     @property
     def coding(self) -> str:
@@ -97,8 +93,6 @@ class Response:
                     return bytes(brotli.Decompressor().process(data))
                 case "zstd":
                     return zstandard.ZstdDecompressor().decompressobj().decompress(data)
-                case "dcz":
-                    return _decode_dcz(data, self.dictionary)
         except (zlib.error, brotli.error, zstandard.ZstdError) as error:
             return str(error).encode()
         return data
@@ -112,23 +106,6 @@ class Received:
     target: str
     headers: Headers
     body_crc: int
-
-
-def offer_dictionary(dictionary: bytes) -> Headers:
-    """Return the headers with which a browser offers a dictionary (RFC 9842 section 2.2)."""
-    digest = base64.b64encode(hashlib.sha256(dictionary).digest()).decode()
-    codings = "gzip, deflate, br, zstd, dcb, dcz"
-    return {"accept-encoding": codings, "available-dictionary": f":{digest}:"}
-
-
-def _decode_dcz(data: bytes, dictionary: bytes) -> bytes:
-    """Source: RFC 9842 section 5."""
-    header = bytes.fromhex("5e2a4d1820000000") + hashlib.sha256(dictionary).digest()
-    if not data.startswith(header):
-        return b"the delta is for another dictionary"
-    raw = zstandard.ZstdCompressionDict(dictionary, dict_type=zstandard.DICT_TYPE_RAWCONTENT)
-    decoder = zstandard.ZstdDecompressor(dict_data=raw, max_window_size=8 << 20)
-    return decoder.decompress(data.removeprefix(header), allow_extra_data=False)
 
 
 def combine(lines: Iterable[tuple[str, str]]) -> Headers:

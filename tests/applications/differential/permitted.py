@@ -115,26 +115,6 @@ def compression(difference: Difference, exchange: Exchange) -> bool:
     return False
 
 
-def dictionary_compression(difference: Difference, exchange: Exchange) -> bool:
-    response = exchange.proxied.response
-    if not exchange.site.table.get("dictionary_compression"):
-        return False
-    is_single_use = response.vary == {"*"} and "use-as-dictionary" in response.headers
-    match difference:
-        case ("response header", "use-as-dictionary", None, _):
-            control = exchange.complete.headers.get("cache-control", "")
-            return response.status == 200 and not re.search(
-                "private|no-store|no-transform", control
-            )
-        case ("vary", "available-dictionary", False, True):
-            return response.coding == "dcz" or response.status == 304
-        case ("response header", "cache-control", _, str(proxied)):
-            return is_single_use and proxied.startswith("private, ")
-        case ("response header", "etag" | "expires" | "last-modified", _, None) | ("vary", *_):
-            return is_single_use
-    return False
-
-
 def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
     request, response = exchange.proxied.request, exchange.proxied.response
     match difference:
@@ -246,7 +226,6 @@ PERMITTED = (
     proxy_headers,
     cached_responses,
     compression,
-    dictionary_compression,
     conditional_requests,
     ranges,
     site_settings,

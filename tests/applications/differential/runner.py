@@ -19,7 +19,6 @@ from tests.applications.differential.messages import (
     Received,
     Request,
     Response,
-    offer_dictionary,
 )
 from tests.applications.differential.origins import Origins
 from tests.applications.differential.permitted import PERMITTED, is_permitted_check
@@ -28,7 +27,6 @@ from tests.applications.differential.sites import Table, choose_combinations, wr
 from tests.applications.differential.workload import (
     LONG_VALUE,
     Browser,
-    DictionaryPage,
     Page,
     insert_validators,
 )
@@ -36,7 +34,6 @@ from tests.support.ports import reserve_ports
 from tests.support.program import SOURCES
 
 _COUNTED_STATUSES = ("hit", "fwd=stale", "collapsed", "peer", "stale-checked")
-_DICTIONARY_PAGE_COUNT = 4
 _SHIELD_KEYS = (
     "hosts",
     "origins",
@@ -150,11 +147,6 @@ class _Run:
     def _create_pages(self) -> None:
         sites = self._sites * self._options.pages
         self._pages = [Page(self._rng, s, self._origins.www, next(self._numbers)) for s in sites]
-        eligible = [site for site in sites if site.table.get("dictionary_compression")]
-        for site in self._rng.choices(eligible, k=_DICTIONARY_PAGE_COUNT * self._options.pages):
-            self._pages.append(
-                DictionaryPage(self._rng, site, self._origins.www, next(self._numbers))
-            )
 
     def _request_pages(self, state: str) -> None:
         for start in range(0, len(self._pages), len(self._sites)):
@@ -198,24 +190,18 @@ class _Run:
 
     def _send_both_ways(self, step: _Step) -> Exchange:
         site, browser, request = step.site, step.browser, step.request
-        if dictionary := browser.dictionary:
-            request = request.adding(offer_dictionary(dictionary))
         origin = self._connect(step, site.origin_url, "HTTP/1.1")
         node = self._connect(step, step.node_url, step.protocol)
         direct_copy, proxied_copy = browser.copies
         edited = site.edit_request(request, step.node_url.partition(":")[0])
         direct = self._send(origin, edited, direct_copy)
         proxied = self._send(node, site.authorize(request), proxied_copy)
-        proxied.response.dictionary = dictionary
-        if "use-as-dictionary" in proxied.response.headers:
-            browser.dictionary = proxied.response.body
         complete = site.edit_response(request, direct.response)
         if direct.response.status != proxied.response.status or complete.status == 304:
             plain = replace(edited.without("range", *CONDITIONS), method="GET", body=None)
             complete = site.edit_response(request, origin.send(plain))
         elif (request.method, complete.status) == ("GET", 200) and not request.acknowledge_at:
-            is_reusable = "*" not in proxied.response.vary - direct.response.vary
-            browser.copies = (direct.response, proxied.response) if is_reusable else browser.copies
+            browser.copies = direct.response, proxied.response
         return Exchange(site, direct, proxied, complete)
 
     def _send(self, client: Client, request: Request, copy: Response) -> Side:
@@ -244,7 +230,6 @@ class _Run:
         counts = self._result.counts
         status = exchange.proxied.response.headers.get("cache-status", "")
         counts.update(["requests", *(w for w in _COUNTED_STATUSES if w in status)])
-        counts["deltas"] += exchange.proxied.response.coding == "dcz"
         for difference in find_differences(exchange):
             if rule := next((rule for rule in PERMITTED if rule(difference, exchange)), None):
                 counts[rule.__name__] += 1

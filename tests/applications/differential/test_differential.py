@@ -28,7 +28,6 @@ def test_nodes_cause_only_permitted_differences(seed: int, node_count: int, tmp_
     assert not result.failures, result.describe_failures()
     exercised = {"hit", "fwd=stale", "checks", *(rule.__name__ for rule in PERMITTED)}
     assert exercised <= result.counts.keys()
-    assert result.counts["deltas"]
     assert ("peer" in result.counts) == (node_count > 1)
 
 

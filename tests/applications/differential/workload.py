@@ -96,7 +96,6 @@ class Browser:
         }
         self.headers = {name: value for name, value in headers.items() if value}
         self.copies = Response(), Response()
-        self.dictionary = b""
 
 
 def insert_validators(request: Request, copy: Response) -> Request:
@@ -186,21 +185,3 @@ class Page:
         ranges = ["0-", f"0-{last}", f"{first}-", f"{first}-{last}", f"-{last + 1}"] * 2
         ranges += [f"{first}-{size + 9}", f"{size}-", f"0-{first},{last + 200}-{last + 300}"]
         return "bytes=" + self._rng.choice(ranges)
-
-
-class DictionaryPage(Page):
-    """A page, script or style that one browser with dictionary compression keeps returning to."""
-
-    def __init__(self, rng: random.Random, site: Site, www: Path, number: int) -> None:
-        super().__init__(rng, site, www, number)
-        del self.browsers[1:]
-        self.browsers[0].headers |= {
-            "accept-encoding": "gzip, br, zstd",
-            "sec-fetch-dest": "document",
-        }
-
-    def _choose_file(self) -> tuple[int, str]:
-        return self._rng.choice((5_000, 20_000, 150_000)), self._rng.choice(("html", "css", "js"))
-
-    def _list_policies(self, directory: str) -> list[str]:
-        return ["fresh"] * 20 + super()._list_policies(directory)

@@ -21,7 +21,6 @@ ALICE, BOB = b"Cookie: user=alice", b"Cookie: user=bob"
 SECRET = b"<html><head><link rel=stylesheet href=/secret.css></head>" + b"secret " * 30_000
 RULES = """
 predictive_delivery = true
-dictionary_compression = true
 key.ignored_cookies = ["user"]
 compression.encodings = ["gzip"]
 cache = {{ object_bytes_max = "256KiB", slice_bytes = "64KiB" }}

@@ -18,7 +18,6 @@ NAVIGATION = (AGENT, b"Sec-Fetch-Mode: navigate", b"Accept-Encoding: gzip, zstd"
 PAGE = b" ".join(b"%d" % n**5 for n in range(400))
 SITE = """
 predictive_delivery = true
-dictionary_compression = true
 challenge = [{ path = ["/challenged*"] }]
 response_headers = [{ path = ["/ruled"], set = { Content-Security-Policy = "%s" } }]
 """ % ("a" * 3_000)
@@ -69,7 +68,6 @@ async def test_added_headers_leave_the_head_within_the_buffer_of_nginx(
         has_rules[target] = bool(hit.get(b"speculation-rules"))
         _, direct = await get_over_http2(edge, target, *NAVIGATION)
         assert direct.get(b"speculation-rules")
-        assert direct.get(b"use-as-dictionary")
     assert has_rules[b"/small"]
     assert not has_rules[b"/larger"]
 

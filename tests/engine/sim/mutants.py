@@ -61,12 +61,6 @@ FORMER_BUGS = (
 )
 LIFETIME_FAULTS = (
     Mutant(
-        "delta-outlives-its-version",
-        "dictionary/jobs.zig",
-        "candidate.Identity.of(target)",
-        "if (PLANTED) candidate.Identity{ .key_hash = target.hash } else ORIGINAL",
-    ),
-    Mutant(
         "blocked-body-is-not-pinned",
         "downstream/output.zig",
         "if (source) |from| from.pin(worker.loop.slab);",

@@ -40,7 +40,6 @@ hosts = ["site.test"]
 origins = ["http://a.test", "http://b.test"]
 x_cache = true
 predictive_delivery = true
-dictionary_compression = true
 compression = {{ encodings = ["zstd", "gzip"] }}
 images = {{ path = ["*.png"], widths = [16], formats = ["webp"], timeout = "1s" }}
 cors = {{ origins = ["https://app.test"] }}

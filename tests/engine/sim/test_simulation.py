@@ -14,7 +14,7 @@ from tests.support.seeds import choose_seed
 
 REACHED = (
     *("HIT", "MISS", "COLLAPSED", "REVALIDATED", "STALE", "BYPASS"),
-    *("HTTP/2 requests", "uploads", "tunnels", "multipart", "image", "dcz", "peer responses"),
+    *("HTTP/2 requests", "uploads", "tunnels", "multipart", "image", "peer responses"),
     *("purges", "prefetches", "slot-acquire", "allocation failures", "abandoned", "broken"),
     *("checked cold fetches", "expired responses"),
 )

@@ -133,7 +133,6 @@ hosts = ["{HOST}"]
 origins = {choose(([first], [first, second]))}
 x_cache = true
 predictive_delivery = {choose(("true", "false"))}
-dictionary_compression = {choose(("true", "false"))}
 timeouts = {{ first_byte = "2s", between_bytes = "2s" }}
 request_buffering = [{{ mode = "{choose(("auto", "always", "off"))}" }}]
 retry.statuses = {choose(("[]", "[503]"))}

@@ -343,8 +343,6 @@ export interface Edge {
   shed: number;
   bytes_received: number;
   bytes_sent: number;
-  delta_saved_bytes: number;
-  delta_responses: number;
   /** Address that clients connect to */
   address: string;
 }

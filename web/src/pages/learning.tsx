@@ -105,11 +105,10 @@ function CpuNotice({ cpu, node }: { cpu: LearningCpu; node: string }) {
 }
 
 /** What browsers have gained and wasted. It appears once a site has used predictive delivery. */
-function PredictiveDelivery({ live: { prediction: { hints }, status: { edge } } }: { live: LiveEvent }) {
-  if (!hints || hints.prefetched + edge.delta_responses === 0) return null;
+function PredictiveDelivery({ live: { prediction: { hints } } }: { live: LiveEvent }) {
+  if (!hints || hints.prefetched === 0) return null;
   const tiles: Tile[] = [
     ["Clicks served from the browser", count(hints.used), `of ${count(hints.prefetched)} pages sent before a click`],
-    ["Bytes saved", bytes(edge.delta_saved_bytes), `by ${count(edge.delta_responses)} deltas, including prefetches`],
     ["Bytes wasted", bytes(hints.prefetched_bytes - hints.used_bytes), "sent to browsers and not displayed so far"],
   ];
   return <Tiles tiles={tiles} />;

@@ -1,4 +1,4 @@
-//! Decodes a complete gzip, br or zstd body in memory, for dictionary compression.
+//! Decodes a complete gzip, br or zstd body in memory.
 //!
 //! Only one complete stream without trailing bytes is accepted, because clients differ in how they
 //! treat anything else.
@@ -55,7 +55,7 @@ fn decodeZstd(input: []const u8, out: []u8) ?usize {
     return if (c.ZSTD_isError(length) == 0) length else null;
 }
 
-test "dictionary decoder: only a complete stream that fits is accepted" {
+test "decoder: only a complete stream that fits is accepted" {
     const Encoder = @import("encoder.zig").Encoder;
     var account = @import("../memory_account.zig").MemoryAccount{};
     var budget = @import("../shared/limits/buffer_budget.zig").BufferBudget{ .bytes_max = 1 << 30 };

@@ -89,8 +89,6 @@ pub const Engine = struct {
                 .abort = abortRequest,
                 .rate_limits = @ptrCast(@alignCast(rate_limits)),
                 .buffer_budget = .{ .bytes_max = options.buffer_bytes_max },
-                .delta_budget = .{ .secret = slab.hashKey("delta budget").lo },
-                .dictionaries = .init(options.buffer_bytes_max, slab.arena.bytes.len),
                 .waiting = .{ .count_max = options.requests_in_flight_max },
                 .responding = .{ .count_max = options.connections_max },
             },
@@ -342,7 +340,6 @@ pub const Engine = struct {
         std.c.free(self.shared.rate_limits);
         self.shared.client_counts.deinit();
         self.shared.learned.deinit();
-        self.shared.dictionaries.deinit();
         self.sites.deinit();
         self.credentials.deinit();
         self.cluster.deinit();

@@ -15,7 +15,6 @@ const page_views = @import("../shared/page_views.zig");
 const advice_sampling = @import("drivers/advice_sampling.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
-const delta_response = @import("storing/delta_response.zig");
 const origin_response = @import("origin_response.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
@@ -270,21 +269,12 @@ fn attachBody(input: *const Input, command: *Command, object: *Object) void {
 fn sendWithBody(miss: *Miss, command: *Command) void {
     const object = command.object.?;
     if (SliceLayout.of(object) != null) return slicing.respond(miss, command);
-    if (miss.multipart.len == 0) {
-        const fill = if (miss.stage == .filling) miss.stage.filling else null;
-        return sendDelta(miss, delta_response.begin(&miss.downstream, fill, command));
-    }
+    if (miss.multipart.len == 0) return miss.execute(command);
     defer miss.loop().slab.unpin(object);
     command.object = null;
     command.response.flags |= abi_types.ResponseFlag.more;
     miss.execute(command);
     sendParts(miss, object) catch miss.abortResponse();
-}
-
-/// Execute what storing/delta_response.zig has returned.
-pub fn sendDelta(miss: *Miss, commands: delta_response.Commands) void {
-    if (commands.head) |command| miss.execute(command);
-    if (commands.delta) |command| miss.execute(command);
 }
 
 fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {

@@ -142,7 +142,7 @@ pub fn cancel(miss: *Miss) void {
         const fetch = miss.fetch orelse return;
         return if (fetch.phase == .exchanging) fetch.fail(.closed);
     }
-    if (miss.stage == .filling) filling.abort(miss, miss.stage.filling) else miss.finish();
+    if (miss.stage == .filling) filling.abort(miss) else miss.finish();
     miss.destroyIfDone();
 }
 

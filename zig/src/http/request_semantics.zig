@@ -45,8 +45,6 @@ pub const Known = enum(u8) {
     accept,
     content_type,
     x_requested_with,
-    accept_encoding,
-    available_dictionary,
     cdn_loop,
     sec_fetch_dest,
     navigation_preload,
@@ -207,7 +205,7 @@ pub fn classify(name: []const u8) ?Known {
             .{ "authorization", .authorization },
         },
         14 => &.{ .{ "content-length", .content_length }, .{ "sec-fetch-dest", .sec_fetch_dest } },
-        15 => &.{ .{ "accept-encoding", .accept_encoding }, .{ "x-forwarded-for", .proxy } },
+        15 => &.{.{ "x-forwarded-for", .proxy }},
         16 => &.{ .{ "x-requested-with", .x_requested_with }, .{ "x-forwarded-host", .proxy } },
         17 => &.{
             .{ "transfer-encoding", .transfer_encoding },
@@ -215,7 +213,6 @@ pub fn classify(name: []const u8) ?Known {
             .{ "x-forwarded-proto", .proxy },
         },
         19 => &.{.{ "if-unmodified-since", .if_unmodified_since }},
-        20 => &.{.{ "available-dictionary", .available_dictionary }},
         33 => &.{.{ "service-worker-navigation-preload", .navigation_preload }},
         else => return null,
     };

@@ -20,7 +20,6 @@ const site_table = @import("../rules/site_table.zig");
 const thread_pool = @import("../shared/thread_pool.zig");
 const AccessLogQueue = @import("../access_log/records.zig").Queue;
 const ClusterView = @import("../shared/cluster.zig").View;
-const DictionaryWorkspace = @import("../dictionary/candidate.zig").Workspace;
 const Link = @import("../net/transport_interface.zig").Link;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Shared = @import("../shared/shared_state.zig").Shared;
@@ -103,8 +102,6 @@ pub const LoopContext = struct {
     /// The site's rules, applied to the current request.
     evaluation: rule_table.Evaluation = .{},
     rule_scratch: rule_table.Scratch = undefined,
-    /// Allocated by the first request that may use a dictionary.
-    dictionary_workspace: ?*DictionaryWorkspace = null,
     /// Finished responses that are recorded after the next flush.
     batch: [batch_count_max]Account = undefined,
     out: [out_bytes]u8 = undefined,
@@ -226,7 +223,6 @@ pub const LoopContext = struct {
     }
 
     pub fn deinit(self: *LoopContext) void {
-        if (self.dictionary_workspace) |workspace| sys.allocator.destroy(workspace);
         if (self.site_rows.len > 0) std.c.free(self.site_rows.ptr);
         sys.freeBytes(std.mem.sliceAsBytes(self.access_ring.slots));
         if (self.history) |history| history.destroy();

@@ -7,7 +7,6 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const body_decoder = @import("../http/body_decoder.zig");
-const dictionary_negotiation = @import("../dictionary/negotiation.zig");
 const remote_address = @import("../net/remote_address.zig");
 const exchange_state = @import("exchange_state.zig");
 const rule_table = @import("../rules/rule_table.zig");
@@ -89,7 +88,6 @@ pub const Exchange = struct {
     /// decision, unless `decision_table` is set; then it is a copy that keeps that table alive.
     decision: ?*const Decision = null,
     decision_table: ?*Table = null,
-    dictionary: dictionary_negotiation.State = .{},
     source: Source = .{},
     /// While set, only downstream/tunnel.zig may use the exchange and its link.
     tunnel: ?*Pipe = null,

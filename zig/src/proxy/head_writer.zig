@@ -204,10 +204,7 @@ pub const Writer = struct {
         if (peer.is_node) peer_requests.writeResult(loop, exchange, self);
         const bytes_max = proxy_head_bytes_max - endOfHead(exchange.disposition).len;
         if (self.length > bytes_max and !peer.is_node and !exchange.isKnownDirect()) {
-            self.length = response_headers.removeOptional(self.buffer, self.length, .{
-                .bytes_max = bytes_max,
-                .has_own_dictionary = exchange.dictionary.is_announced,
-            });
+            self.length = response_headers.removeOptional(self.buffer, self.length, bytes_max);
         }
         self.endHead(exchange.disposition);
     }

@@ -16,7 +16,6 @@ const range = @import("../http/caching/range.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const credentialed_request_check = @import("credentialed_request_check.zig");
-const dictionary_negotiation = @import("../dictionary/negotiation.zig");
 const read_while_write = @import("read_while_write.zig");
 const sliced_body = @import("sliced_body.zig");
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
@@ -26,8 +25,6 @@ const response_headers = @import("../rules/response_headers.zig");
 const variant = @import("variant.zig");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const head_writer = @import("head_writer.zig");
-const Command = @import("../shared/python_command.zig").Command;
-const Delivery = @import("../dictionary/delivery.zig").Delivery;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 const Request = request_semantics.Request;
@@ -223,8 +220,8 @@ fn mayRevalidate(
     return loop.shared.leases.tryTake(object.hash, loop.now_ms);
 }
 
-/// Respond from a cached object. Returns false, with nothing sent, if a slice of it is missing, its
-/// delta has yet to be created, or a challenge withholds it.
+/// Respond from a cached object. Returns false, with nothing sent, if a slice of it is missing or a
+/// challenge withholds it.
 pub fn serveHit(
     loop: *LoopContext,
     exchange: *Exchange,
@@ -257,11 +254,6 @@ pub fn serveHit(
         part = sliced_body.open(loop, exchange, request, site, object, layout.?, first, end) orelse
             return false;
     }
-    var delivery = planDelivery(loop, exchange, request, object, decision);
-    defer if (delivery) |*planned| planned.deinit();
-    exchange.dictionary.awaits_delta = delivery != null and delivery.?.body == .missing_delta;
-    if (exchange.dictionary.awaits_delta) return false;
-    const delta = if (delivery) |*planned| planned.createBody(loop, exchange, length) else null;
     loop.slab.touch(object, exchange.clientTag());
     abi_types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
     var access = abi_types.Access{
@@ -286,37 +278,10 @@ pub fn serveHit(
     if (!exchange.peer.is_node or
         !peer_requests.writeEntryHead(loop, exchange, object, access.status, span, false))
     {
-        const total_bytes = if (delta) |write| write.length else length;
-        writeHitHead(loop, exchange, object, decision, &access, total_bytes, x_cache, &delivery);
+        writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
     }
-    if (delta) |write| {
-        sendDelta(loop, exchange, write, &access);
-    } else {
-        sendHitBody(loop, exchange, part, &access);
-    }
+    sendHitBody(loop, exchange, part, &access);
     return true;
-}
-
-inline fn planDelivery(
-    loop: *LoopContext,
-    exchange: *Exchange,
-    request: *const Request,
-    object: *Object,
-    decision: hit_status.Decision,
-) ?Delivery {
-    if (!exchange.dictionary.is_enabled) return null;
-    const status = if (decision == .not_modified) 304 else object.status();
-    return dictionary_negotiation.plan(loop, exchange, request, object, status, null);
-}
-
-fn sendDelta(
-    loop: *LoopContext,
-    exchange: *Exchange,
-    write: *Command,
-    access: *const abi_types.Access,
-) void {
-    exchange.account = .{ .access = access.*, .started_us = loop.now_us, .timed_as = .hit };
-    exchange.respondWith(write);
 }
 
 /// Return the outcome of a hit. Only the first fresh hit on a prefetched object counts as such.
@@ -361,14 +326,12 @@ fn writeHitHead(
     access: *const abi_types.Access,
     total_bytes: u64,
     x_cache: []const u8,
-    delivery: *const ?Delivery,
 ) void {
     const first, const end = decision.bounds(total_bytes);
     const status = access.status;
     const headers = if (decision == .not_modified) object.headers304() else object.headers();
-    const added_bytes_max = head_writer.overhead_bytes_max + Delivery.added_bytes_max;
     var writer = Writer{
-        .buffer = loop.reserve(exchange.link, headers.len + added_bytes_max),
+        .buffer = loop.reserve(exchange.link, headers.len + head_writer.overhead_bytes_max),
         .is_for_key = true,
     };
     writer.statusLine(status);
@@ -390,10 +353,7 @@ fn writeHitHead(
     switch (decision) {
         .partial => writer.headersExcept(headers, range.omitted_from_partial),
         .unsatisfiable => writer.headersExcept(headers, range.omitted_from_unsatisfiable),
-        else => if (delivery.*) |*planned|
-            planned.writeHeaders(&writer, headers)
-        else
-            writer.text(headers),
+        else => writer.text(headers),
     }
     if (object.bodyLength() > date_rebase.moved_body_bytes) {
         date_rebase.move(writer.buffer[start..writer.length], object.born(), loop.wall_s);

@@ -3,7 +3,6 @@
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const body_decoder = @import("../http/body_decoder.zig");
-const dictionary_negotiation = @import("../dictionary/negotiation.zig");
 const dot_segments = @import("../http/dot_segments.zig");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const navigation_retry = @import("../rules/access/navigation_retry.zig");
@@ -135,7 +134,6 @@ pub fn route(
     const evaluation, const decision = .{ &loop.evaluation, &loop.evaluation.decision };
     const limiter = limiterFor(loop, exchange, &host);
     try applyRules(loop, exchange, request, site, key, &limiter);
-    dictionary_negotiation.negotiate(loop, exchange, request, site, key);
 
     // Look up the cache, and apply the rules that count only misses.
     const fetch_settings = if (request.is_object_api) null else host.fetch_settings.load(.acquire);
@@ -149,8 +147,9 @@ pub fn route(
         hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null)
     else
         .miss;
-    const is_miss = lookup == .miss and !exchange.dictionary.awaits_delta;
-    if (is_miss and mayReachOrigin(request, site)) try applyMissRules(evaluation, exchange, site);
+    if (lookup == .miss and mayReachOrigin(request, site)) {
+        try applyMissRules(evaluation, exchange, site);
+    }
 
     var routed = Route{
         .next = switch (lookup) {

@@ -93,24 +93,19 @@ pub fn restoreQuery(decision: *const Decision, buffer: []u8, length: usize) usiz
 /// Like `apply`, but remove headers that the node has added and no client needs, until the head has
 /// at most `bytes_max`. Those that speed up a page go first, and the diagnostic ones only if that
 /// is enough.
-pub fn removeOptional(
-    buffer: []u8,
-    length: usize,
-    options: struct { bytes_max: usize, has_own_dictionary: bool },
-) usize {
+pub fn removeOptional(buffer: []u8, length: usize, bytes_max: usize) usize {
     var head = Head{ .buffer = buffer, .length = length };
-    while (head.length > options.bytes_max) {
-        const dictionary = if (options.has_own_dictionary) head.find("use-as-dictionary") else null;
-        const line = dictionary orelse head.findOwnRules() orelse break;
+    while (head.length > bytes_max) {
+        const line = head.findOwnRules() orelse break;
         head.replace(line.start, line.end, "");
     }
     var diagnostic_bytes: usize = 0;
     for (own_diagnostics) |start| {
         if (head.findLineWith(start)) |line| diagnostic_bytes += line.end - line.start;
     }
-    if (head.length - diagnostic_bytes > options.bytes_max) return head.length;
+    if (head.length - diagnostic_bytes > bytes_max) return head.length;
     for (own_diagnostics) |start| {
-        if (head.length <= options.bytes_max) break;
+        if (head.length <= bytes_max) break;
         if (head.findLineWith(start)) |line| head.replace(line.start, line.end, "");
     }
     return head.length;

@@ -46,7 +46,7 @@ pub const Rule = struct {
     action: rules_action.Action,
 
     /// Test the request conditions. Returns `Match.exceptions`, or null if the rule does not apply.
-    pub fn matchRequest(
+    fn matchRequest(
         self: *const Rule,
         subject: *const condition.Subject,
     ) error{UnknownAddress}!?u15 {

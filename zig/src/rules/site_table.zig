@@ -29,7 +29,6 @@ pub const Flag = struct {
     pub const x_cache: u32 = 1 << 6;
     /// The Cache-Control and Pragma of requests are honored.
     pub const respects_directives: u32 = 1 << 7;
-    pub const dictionary_compression: u32 = 1 << 8;
     pub const speculation_rules: u32 = 1 << 9;
     // Bits 10 to 13 are `SiteFlag` of rules/implicit_vary.zig.
 };

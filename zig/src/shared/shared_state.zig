@@ -1,6 +1,6 @@
 //! State shared by all engine threads and Python: options, the event queue, counters and locks.
 //!
-//! Serving a fresh hit touches none of it, unless a rate limit or a dictionary applies.
+//! Serving a fresh hit touches none of it, unless a rate limit applies.
 
 const std = @import("std");
 const abi_types = @import("abi_types.zig");
@@ -15,8 +15,6 @@ const SamplingRate = @import("limits/sampling_rate.zig").SamplingRate;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const ChallengeKeys = @import("../rules/access/challenge.zig").Keys;
 const ClientCounts = @import("limits/client_counts.zig").ClientCounts;
-const DeltaBudget = @import("limits/delta_budget.zig").DeltaBudget;
-const DictionaryStore = @import("dictionary_store.zig").DictionaryStore;
 const FairSlots = @import("limits/fair_slots.zig").FairSlots;
 const Leases = @import("limits/revalidation_rate_limit.zig").Leases;
 const PagePolicies = @import("../rules/peer_redirect_safety.zig").PagePolicies;
@@ -49,9 +47,6 @@ pub const Shared = struct {
     buffer_budget: BufferBudget,
     thread_pool: ThreadPool = .{},
     spill_space: SpillSpace = .{},
-    dictionaries: DictionaryStore,
-    delta_budget: DeltaBudget = .{},
-    dictionary_thread: ThreadPool = .{ .thread_count = 1 },
     /// Object directory counters, indexed by key digest. 0 means that no node in the cluster has
     /// the key (_core/object_location_table.pyx).
     directory_counters: Atomic(?*const [abi_types.directory_counter_count]u8) = .init(null),
@@ -71,9 +66,9 @@ pub const Shared = struct {
     /// Wakes every thread, or with a handle, those that have readers of that fill. Thread-safe.
     wake: *const fn (*Shared, fill: ?u64) void,
 
-    pub fn threadPools(self: *Shared) [4]*ThreadPool {
+    pub fn threadPools(self: *Shared) [3]*ThreadPool {
         const spill = &self.spill_space;
-        return .{ &self.thread_pool, &spill.readers, &spill.writers, &self.dictionary_thread };
+        return .{ &self.thread_pool, &spill.readers, &spill.writers };
     }
 
     /// Keep matching fetches in flight from storing their responses, and wake the requests that

@@ -54,11 +54,8 @@ if TYPE_CHECKING:
 TOPIC: Final = "speculation-rules"
 PREDICTED_MAX: Final = 8
 """Predicted pages in a file. The engine names the first 4 that are fresh and fit the budget."""
-PROBABILITIES_MIN: Final = (0.05, 0.05, 0.05, 0.05)
-DELTA_PROBABILITIES_MIN: Final = (0.02, 0.031, 0.031, 0.031)
-"""For each place in the list, the probability of being the next view that a page needs. A wrong
-guess costs less if it is sent as a delta, and if it does not delay a likelier page.
-"""
+PROBABILITY_MIN: Final = 0.05
+"""A page is listed only if it is at least this likely to be the next view."""
 LINK_BYTES_MAX: Final = 2_048
 """Limit on the hover links of one page, which the browser downloads for each view."""
 NEW_PAGE_S: Final = 2
@@ -348,12 +345,9 @@ class SpeculationRules(Service):
             sources: The view's own page, if its links are known. Other pages are added if their
                 links are used.
         """
-        has_deltas = view.site.rules.config.dictionary_compression
-        minimums = DELTA_PROBABILITIES_MIN if has_deltas else PROBABILITIES_MIN
         pages: list[CachedPage] = []
-        for url, p in view.next_pages.rank(minimums[0]) if view.next_pages else ():
-            place = min(len(pages), len(minimums) - 1)
-            if len(pages) == PREDICTED_MAX or p < minimums[place]:
+        for url, _ in view.next_pages.rank(PROBABILITY_MIN) if view.next_pages else ():
+            if len(pages) == PREDICTED_MAX:
                 break
             page = self._find_page(url.key, view)
             if page is None or (page.is_cached_by_browsers and url.key_hash in view.history):

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from neuro.native import UrlTable
 
 BUDGET_BYTES: Final = 128 << 10
-"""Each visitor's token bucket for unused prefetches: about 10 compressed pages, or 60 deltas."""
+"""Each visitor's token bucket for unused prefetches: about 10 compressed pages."""
 BUDGET_REFILL_S: Final = 600
 PREFETCH_TTL_US: Final = 300_000_000
 """How long Chromium keeps a prefetched page."""

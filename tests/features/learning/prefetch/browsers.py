@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
 PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
-SITE = "predictive_delivery = true\ndictionary_compression = true\n"
+SITE = "predictive_delivery = true\n"
 
 
 class Browser:

@@ -51,20 +51,25 @@ def list_prefetched(origin: Any) -> list[Any]:
 async def test_first_visitor_gets_the_links_that_gpt2_predicts(
     origin: Any, start_edge: Any, tmp_path: Path, has_damaged_model: bool
 ) -> None:
+    """The page has no clicks. Those on similar pages have shown that visitors follow links."""
     store = ModelStore(tmp_path / "models")
     if has_damaged_model:
         store.activate(name := store.add(make_model("")))
         store.locate(name).write_bytes(b"nonsense")
-    origin.gives(b"/new", b"<a href=/logout></a><a href=https://site.test/old></a>", *PAGE)
-    origin.gives(b"/old", b"page", *PAGE)
+    origin.gives(b"/from/99", b"<a href=/logout></a><a href=https://site.test/to/99></a>", *PAGE)
+    origin.gives(b"/to/99", b"page", *PAGE)
     origin.gives(b"/logout", b"", PAGE[0], b"Cache-Control: no-store")
     settings = replace(GENEROUS, models=store.directory)
     async with start_edge(origin.url, prediction=settings, rules=read_site(SITE)) as edge:
-        for path in (b"/old", b"/logout"):
+        for number in range(10, 30):
+            origin.gives(b"/from/%d" % number, b"<a href=/to/%d></a>" % number, *PAGE)
+            origin.gives(b"/to/%d" % number, b"page", *PAGE)
+            await view(edge, number, f"/from/{number}", f"/to/{number}")
+        for path in (b"/to/99", b"/logout"):
             await edge.get(path, b"User-Agent: Googlebot")
         model = edge.service.prediction.predictor.model
         with mock.patch.object(model, "predict", wraps=model.predict) as predict:
-            assert await view(edge, 1, "/new") == ["/old"]
+            assert await view(edge, 1, "/from/99") == ["/to/99"]
         state = edge.service.prediction.describe()["next"]
     scored = [each for call in predict.call_args_list for each in call.args[0] if each.urls]
     assert {each.is_from_model for each in scored} == {True}

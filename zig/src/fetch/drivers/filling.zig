@@ -3,7 +3,6 @@
 
 const body_filter = @import("../forwarding/body_filter.zig");
 const client_response = @import("../client_response.zig");
-const delta_response = @import("../storing/delta_response.zig");
 const long_lived = @import("../long_lived.zig");
 const origin_response = @import("../origin_response.zig");
 const peer_client = @import("peer_client.zig");
@@ -107,14 +106,13 @@ fn stream(miss: *Miss, fill: *CacheFill) void {
             .needs_job => return miss.submit(runWrite, phases.onJobDone),
             .idle => return wait(miss, fill),
             .out_of_space => return continueWithoutCache(miss, fill),
-            .corrupt => return abort(miss, fill),
+            .corrupt => return abort(miss),
             .written => {},
         }
-        client_response.sendDelta(miss, delta_response.checkFill(&miss.downstream, fill));
         switch (miss.body.state) {
             .open => fill.notifyReaders(),
             .ended => return publish(miss, fill),
-            .failed => return abort(miss, fill),
+            .failed => return abort(miss),
         }
     }
 }
@@ -124,26 +122,20 @@ fn wait(miss: *Miss, fill: *CacheFill) void {
     if (fill.mayBeLiveStream() and long_lived.admitIfSilent(miss)) {
         return continueWithoutCache(miss, fill);
     }
-    if (fill.findCheckWaitMs() == 0) {
-        // The client of a slow fill gets what has arrived, instead of a delta.
-        sendHeldResponse(miss, fill, null);
-        if (fill.checkUnread()) return abort(miss, fill);
-    }
+    if (fill.findCheckWaitMs() == 0 and fill.checkUnread()) return abort(miss);
     if (!miss.fetch.?.hasAlarm()) miss.fetch.?.setAlarm(fill.findCheckWaitMs());
 }
 
 fn publish(miss: *Miss, fill: *CacheFill) void {
-    const finished = fill.publishStreamed() orelse return abort(miss, fill);
+    const finished = fill.publishStreamed() orelse return abort(miss);
     const object = finished.object;
-    sendHeldResponse(miss, fill, if (finished.is_stored) object else null);
     if (!finished.is_stored) report.recordBrokenBody(miss, purge.primaryOf(object.key()));
     miss.loop().slab.unpin(object);
     miss.finish();
 }
 
 /// Give up the fill, and finish. The responses of its readers are aborted.
-pub fn abort(miss: *Miss, fill: *CacheFill) void {
-    sendHeldResponse(miss, fill, null);
+pub fn abort(miss: *Miss) void {
     report.recordBrokenBody(miss, miss.input.primaryKey());
     miss.finish();
 }
@@ -153,9 +145,8 @@ pub fn abort(miss: *Miss, fill: *CacheFill) void {
 fn continueWithoutCache(miss: *Miss, fill: *CacheFill) void {
     const loop = miss.loop();
     loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
-    sendHeldResponse(miss, fill, null);
-    const source = &(miss.client() orelse return abort(miss, fill)).source;
-    if (fill.is_for_range or source.kind != .object) return abort(miss, fill);
+    const source = &(miss.client() orelse return abort(miss)).source;
+    if (fill.is_for_range or source.kind != .object) return abort(miss);
     report.recordBrokenBody(miss, purge.primaryOf(fill.object.?.key()));
     source.continues_as_stream = true;
     fill.dropWrittenOutput();
@@ -163,9 +154,4 @@ fn continueWithoutCache(miss: *Miss, fill: *CacheFill) void {
     miss.fetch.?.wake();
     miss.cache.end(loop);
     miss.enter(.passing);
-}
-
-/// End the client's wait for a delta, if it waits. `stored` is the object that the fill has stored.
-fn sendHeldResponse(miss: *Miss, fill: *CacheFill, stored: ?*Object) void {
-    client_response.sendDelta(miss, delta_response.endFill(&miss.downstream, fill, stored));
 }

@@ -241,7 +241,6 @@ fn send(miss: *Miss, scratch: *Scratch, file: ?RuleFile) Error!void {
     try failure.send(miss, scratch, response);
 }
 
-/// A page counts with its full size, because the browser may not accept a delta.
 fn listPredicted(
     input: *const Input,
     scratch: *Scratch,

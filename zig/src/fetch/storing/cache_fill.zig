@@ -17,7 +17,6 @@ const fill = @import("../../slab/fill.zig");
 const miss_cost = @import("../../eviction/miss_cost.zig");
 const object_registration = @import("../../slab/object_registration.zig");
 const purge_by_key = @import("../../slab/purge/purge_by_key.zig");
-const response_commands = @import("../../downstream/response_commands.zig");
 const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
 const BodyFilter = @import("../forwarding/body_filter.zig").BodyFilter;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
@@ -116,10 +115,6 @@ pub const CacheFill = struct {
     reason: Reason,
     is_check: bool,
     unwritten: []const u8,
-    /// The response of a client that waits for the complete body, to get it as a delta.
-    held_head: ?*Command = null,
-    /// The client's network, if the client keeps the body as a dictionary.
-    dictionary_network: ?u64 = null,
 
     // Unfinished objects, each with the writer's pin.
     marker: ?*Object = null,
@@ -149,7 +144,6 @@ pub const CacheFill = struct {
             if (unfinished) |object| fill.abort(loop.slab, object) catch {};
         }
         if (self.head) |head| head.destroy();
-        if (self.held_head) |head| response_commands.discard(self.input.context.worker, head);
         if (self.charged_bytes > 0) _ = self.charge(0);
         if (self.slot == null) return;
         loop.shared.notifyFill(self.handle);
