@@ -1,6 +1,6 @@
-//! Anonymous mappings for the slab's bookkeeping, with fault injection.
+//! Anonymous mappings for the slab's bookkeeping and the engine's tables, with fault injection.
 //!
-//! Every internal allocation goes through this file, so tests can make any of them fail.
+//! Every allocation of the slab goes through this file, so tests can make any of them fail.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;

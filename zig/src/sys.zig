@@ -129,16 +129,6 @@ pub fn discardPages(bytes: []u8) void {
     _ = std.c.madvise(@ptrCast(@alignCast(pages.ptr)), pages.len, std.c.MADV.DONTNEED);
 }
 
-/// Discard the pages that contain only zeros. No other thread may use `bytes` meanwhile.
-pub fn discardZeroPages(bytes: []u8) void {
-    if (is_simulated) return;
-    const page_bytes = std.heap.pageSize();
-    var rest = wholePages(bytes);
-    while (rest.len > 0) : (rest = rest[page_bytes..]) {
-        if (std.mem.allEqual(u8, rest[0..page_bytes], 0)) discardPages(rest[0..page_bytes]);
-    }
-}
-
 fn wholePages(bytes: []u8) []u8 {
     const address, const page_bytes = .{ @intFromPtr(bytes.ptr), std.heap.pageSize() };
     const start = std.mem.alignForward(usize, address, page_bytes);

@@ -13,6 +13,8 @@ const request_parser = @import("../http/request_parser.zig");
 const request_events = @import("../proxy/request_events.zig");
 const proxy_exchange = @import("../proxy/exchange.zig");
 const memory_account = @import("../memory_account.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
+const sparse_init = @import("../sparse_init.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Object = @import("../slab/slab.zig").Object;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -49,6 +51,8 @@ pub const CreateError = error{ Invalid, System, NoMemory, TooManyReaders };
 const State = enum(u8) { created, running, paused, stopped };
 
 pub const Engine = struct {
+    /// The memory of this struct. Most of it is tables, whose unused pages are never touched.
+    mapping: anonymous_mappings.Region,
     slab: *Slab,
     shared: Shared,
     port: u16 = 0,
@@ -74,29 +78,38 @@ pub const Engine = struct {
     pub fn create(slab: *Slab, options: *const abi_types.Options, errno: *i32) CreateError!*Engine {
         if (!areValid(options)) return error.Invalid;
         memory_account.configurePools();
-        const self = sys.allocator.create(Engine) catch return error.NoMemory;
-        errdefer sys.allocator.destroy(self);
+        var failpoint = anonymous_mappings.Failpoint{};
+        const mapping = try anonymous_mappings.mapSparse(&failpoint, @sizeOf(Engine));
+        errdefer anonymous_mappings.unmap(mapping);
+        const self: *Engine = @ptrCast(mapping.ptr);
         const rate_limits = std.c.calloc(1, @sizeOf(rate_limit.Buckets)) orelse {
             return error.NoMemory;
         };
         errdefer std.c.free(rate_limits);
-        self.* = .{
-            .slab = slab,
+        sparse_init.assign(Engine, self, .{
+            .mapping = undefined,
+            .slab = undefined,
             .shared = .{
-                .options = options.*,
+                .options = undefined,
                 .events = undefined,
                 .wake = wakeThreads,
                 .abort = abortRequest,
-                .rate_limits = @ptrCast(@alignCast(rate_limits)),
-                .buffer_budget = .{ .bytes_max = options.buffer_bytes_max },
-                .waiting = .{ .count_max = options.requests_in_flight_max },
-                .responding = .{ .count_max = options.connections_max },
+                .rate_limits = undefined,
+                .buffer_budget = .{ .bytes_max = undefined },
+                .waiting = .{ .count_max = undefined },
+                .responding = .{ .count_max = undefined },
             },
             .sites = undefined,
             .credentials = undefined,
             .cluster = undefined,
-        };
-        sys.discardZeroPages(std.mem.asBytes(self));
+        });
+        self.mapping = mapping;
+        self.slab = slab;
+        self.shared.options = options.*;
+        self.shared.rate_limits = @ptrCast(@alignCast(rate_limits));
+        self.shared.buffer_budget.bytes_max = options.buffer_bytes_max;
+        self.shared.waiting.count_max = options.requests_in_flight_max;
+        self.shared.responding.count_max = options.connections_max;
         try self.shared.spill_space.configure(options);
         self.shared.rate_limits.secret = std.mem.toBytes(slab.hashKey("rate limits"));
         self.shared.events.init() catch |err| {
@@ -347,7 +360,7 @@ pub const Engine = struct {
         self.peer_credentials.deinit();
         if (self.dry_run_worker) |worker| sys.allocator.destroy(worker);
         sys.allocator.free(self.threads.ptr[0..count]);
-        sys.allocator.destroy(self);
+        anonymous_mappings.unmap(self.mapping);
     }
 
     // ------------------------------------------------------------ events
