@@ -31,6 +31,7 @@ from neuro.kvstore.log.wal_format import (
     WalCorrupt,
     body_crc,
     encode_records,
+    find_data_end,
     frame_batch,
     is_torn,
     nonce_of,
@@ -444,7 +445,7 @@ def _walk_segment(
         found.last_offset = offset
         segment.used_bytes = batch.end
         yield segment, batch
-    rest_bytes = len(content[segment.used_bytes :].rstrip(b"\0"))
+    rest_bytes = max(0, find_data_end(content) - segment.used_bytes)
     if segment.used_bytes and not rest_bytes:
         return
     if is_last and segment.used_bytes and is_torn(content, segment.used_bytes):

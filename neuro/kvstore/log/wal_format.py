@@ -37,6 +37,7 @@ SECTOR_BYTES: Final = 512
 BATCH_BYTES_MAX: Final = 1 << 30
 HEADER_BYTES: Final = 32
 END_MARK: Final = b"\xff"
+_ZERO_BLOCK: Final = bytes(16 << 10)
 _HEADER: Final = struct.Struct("<IIQIIII")
 _HEADER_REST: Final = struct.Struct("<QIIII")
 _RECORD: Final = struct.Struct("<IB")
@@ -176,12 +177,22 @@ def _body_bytes(segment: bytes, offset: int, nonce: int) -> int:
     return body_bytes if is_valid else 0
 
 
+def find_data_end(segment: bytes) -> int:
+    """Return the offset after the last byte that is not zero, or 0 if there is none."""
+    # Most of a preallocated segment is zeros. Comparing blocks is far faster than `rstrip`.
+    end = len(segment)
+    while segment.endswith(_ZERO_BLOCK, 0, end):
+        end -= len(_ZERO_BLOCK)
+    start = max(0, end - len(_ZERO_BLOCK))
+    return start + len(segment[start:end].rstrip(b"\0"))
+
+
 def is_torn(segment: bytes, offset: int) -> bool:
     """Whether the invalid batch at `offset` can be an incomplete final write.
 
     False means corruption: a valid batch follows, or no part of this one is missing.
     """
-    data_end = len(segment.rstrip(b"\0"))
+    data_end = find_data_end(segment)
     if data_end <= offset:
         return True
     nonce = nonce_of(segment)

@@ -16,7 +16,7 @@ from neuro.kvstore.log.wal import (
     segment_name,
     segment_sequences,
 )
-from neuro.kvstore.log.wal_format import Base, Record, Reset, WalCorrupt
+from neuro.kvstore.log.wal_format import Base, Record, Reset, WalCorrupt, find_data_end
 from neuro.raft import Configuration, Entry, EntryKind, HardState, SnapshotMeta, bootstrap_snapshot
 from tests.kvstore.log.fault_disk import FaultDisk
 
@@ -370,3 +370,9 @@ def test_a_full_disk_changes_nothing_and_the_same_records_may_be_tried_again() -
     disk.capacity_bytes *= 2
     wal.commit([entry(index, 2, b"x" * 300)])
     assert [each.index for each in reopen(disk).entries] == list(range(2, index + 1))
+
+
+def test_end_of_the_data_is_found_before_any_number_of_zeros() -> None:
+    for count in (0, 1, 16_383, 16_384, 16_385, 50_000):
+        for data in (b"", b"a", b"a" + bytes(40_000) + b"b"):
+            assert find_data_end(data + bytes(count)) == len(data)
