@@ -65,7 +65,7 @@ def warm(
     URLs that are fresh in the cache are not fetched again. The command lists each URL that is
     uncacheable or has failed. The exit code is 1 if any has failed.
     """
-    from neuro.cli.ctl.sitemaps import read_sitemap  # noqa: PLC0415 (slow import)
+    from neuro.cli.ctl.sitemap_download import read_sitemap  # noqa: PLC0415 (slow import)
 
     given = [url for each in urls or () for url in (read_sitemap(each) if each == "-" else [each])]
     given += [url for source in sitemaps or () for url in read_sitemap(source)]

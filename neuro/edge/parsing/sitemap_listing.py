@@ -11,7 +11,7 @@ from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.feeds import find_feed_urls, parse_feed
 from neuro.edge.parsing.html_references import find_references, parse_markup
 from neuro.edge.parsing.references import DOCUMENT_BYTES_MAX, URL_LENGTH_MAX
-from neuro.edge.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, Entry, parse_sitemap
+from neuro.edge.parsing.sitemaps import BYTES_MAX, Entry, parse_sitemap, unpack_file
 from neuro.util.url_encoding import HTTP_URL, encode_url
 
 if TYPE_CHECKING:
@@ -143,11 +143,7 @@ def list_feed(
 
 
 def _decode_file(data: bytes, coding: bytes | None) -> bytes:
-    data = decode_start(data, coding, BYTES_MAX + 1)
-    if data.startswith(GZIP_MAGIC):
-        data = decode_start(data, b"gzip", BYTES_MAX + 1)
-    if len(data) > BYTES_MAX:
-        raise ValueError(f"larger than {BYTES_MAX >> 20} MiB")
+    data = unpack_file(decode_start(data, coding, BYTES_MAX + 1))
     if not data.strip():
         raise ValueError("the body is empty")
     return data

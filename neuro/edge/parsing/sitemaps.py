@@ -6,8 +6,10 @@ Source: https://www.sitemaps.org/protocol.html
 from __future__ import annotations
 
 import codecs
+import gzip
 import io
 import re
+import zlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 from xml.parsers import expat
 
@@ -16,7 +18,7 @@ if TYPE_CHECKING:
 
 BYTES_MAX: Final = 50 << 20
 """The protocol's limit for one uncompressed sitemap."""
-GZIP_MAGIC: Final = b"\x1f\x8b"
+_GZIP_MAGIC: Final = b"\x1f\x8b"
 _DEPTH_MAX: Final = 16
 _RECORD_DEPTH_MAX: Final = 2
 """Elements around a record. An item of RSS has `rss` and `channel`."""
@@ -41,6 +43,22 @@ class XmlRecord(NamedTuple):
 
     name: str
     fields: dict[str, str]
+
+
+def unpack_file(data: bytes) -> bytes:
+    """Return the content of a sitemap or feed that may be a gzip file.
+
+    Raises:
+        ValueError: The gzip file is damaged, or the content exceeds `BYTES_MAX`.
+    """
+    if data.startswith(_GZIP_MAGIC):
+        try:
+            data = gzip.GzipFile(fileobj=io.BytesIO(data)).read(BYTES_MAX + 1)
+        except (OSError, EOFError, zlib.error) as error:
+            raise ValueError(f"invalid gzip file ({error})") from error
+    if len(data) > BYTES_MAX:
+        raise ValueError(f"larger than {BYTES_MAX >> 20} MiB")
+    return data
 
 
 def parse_sitemap(data: bytes) -> Iterator[Entry]:

@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from neuro.cli.ctl import sitemaps
-from neuro.cli.ctl.sitemaps import SitemapInvalid, read_sitemap
+from neuro.cli.ctl import sitemap_download
+from neuro.cli.ctl.sitemap_download import SitemapInvalid, read_sitemap
+from neuro.edge.parsing import sitemaps
 from neuro.util.url_encoding import encode_url
 from tests.support.node_process import ServedNode, request, served, start_ctl, wait_until
 from tests.support.purge_client import TOKEN, purge
@@ -168,7 +169,7 @@ def test_unusable_sitemap_is_rejected(
     origin: RecordingOrigin, monkeypatch: pytest.MonkeyPatch, reason: str, content: bytes
 ) -> None:
     monkeypatch.setattr(sitemaps, "BYTES_MAX", 4_096)
-    monkeypatch.setattr(sitemaps, "URLS_MAX", 2)
+    monkeypatch.setattr(sitemap_download, "URLS_MAX", 2)
     origin.responses[b"/map"] = build_response(content)
     with pytest.raises(SitemapInvalid, match=reason):
         read_sitemap(f"{origin.url}/map")

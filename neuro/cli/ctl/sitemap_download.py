@@ -1,22 +1,19 @@
-"""Reader of sitemaps for `ctl warm`: XML, an XML index or a list of URLs, optionally gzipped.
+"""Downloads the sitemaps of `ctl warm`, which `neuro.edge.parsing.sitemaps` unpacks and parses.
 
 The command downloads sitemaps itself, so that a node contacts only its configured origins.
 """
 
 from __future__ import annotations
 
-import gzip
 import http.client
-import io
 import sys
 import urllib.request
-import zlib
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 import neuro
-from neuro.edge.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, parse_sitemap
+from neuro.edge.parsing.sitemaps import BYTES_MAX, parse_sitemap, unpack_file
 from neuro.errors import NeuroCacheError
 from neuro.util.url_encoding import HTTP_URL, encode_url
 
@@ -56,19 +53,10 @@ def read_sitemap(source: str) -> list[str]:
                     raise ValueError(f"more than {SITEMAPS_MAX:,} sitemaps")
                 if len(urls) > URLS_MAX:
                     raise ValueError(f"more than {URLS_MAX:,} URLs")
-        except _READ_ERRORS as error:
+        except (OSError, ValueError, http.client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or error
             raise SitemapInvalid(f"cannot read `{current[:200]}`: {reason}") from error
     return urls
-
-
-_READ_ERRORS: Final = (
-    OSError,
-    ValueError,
-    EOFError,
-    zlib.error,
-    http.client.HTTPException,
-)
 
 
 def _check_child(index: str, child: str) -> None:
@@ -81,21 +69,13 @@ def _check_child(index: str, child: str) -> None:
 def _load(source: str) -> tuple[str, bytes]:
     """Return the location of a sitemap after redirects, and its uncompressed content."""
     if source == "-":
-        data = _read_limited(sys.stdin.buffer)
+        data = sys.stdin.buffer.read(BYTES_MAX + 1)
     elif HTTP_URL.match(source):
         headers = {"User-Agent": f"neurocache/{neuro.__version__}"}
         request = urllib.request.Request(encode_url(source), headers=headers)  # noqa: S310
         with urllib.request.urlopen(request, timeout=_TIMEOUT_S) as response:  # noqa: S310
-            source, data = response.url, _read_limited(response)
+            source, data = response.url, response.read(BYTES_MAX + 1)
     else:
         with Path(source).open("rb") as file:
-            data = _read_limited(file)
-    if data.startswith(GZIP_MAGIC):
-        data = _read_limited(gzip.GzipFile(fileobj=io.BytesIO(data)))
-    return source, data
-
-
-def _read_limited(stream: IO[bytes] | gzip.GzipFile) -> bytes:
-    if len(data := stream.read(BYTES_MAX + 1)) > BYTES_MAX:
-        raise ValueError(f"larger than {BYTES_MAX >> 20} MiB")
-    return data
+            data = file.read(BYTES_MAX + 1)
+    return source, unpack_file(data)
