@@ -290,6 +290,17 @@ def load_config(
     return loaded if accepts_site_faults else loaded.require_dependencies()
 
 
+def load_arguments(flags: Mapping[str, str], environ: Mapping[str, str]) -> LoadedConfig:
+    """Like `load_config`, but ignore configuration files and the revision that a node has saved.
+
+    Raises:
+        ConfigError: The arguments are invalid. A missing dependency of a site is not an error.
+    """
+    state = _LoadState()
+    _read_arguments(state, flags, environ, Path.cwd())
+    return _finish(state, None, None)
+
+
 def _merge_saved_revision(state: _LoadState, file: Path | None) -> LoadedConfig:
     complete = _copy(state)
     _fill_defaults(complete)

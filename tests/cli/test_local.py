@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from neuro.cli import admin_client, exit_codes
-from neuro.cli.local import doctor_checks
+from neuro.cli.local import config_loading, doctor_checks
 from neuro.cli.local.config import render_file
 from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.doctor_checks import check_certificates, check_https
@@ -274,7 +274,9 @@ def test_config_init_keeps_the_sites_of_the_running_node(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, "--site", "a.test,b.test=http://127.0.0.1:9") as node:
-        assert run(capsys, "config", "init", "mine.toml", "--admin", str(node.admin))[0] == 0
+        admin = f"--admin={node.admin}"
+        assert "a.test" not in run(capsys, "config", "init", "-", admin)[1]
+        assert run(capsys, "config", "init", "mine.toml", "--from-node", admin)[0] == 0
     sites = tomllib.loads(Path("mine.toml").read_text())["site"]
     assert sites == [
         {"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"], "recipe": "website"}
@@ -292,6 +294,20 @@ def test_config_init_does_not_warn_about_the_saved_revision(
     assert "saved revision" in capsys.readouterr().err
     assert main(["config", "init", "-", "--for", "ghost", *args]) == exit_codes.OK
     assert "saved revision" not in capsys.readouterr().err
+
+
+def test_config_init_reads_nothing_of_another_node(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command = ("config", "init", "-", "--all", "--cache-size=1GiB")
+    on_a_new_host = run(capsys, *command)
+    saved = tmp_path / "share/neurocache/node-1" / DIRECTORY_NAME / SAVED_FILE_NAME
+    saved.parent.mkdir(parents=True)
+    revision = Revision('[origin]\nurl = "http://other.test"\n')
+    saved.write_bytes(SavedRevision(1, 0, revision.to_bytes()).to_bytes())
+    assert "other.test" in run(capsys, "config", "show")[1]
+    monkeypatch.setattr(config_loading, "find_local_node", lambda port: pytest.fail(f"read {port}"))
+    assert run(capsys, *command) == on_a_new_host
 
 
 def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.executes_nodes
 
-PUBLIC = ["--site", "example.org=127.0.0.1:9000", "--edge", ":443", "--tls", "acme"]
+PUBLIC = ["--site", "example.org=127.0.0.1:9", "--edge", ":443", "--tls", "acme"]
 
 
 @pytest.fixture(autouse=True)

@@ -6,6 +6,7 @@ The comments in a generated file come from the schema, so they cannot become out
 from __future__ import annotations
 
 import json
+import os
 import sys
 import textwrap
 from dataclasses import replace
@@ -17,11 +18,18 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.error_output import print_detail, print_error
-from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load, load_running
+from neuro.cli.local.config_loading import (
+    ACCEPT_SERVE_OPTIONS,
+    JsonFlag,
+    RunningConfig,
+    load,
+    load_running,
+)
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import App, fail
-from neuro.config import OPTIONS, LoadedConfig, Option, load_config
+from neuro.config import OPTIONS, LoadedConfig, Option
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
+from neuro.config.load import load_arguments
 from neuro.config.option_declaration import COMMON_PATHS
 from neuro.config.overrides import SITE_FLAG, render_sites
 from neuro.config.sites.recipe_merge import expand_site
@@ -52,6 +60,7 @@ config = app.group("config", "Create, show and validate a configuration file.")
     context_settings=ACCEPT_SERVE_OPTIONS,
     examples=[
         "config init",
+        "config init --from-node",
         "config init site.toml --origin http://127.0.0.1:9000",
         "config init --for wordpress --origin http://127.0.0.1:9000",
         "config init - --all | less",
@@ -74,11 +83,17 @@ def init(
             "--for", metavar="NAME", help=f"Write a site for an application: {', '.join(RECIPES)}."
         ),
     ] = None,
+    from_node: Annotated[
+        bool,
+        typer.Option(
+            "--from-node", help="Also write the flags of the node that is running on this host."
+        ),
+    ] = False,
 ) -> None:
     """Write a commented configuration file.
 
-    Accepts every option of `neurocache serve` and writes it to the file, together with the flags of
-    a node that is running on this host. An existing file is never overwritten.
+    Accepts every option of `neurocache serve` and writes it to the file. An existing file is never
+    overwritten. Without `--from-node`, the settings of other nodes on this host are not read.
 
     Each origin is tested, and its site gets the recommended recipe unless `--for` names one.
     """
@@ -94,8 +109,7 @@ def init(
     if recipe is not None and render_sites(read_flags(args)[0]):
         fail("`--for` cannot be combined with `--site`", "use `--origin URL`, then edit `hosts`")
     try:
-        # The saved revision says nothing about a file that does not exist yet.
-        running = load_running(args, checks_revision=False)
+        running = load_running(args) if from_node else _load_flags(args)
     except ConfigError as error:
         _fail_invalid(error)
     sites = render_sites(running.flags)
@@ -117,6 +131,11 @@ def init(
     except OSError as error:
         fail(f"cannot write `{file}`: {error.strerror}", code=exit_codes.FAILED)
     print(f"wrote {file}\nnext: neurocache serve --config {file}")
+
+
+def _load_flags(args: Sequence[str]) -> RunningConfig:
+    flags, _ = read_flags(args)
+    return RunningConfig(load_arguments(flags, os.environ), "the command line", flags)
 
 
 def _test_sites(
@@ -156,10 +175,7 @@ def _render_sites(flags: Mapping[str, str], recipes: Sequence[str]) -> str:
 
 def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
     """Render a file that sets the `chosen` options and lists defaults as comments."""
-    defaults = {
-        value.option.path: value.value
-        for value in load_config({}, {}, accepts_site_faults=True).values
-    }
+    defaults = {value.option.path: value.value for value in load_arguments({}, {}).values}
     values: dict[str, Any] = {**defaults, **chosen}
     if "node.cache_size" not in chosen:
         values["node.cache_size"] = values["node.memory"] or values["node.cache_size"]

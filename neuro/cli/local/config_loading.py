@@ -45,18 +45,16 @@ class RunningConfig(NamedTuple):
     """False if the running node has settings that flags cannot express."""
 
 
-def load(args: Sequence[str], *, checks_revision: bool = True) -> LoadedConfig:
+def load(args: Sequence[str]) -> LoadedConfig:
     """Load the configuration that `serve` would use with these arguments.
 
-    With `checks_revision`, print a warning if they conflict with the node's saved revision.
+    Print a warning if they conflict with the node's saved revision.
 
     Raises:
         ConfigError: The configuration is invalid.
     """
     flags, config_file = read_flags(args)
     loaded = load_config(flags, dict(os.environ), config_file=config_file, accepts_site_faults=True)
-    if not checks_revision:
-        return loaded
     if loaded.revision_error is not None:
         faults = "; ".join(loaded.revision_error.faults)
         print_warnings([f"the node's saved revision is unusable with these settings: {faults}"])
@@ -67,7 +65,7 @@ def load(args: Sequence[str], *, checks_revision: bool = True) -> LoadedConfig:
     return loaded
 
 
-def load_running(args: Sequence[str], *, checks_revision: bool = True) -> RunningConfig:
+def load_running(args: Sequence[str]) -> RunningConfig:
     """Load the configuration and return it with a description of its source.
 
     Without a configuration file, this takes the settings of the node that is running locally, so
@@ -76,7 +74,7 @@ def load_running(args: Sequence[str], *, checks_revision: bool = True) -> Runnin
     Raises:
         ConfigError: The configuration is invalid.
     """
-    loaded, given = load(args, checks_revision=checks_revision), read_flags(args)[0]
+    loaded, given = load(args), read_flags(args)[0]
     if loaded.file is not None:
         return RunningConfig(loaded, str(loaded.file), given)
     # A remote server must not choose which local files and addresses are examined.

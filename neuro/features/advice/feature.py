@@ -75,7 +75,7 @@ class AdviceFeature(Feature):
         test = await self.check_site(config, site)
         lines = format_site_test(config.origin.url, test)
         if test["pages"] and test["recipe"] and not site.recipe:
-            lines.append("This node has no recipe. `neurocache config init` writes a file with it.")
+            lines.append("This node has no recipe. `neurocache config init --from-node` saves one.")
         return ["\n".join(lines)]
 
     def list_alerts(self, _status: object) -> list[Alert]:
