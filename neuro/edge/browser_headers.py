@@ -9,7 +9,6 @@ Source: RFC 9111 section 4.1.
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -18,6 +17,7 @@ from neuro.edge.sites.rule_table import COOKIE_HEADER_PREFIX, DEVICE_HEADER
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import identifies_client
+from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -91,7 +91,7 @@ class Variants:
 
     def __init__(self) -> None:
         self._numbers: dict[Headers, int] = {}
-        self._headers: OrderedDict[int, Headers] = OrderedDict()
+        self._headers: BoundedTable[int, Headers] = BoundedTable(VARIANTS_MAX)
         self._last_number = 0
         self._names: dict[str, frozenset[bytes]] = {}
 
@@ -109,9 +109,8 @@ class Variants:
         number = self._last_number % 2**31 + 1
         self._last_number = number
         self._numbers[headers] = number
-        self._headers[number] = headers
-        if len(self._headers) > VARIANTS_MAX:
-            _, oldest = self._headers.popitem(last=False)
+        if evicted := self._headers.put(number, headers):
+            _, oldest = evicted
             del self._numbers[oldest]
         return number
 

@@ -20,5 +20,7 @@ No data passes through them as a whole, so they are listed by topic:
 - Values: `key_parts` parses a cache key, whose variants and suffixes are in
   `neuro.engine.cache.key`. The others are `units`, `url_encoding`, `private_domains` and
   `node_ids`.
-- `record_table` keeps compact histories per URL or client, and `invariants` has the assertions.
+- Tables: `bounded_table` is a dictionary that evicts its oldest entry, and `record_table` keeps
+  compact histories per URL or client.
+- `invariants` has the assertions.
 """

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from time import thread_time
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ class HandshakeQueue:
     """The waiting steps of one port's unauthenticated clients."""
 
     def __init__(self) -> None:
-        self._known_hosts: dict[str, None] = {}
+        self._known_hosts: BoundedTable[str, None] = BoundedTable(KNOWN_HOSTS_MAX)
         self._known_lane = _Lane()
         self._other_lane = _Lane()
 
@@ -47,10 +48,7 @@ class HandshakeQueue:
 
     def add_known(self, host: str) -> None:
         """Record that a client at this IP address has authenticated."""
-        self._known_hosts.pop(host, None)
         self._known_hosts[host] = None
-        if len(self._known_hosts) > KNOWN_HOSTS_MAX:
-            del self._known_hosts[next(iter(self._known_hosts))]
 
     async def wait_for_turn(self, host: str) -> None:
         """Wait until a host may run a step, which is the caller's code until it is suspended."""

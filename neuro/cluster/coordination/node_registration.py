@@ -19,6 +19,7 @@ from neuro.cluster.backends.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
 from neuro.errors import NeuroCacheError
 from neuro.util.backoff import Backoff
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.clock import read_boot_time_s
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
@@ -231,8 +232,7 @@ class PendingChanges:
     """
 
     def __init__(self, *, count_max: int = PENDING_MAX) -> None:
-        self._count_max = count_max
-        self._records: dict[bytes, bytes | None] = {}
+        self._records: BoundedTable[bytes, bytes | None] = BoundedTable(count_max)
         self.dropped = 0
         self.lost_some = False
         """Whether changes were dropped since the last `pop_overflow`."""
@@ -257,16 +257,17 @@ class PendingChanges:
     def pop(self, count_max: int) -> dict[bytes, bytes | None]:
         """Remove and return up to `count_max` of the oldest changes; None marks a withdrawal."""
         if len(self._records) <= count_max:
-            taken = self._records
-            self._records = {}
+            taken = dict(self._records)
+            self._records.clear()
             return taken
         keys = list(islice(self._records, count_max))
         return {key: self._records.pop(key) for key in keys}
 
     def requeue(self, taken: dict[bytes, bytes | None]) -> None:
         """Requeue changes that could not be sent. Newer changes for the same keys win."""
-        self._records = {**taken, **self._records}
-        self._trim()
+        newer = self.pop(len(self))
+        for key, record in (taken | newer).items():
+            self._put(key, record)
 
     def pop_overflow(self) -> bool:
         """Return whether changes were dropped since the last call, and reset the flag."""
@@ -275,13 +276,7 @@ class PendingChanges:
         return lost_some
 
     def _put(self, key: bytes, record: bytes | None) -> None:
-        self._records.pop(key, None)
-        self._records[key] = record
-        self._trim()
-
-    def _trim(self) -> None:
-        while len(self._records) > self._count_max:
-            del self._records[next(iter(self._records))]
+        if self._records.put(key, record) is not None:
             self.dropped += 1
             self.lost_some = True
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from neuro.engine.http.proxying import OWN_COOKIE_PREFIX
+from neuro.util.bounded_table import BoundedTable
 
 CODE_TTL_S: Final = 300.0
 """Lifetime of a login code: long enough to open a link that was just printed."""
@@ -45,13 +46,13 @@ class SessionStore:
     def __init__(self) -> None:
         # Cookies are shared across ports, so each node on a host needs its own cookie name.
         self.cookie_name: Final = OWN_COOKIE_PREFIX.decode("ascii") + secrets.token_hex(4)
-        self._codes: dict[str, Session] = {}
-        self._sessions: dict[str, Session] = {}
+        self._codes: BoundedTable[str, Session] = BoundedTable(CODES_MAX)
+        self._sessions: BoundedTable[str, Session] = BoundedTable(SESSIONS_MAX)
 
     def create_code(self, now_s: float, *, may_purge: bool, may_operate: bool = False) -> str:
         """Create a single-use login code with these permissions, valid for `CODE_TTL_S`."""
         session = Session(now_s + CODE_TTL_S, may_purge, may_operate)
-        return _add(self._codes, session, CODES_MAX)
+        return _add(self._codes, session)
 
     def open(self, code: str, now_s: float) -> tuple[str, str] | None:
         """Redeem a single-use login code and create a dashboard session.
@@ -64,7 +65,7 @@ class SessionStore:
         if pending is None or pending.expires_s < now_s:
             return None
         session = replace(pending, expires_s=now_s + SESSION_TTL_S)
-        secret = _add(self._sessions, session, SESSIONS_MAX)
+        secret = _add(self._sessions, session)
         return secret[: len(secret) // 2], secret[len(secret) // 2 :]
 
     def find(self, cookie: str, proof: str, now_s: float) -> Session | None:
@@ -80,10 +81,8 @@ class SessionStore:
         return session
 
 
-def _add(known: dict[str, Session], session: Session, count_max: int) -> str:
+def _add(known: BoundedTable[str, Session], session: Session) -> str:
     """Store a session under a new random secret and return it, evicting the oldest if full."""
-    while len(known) >= count_max:
-        del known[next(iter(known))]
     secret = secrets.token_urlsafe(_SECRET_BYTES)
     known[secret] = session
     return secret

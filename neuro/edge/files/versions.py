@@ -11,11 +11,12 @@ import codecs
 import hashlib
 import os
 import time
-from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anyio import to_thread
 from starlette.datastructures import Headers
+
+from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -77,8 +78,8 @@ class Versions:
     """The versions of the most recently used files."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[tuple[int, ...], Version] = OrderedDict()
-        self._large: OrderedDict[str, os.stat_result] = OrderedDict()
+        self._known: BoundedTable[tuple[int, ...], Version] = BoundedTable(_VERSIONS_MAX)
+        self._large: BoundedTable[str, os.stat_result] = BoundedTable(_LARGE_VERSIONS_MAX)
 
     async def get(self, file: File) -> Version:
         """Return the version of a file, or raise `OSError` if it cannot be read."""
@@ -87,13 +88,8 @@ class Versions:
         version = await to_thread.run_sync(_read, file) if known is None else known
         if is_settled:
             self._known[file.identity] = version
-            if len(self._known) > _VERSIONS_MAX:
-                self._known.popitem(last=False)
         if file.is_large:
             self._large[version.digest] = file.status
-            self._large.move_to_end(version.digest)
-            if len(self._large) > _LARGE_VERSIONS_MAX:
-                self._large.popitem(last=False)
         return version
 
     async def resume(self, file: File, digest: str) -> File:

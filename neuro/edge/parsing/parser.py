@@ -28,6 +28,7 @@ from neuro.edge.parsing.references import (
     Document,
     References,
 )
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks
@@ -81,7 +82,8 @@ class Parser(Service):
         self._size_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
-        self._failed: OrderedDict[int, float] = OrderedDict()  # When to retry, by hash of the body.
+        # When to retry, by the body's hash.
+        self._failed: BoundedTable[int, float] = BoundedTable(FAILED_MAX)
         self._retry_s = 0.0
         self._counts = {"parsed": 0, "dropped": 0, "failed": 0}
 
@@ -193,8 +195,6 @@ class Parser(Service):
 
     def _record_failure(self, document: Document) -> None:
         self._failed[hash(document.body)] = monotonic() + RETRY_S
-        if len(self._failed) > FAILED_MAX:
-            self._failed.popitem(last=False)
 
     async def _run_job(self, header: bytes, body: bytes) -> bytes:
         async with self._worker_lock:

@@ -21,6 +21,7 @@ from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.engine.work_budget import WorkBudget
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ class RecentHits:
         self._find_key = find_key
         self.budget = WorkBudget("popular_keys")
         self._metadata = metadata
-        self._keys: dict[bytes, None] = {}
+        self._keys: BoundedTable[bytes, None] = BoundedTable(KEYS_MAX)
 
     def pick(self, block: bytes) -> bytes:
         """Sample a block of access records and add its hits to the cluster's access counts.
@@ -88,10 +89,7 @@ class RecentHits:
         key_hash = hash_key(key)
         self._metadata.count_access(key_hash, count)
         self._record_hits(key_hash, handle, count)
-        self._keys.pop(key, None)
         self._keys[key] = None
-        if len(self._keys) > KEYS_MAX:
-            del self._keys[next(iter(self._keys))]
 
     def list_keys(self) -> list[bytes]:
         """Return the tracked cache keys, most recent first."""

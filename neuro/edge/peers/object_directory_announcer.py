@@ -28,6 +28,7 @@ from neuro.edge.peers.object_announcement_policy import (
 )
 from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.errors import NativeError, SlabError
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import Changes, Watcher, run_in_slices
 
@@ -73,7 +74,7 @@ class Announcer(Service):
         self._listed: set[bytes] = set()
         self._gone: set[bytes] = set()  # This and `_refreshed` wait for the next batch.
         self._refreshed: dict[bytes, int] = {}
-        self._unhashed: dict[bytes, int] = {}
+        self._unhashed: BoundedTable[bytes, int] = BoundedTable(UNHASHED_MAX)
         self._hashing: set[bytes] = set()
         self._wakes_hasher = asyncio.Event()
         self._wakes_scan = asyncio.Event()
@@ -190,11 +191,8 @@ class Announcer(Service):
 
     def _queue(self, key: bytes, handle: int) -> None:
         self._hashing.discard(key)
-        self._unhashed.pop(key, None)
+        # If this evicts an object, the next scan announces it. Until then, peers query its owner.
         self._unhashed[key] = handle
-        if len(self._unhashed) > UNHASHED_MAX:
-            # The next scan announces the dropped object. Until then, peers query its owner.
-            del self._unhashed[next(iter(self._unhashed))]
 
     def _send_batch(self) -> Iterator[None]:
         admitted, displaced = self._popular.admit_most_hit()

@@ -7,9 +7,10 @@ recorded, because the engine serves them without Python.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from sys import intern
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
     from neuro.util.clock import Clock
@@ -45,9 +46,8 @@ class DecisionLog:
         events_per_key_max: int = EVENTS_PER_KEY_MAX,
     ) -> None:
         self._clock = clock
-        self._keys_max = keys_max
         self._events_max = events_per_key_max
-        self._events: OrderedDict[int, tuple[Decision, ...]] = OrderedDict()
+        self._events: BoundedTable[int, tuple[Decision, ...]] = BoundedTable(keys_max)
 
     def record(
         self,
@@ -60,14 +60,12 @@ class DecisionLog:
     ) -> None:
         """Record a caching decision for `key`, evicting the oldest entries if necessary."""
         name = hash(key)
-        known = self._events.pop(name, ())
+        known = self._events.get(name, ())
         if len(known) >= self._events_max:
             known = known[1:]
         cache_status, reason = intern(cache_status), intern(reason)
         event = Decision(self._clock.wall_ms(), cache_status, reason, status, origin, causes)
         self._events[name] = (*known, event)
-        if len(self._events) > self._keys_max:
-            self._events.popitem(last=False)
 
     def clear(self) -> None:
         """Forget all decisions. Those of one site cannot be selected, because keys are hashed."""

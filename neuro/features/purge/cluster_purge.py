@@ -37,6 +37,7 @@ from neuro.engine.cache.purge_rule import (
     SelectorKind,
     make_replacement_actor,
 )
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
@@ -93,7 +94,7 @@ class ClusterPurges(Service):
         self._alert = alert
         self._applied = local.shared_position
         self._reported_loss: PurgePosition | None = None
-        self._jobs: dict[int, PurgeJob] = {}
+        self._jobs: BoundedTable[int, PurgeJob] = BoundedTable(JOBS_KEPT)
         self._has_updates = asyncio.Event()
         self._moved = asyncio.Condition()
         self._failure: OSError | None = None
@@ -263,8 +264,6 @@ class ClusterPurges(Service):
             self._reported_loss = None
             self._shared.mark_applied(self.position)  # The log may have changed meanwhile.
             self._moved.notify_all()
-        while len(self._jobs) > JOBS_KEPT:
-            del self._jobs[next(iter(self._jobs))]
         return True
 
     async def _read_next(self) -> Sequence[Purge]:

@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
@@ -27,6 +26,7 @@ from neuro.raft import (
     RequestId,
     Term,
 )
+from neuro.util.bounded_table import BoundedTable
 
 ResultT = TypeVar("ResultT")
 RECENT_COUNT_MAX: Final = 8_192
@@ -60,7 +60,9 @@ class Waiters(Generic[ResultT]):
     def __init__(self) -> None:
         self._proposed: dict[RequestId, tuple[bool, Sequence[Waiter[Applied[ResultT]]]]] = {}
         self._placed: list[_Placed[ResultT]] = []
-        self._recent: OrderedDict[LogIndex, tuple[Term, ResultT | None]] = OrderedDict()
+        self._recent: BoundedTable[LogIndex, tuple[Term, ResultT | None]] = BoundedTable(
+            RECENT_COUNT_MAX
+        )
         self._reads: dict[RequestId, Sequence[Waiter[LogIndex]]] = {}
         self._indexed_reads: list[tuple[LogIndex, int, Sequence[Waiter[LogIndex]]]] = []
         self._indexed_count = 0
@@ -117,8 +119,6 @@ class Waiters(Generic[ResultT]):
         if self._proposed:
             for index, result in enumerate(results, first):
                 self._recent[index] = (term, result)
-            while len(self._recent) > RECENT_COUNT_MAX:
-                self._recent.popitem(last=False)
         elif self._recent:
             self._recent.clear()
         if self._placed:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import json
 import sys
-from collections import OrderedDict
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -26,6 +25,7 @@ from neuro.kvstore.replica.interfaces import (
     split_member_address,
 )
 from neuro.raft import Configuration, LogIndex, NodeId
+from neuro.util.bounded_table import BoundedTable
 
 HASH_INTERVAL: Final = 1_024
 """Log entries between recorded state hashes, each of which can start a hash check."""
@@ -112,7 +112,7 @@ class SystemState:
         """State hashes that members reported for index `_compared`."""
         self.has_new_report = False
         """Whether a member has reported a hash since this flag was last cleared."""
-        self._hashes: OrderedDict[LogIndex, str] = OrderedDict()
+        self._hashes: BoundedTable[LogIndex, str] = BoundedTable(HASH_COUNT_MAX)
 
     def apply(self, payload: bytes) -> bool:
         """Apply a committed control entry. Unknown or malformed entries are ignored.
@@ -229,8 +229,6 @@ class SystemState:
         """Remember this member's state hash at `index`, and return it for starting a check."""
         check = HashCheck(index, state_hash.hex())
         self._hashes[index] = check.state_hash
-        while len(self._hashes) > HASH_COUNT_MAX:
-            self._hashes.popitem(last=False)
         return check
 
     def forget_hashes(self) -> None:

@@ -28,6 +28,7 @@ from neuro.telemetry.top_k import (
     select_top,
     sum_windows,
 )
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
@@ -142,7 +143,7 @@ class TopTraffic:
         self.budget = WorkBudget("top_lists")
         self._windows: deque[_Window] = deque([_Window(0.0)], maxlen=WINDOWS)
         self._now_s = 0.0
-        self._names: dict[tuple[int, int], tuple[str, str]] = {}
+        self._names: BoundedTable[tuple[int, int], tuple[str, str]] = BoundedTable(NAMES_MAX)
 
     def tick(self, now_s: float) -> None:
         """Start a new one-minute counting window if the last has ended. Call every second."""
@@ -203,8 +204,6 @@ class TopTraffic:
             return None
         url = url_of(primary_of(key))[:URL_LENGTH_MAX].decode("latin-1")
         host = split_key(url).authority or OBJECTS_HOST
-        if len(self._names) > NAMES_MAX:
-            self._names.clear()
         self._names[key_hash] = name = (url, host)
         return name
 

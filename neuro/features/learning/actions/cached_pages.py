@@ -10,7 +10,6 @@ a lookup in the slab shows whether it is fresh.
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from dataclasses import dataclass
 from http import HTTPStatus
 from json.encoder import encode_basestring_ascii
@@ -20,6 +19,7 @@ from neuro.engine.abi_constants import Encoded, encode
 from neuro.engine.cache.http_messages import SOFT_PURGED
 from neuro.engine.cache.key import to_reference
 from neuro.features.learning.sessions.object_reader import is_html
+from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
     from neuro.edge.background_fetcher import BackgroundFetcher
@@ -59,7 +59,7 @@ class CachedPages:
         self._clock = clock
         self._slab = slab
         self._fetcher = fetcher
-        self._results: OrderedDict[tuple[bytes, int], CachedPage] = OrderedDict()
+        self._results: BoundedTable[tuple[bytes, int], CachedPage] = BoundedTable(RESULTS_MAX)
         self._headers: Headers | None = None
         self._variant = 0
 
@@ -145,8 +145,6 @@ class CachedPages:
         )
         stored.release()
         self._results[key, self._variant] = page
-        if len(self._results) > RESULTS_MAX:
-            self._results.popitem(last=False)
         return page
 
 

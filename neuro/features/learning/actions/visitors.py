@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import re
 import struct
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
@@ -23,6 +22,7 @@ from neuro import native
 from neuro.engine.access_log_feed import RECORD_BYTES, RECORD_FLAGS_OFFSET, RECORD_HASH_OFFSET
 from neuro.engine.cache.outcome import Outcome
 from neuro.telemetry.access_records import OPEN_FLAG
+from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -95,8 +95,9 @@ class Visitors:
         }
         self._urls = urls
         self._learned = learned
-        self._visitors: OrderedDict[int, _Visitor] = OrderedDict()
-        self._prefetches: OrderedDict[int, bytearray] = OrderedDict()
+        # The limits follow the memory of the URL table, and are set with each new entry.
+        self._visitors: BoundedTable[int, _Visitor] = BoundedTable(1)
+        self._prefetches: BoundedTable[int, bytearray] = BoundedTable(1)
         """The access records of each address, oldest first and one per URL."""
         self._used_records: list[bytes] = []
         """The views in the current block whose prefetch the browser cannot have discarded."""
@@ -200,8 +201,6 @@ class Visitors:
             if not _has_left(next(iter(self._visitors.values())), now_us):
                 return
             self._visitors.popitem(last=False)
-            if len(self._prefetches) > len(self._visitors):
-                self._prefetches.popitem(last=False)
 
     def _report_used(self) -> None:
         used = b"".join(self._used_records)
@@ -227,14 +226,13 @@ def _has_left(visitor: _Visitor, now_us: int) -> bool:
 
 
 def _get_or_create(
-    table: OrderedDict[int, _Item], key: int, create: Callable[[], _Item], count_max: int
+    table: BoundedTable[int, _Item], key: int, create: Callable[[], _Item], count_max: int
 ) -> _Item:
     """Make an entry the newest one, and return it. In a full table, it replaces the oldest."""
     if (item := table.get(key)) is not None:
         table.move_to_end(key)
         return item
-    if table and len(table) >= count_max:
-        table.popitem(last=False)
+    table.count_max = max(1, count_max)
     item = table[key] = create()
     return item
 

@@ -9,11 +9,11 @@ successors only.
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from neuro.edge.parsing.references import MEDIA_URL
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.key_parts import split_key
 
 NAMED_MAX: Final = 16_384
@@ -31,8 +31,6 @@ _SEGMENT: Final = re.compile(
 )
 _MANIFEST_TYPE: Final = re.compile(rb"\ncontent-type:.*(?:mpegurl|dash\+xml)")
 _PAGE: Final = re.compile(r"/page[/-]?([0-9]+)(?:/|\.html)?(?=\?|\Z)|[?&]paged?=([0-9]+)(?=&|\Z)")
-KeyT = TypeVar("KeyT")
-ValueT = TypeVar("ValueT")
 
 
 class _Prediction(NamedTuple):
@@ -47,16 +45,16 @@ class SequencePredictor:
     """Predictor of the next URL in a playlist or numbered series. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._named: OrderedDict[str, str] = OrderedDict()
-        self._expected: OrderedDict[int, _Prediction] = OrderedDict()  # By the hash of the URL.
-        self._counts: OrderedDict[int, tuple[float, float]] = OrderedDict()
+        self._named: BoundedTable[str, str] = BoundedTable(NAMED_MAX)
+        self._expected: BoundedTable[int, _Prediction] = BoundedTable(NAMED_MAX)  # By URL hash.
+        self._counts: BoundedTable[int, tuple[float, float]] = BoundedTable(NAMED_MAX)
         """The numbers of correct predictions and of all predictions, by group."""
 
     def add_chain(self, chain: list[str]) -> None:
         """Record that each URL in `chain` is followed by the next one."""
         for url, successor in pairwise(chain):
             if url != successor:
-                _put_lru(self._named, url, successor)
+                self._named[url] = successor
 
     def record_request(self, url: bytes, now_s: float) -> None:
         """Record that a client has requested a URL, which may have been predicted."""
@@ -83,7 +81,7 @@ class SequencePredictor:
         if hash(url) in self._expected:
             return 0.0
         group = _hash_group(url, is_document=is_document)
-        _put_lru(self._expected, hash(url), _Prediction(now_s + HORIZON_S, group))
+        self._expected[hash(url)] = _Prediction(now_s + HORIZON_S, group)
         requested, seen = self._counts.get(group, (0.0, 0.0))
         return (requested + _PRIORS[is_document] * _PRIOR_WEIGHT) / (seen + _PRIOR_WEIGHT)
 
@@ -108,7 +106,7 @@ class SequencePredictor:
             seen /= 2
         if was_requested:
             requested += 1
-        _put_lru(self._counts, group, (requested, seen + 1))
+        self._counts[group] = (requested, seen + 1)
 
 
 def is_numbered(url: str) -> bool:
@@ -157,10 +155,3 @@ def _may_count(url: str, number: re.Match[str]) -> bool:
     if (media := MEDIA_URL.match(url)) is not None:
         return number.end() < media.end()
     return any(number.span() in (page.span(1), page.span(2)) for page in _PAGE.finditer(url))
-
-
-def _put_lru(table: OrderedDict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
-    table[key] = value
-    table.move_to_end(key)
-    if len(table) > NAMED_MAX:
-        table.popitem(last=False)

@@ -11,7 +11,6 @@ The work is charged to the CPU budget of learning, and is the last that a node g
 from __future__ import annotations
 
 import sys
-from collections import OrderedDict
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
@@ -40,6 +39,7 @@ from neuro.features.learning.stale.budget import (
 )
 from neuro.features.learning.stale.budget_pool import BudgetPool
 from neuro.features.learning.stale.change_history import DURATION
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ class StaleRegistry:
     ) -> None:
         self.staleness = StalenessState(rates, agent.learner(DURATION))
         self.clock = clock
-        self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
+        self.pending_stale: BoundedTable[int, _PendingStale] = BoundedTable(RECORDS_MAX)
         self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
         self.slab = slab
         self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
@@ -409,12 +409,8 @@ class SiteStaleness:
         return pending if pending is not None and pending.born_s == born_s else None
 
     def _track(self, key: bytes, born_s: int, budget: StalenessBudget) -> _PendingStale:
-        table = self._registry.pending_stale
         pending = self._find_pending(key, born_s) or _PendingStale(born_s, budget.tally)
-        table[hash(key)] = pending
-        table.move_to_end(hash(key))
-        if len(table) > RECORDS_MAX:
-            table.popitem(last=False)
+        self._registry.pending_stale[hash(key)] = pending
         return pending
 
     def _withhold(self, key: bytes, born_s: int, budget: StalenessBudget) -> None:
