@@ -19,7 +19,6 @@ RUNTIME_STAMP := $(VENV)/.neurocache-runtime
 PROJECT_STAMP := $(VENV)/.neurocache-project
 NODE_STAMP := $(VENV)/.neurocache-node
 TOOLS_STAMP := $(VENV)/.neurocache-tools
-BYTECODE_STAMP := $(VENV)/.neurocache-bytecode
 APPLICATIONS_STAMP := build/out/applications/.fetched
 BOTOCORE := build/out/programs/botocore-1.45.8
 ONNX := build/out/programs/onnx-1.24.0
@@ -28,7 +27,7 @@ ONNX := build/out/programs/onnx-1.24.0
 # three jobs to keep two cores busy.
 TEST_PROCESSES ?= 3
 # build/run_tests.py sets TEST_REPORT and reads that file for its summary.
-PYTEST = $(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --no-loadscope-reorder $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
+PYTEST = $(PYTHON) -m pytest --workers $(TEST_PROCESSES) $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
 # The engine's compiler and the sequence of installs take longest, so other jobs run at a lower priority.
 NICE := nice -n 10
 RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py
@@ -41,7 +40,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -149,8 +148,8 @@ serve: ## run the demo with three nodes, or with ORIGIN=URL one node in front of
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native dashboard
 	@exec $(BIN)/neurocache $(if $(ORIGIN),serve --origin '$(ORIGIN)' --data build/out/node,test start --demo) $(SERVE_ARGS)
 
-test: ## build, then run all fast tests, a test of every guarantee in tests/README.md, and the tests of access control
-	@$(RUN_TESTS) default
+test: ## build, then run the quick suite: the fast tests, those of access control and privacy, and a few of whole nodes
+	@$(RUN_TESTS) quick
 
 test-extended: ## run only the tests that test-all adds: slow tests, other servers and clients, thread sanitizer, packaging, browser, long failure scenarios
 	@$(RUN_TESTS) extended
@@ -176,7 +175,7 @@ $(APPLICATIONS_STAMP): tests/applications/install.sh tests/applications/nextjs/p
 
 test-buckets: tools program $(BOTOCORE) ## test the single binary in front of Garage, MinIO and rclone; needs micromamba
 	@packaging/test_programs.sh buckets
-	@NEUROCACHE_REQUIRE_ALL=1 PYTHONPATH=$(BOTOCORE) $(PYTHON) -m pytest -n 0 tests/applications/buckets/test_servers.py $(PYTEST_ARGS)
+	@NEUROCACHE_REQUIRE_ALL=1 PYTHONPATH=$(BOTOCORE) $(PYTHON) -m pytest tests/applications/buckets/test_servers.py $(PYTEST_ARGS)
 
 $(BOTOCORE) $(ONNX): | $(TOOLS_STAMP)
 	@$(PYTHON) -m pip install --quiet --constraint <($(PYTHON) build/python_packages.py constraints) --target $@ $(subst -,==,$(@F))
@@ -184,7 +183,7 @@ $(BOTOCORE) $(ONNX): | $(TOOLS_STAMP)
 test-kubernetes: ## install, scale and upgrade the Helm chart on a real one-node Kubernetes (15 minutes); needs root and micromamba
 	@NEUROCACHE_REQUIRE_ALL=1 packaging/test_programs.sh kubernetes
 	@$(MAKE) --no-print-directory image
-	@tests/distribution/kubernetes/with_cluster.sh $(PYTHON) -m pytest -n 0 -v -rP -o faulthandler_timeout=0 tests/distribution/kubernetes/test_cluster.py $(PYTEST_ARGS)
+	@tests/distribution/kubernetes/with_cluster.sh $(PYTHON) -m pytest -v -rP -o faulthandler_timeout=0 tests/distribution/kubernetes/test_cluster.py $(PYTEST_ARGS)
 
 test-programs:
 	@packaging/test_programs.sh
@@ -202,7 +201,7 @@ test-torch: $(TOOLS_STAMP)
 		[[ $${NEUROCACHE_REQUIRE_ALL:-} != 1 ]]; }
 
 test-zig: $(ZIG_STAMP) sources
-	@NEUROCACHE_ZIG_OPTIMIZE=debug $(NICE) $(PYTHON) build/zig_build.py test sim --summary line
+	@NEUROCACHE_ZIG_OPTIMIZE=debug $(PYTHON) build/zig_build.py test --summary line
 
 # The same tests, optimized as in a release. They take several times as long to compile.
 test-zig-release: $(ZIG_STAMP) sources
@@ -210,15 +209,6 @@ test-zig-release: $(ZIG_STAMP) sources
 
 test-race: $(ZIG_STAMP) sources
 	@$(NICE) $(PYTHON) build/zig_build.py race --summary line
-
-# Compiles what the tests import. Otherwise every pytest worker would do that at the same time.
-# The test run itself reports errors.
-bytecode: $(BYTECODE_STAMP)
-
-$(BYTECODE_STAMP): $(TOOLS_STAMP) | native test-torch
-	@$(PYTHON) -m compileall -q neuro >/dev/null & \
-		$(PYTHON) -m pytest --collect-only -m "not extended" >/dev/null || true; wait
-	@touch $@
 
 # These tests wait for a larger share of their time than the extended ones.
 test-python: TEST_PROCESSES = 4

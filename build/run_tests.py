@@ -1,8 +1,8 @@
 """Test runner behind `make test`, `make test-extended`, `make test-all` and `make test-release`.
 
 Each suite is a list of steps, and each step is one call of make. A failed step does not stop the
-run. The run ends with one summary: the result and duration of every step, the skipped tests grouped
-by reason, and the failed tests.
+run. The run ends with one summary: the result, duration and CPU time of every step, the skipped
+tests grouped by reason, the failed tests, and what the suite leaves out.
 
 The runner uses only the standard library, because its first step creates the virtual environment.
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import re
+import resource
 import subprocess
 import sys
 import time
@@ -38,9 +39,10 @@ class Step:
     targets: tuple[str, ...]
 
 
-DEFAULT = (
-    Step("Build and Zig tests", ("tools", "test-torch", "test-zig", "test-etcd", "bytecode")),
-    Step("Python tests", ("test-python",)),
+QUICK = (
+    Step("Build", ("tools", "test-torch", "test-etcd")),
+    # Zig compiles while pytest collects, which takes only one core.
+    Step("Quick tests", ("test-python", "test-zig")),
 )
 EXTENDED = (
     Step("Test programs", ("test-programs", "test-torch")),
@@ -52,10 +54,19 @@ RELEASE = (
     Step("Release tests", ("test-python-release",)),
 )
 SUITES = {
-    "default": DEFAULT,
+    "quick": QUICK,
     "extended": EXTENDED,
-    "all": (*DEFAULT, *EXTENDED),
+    "all": (*QUICK, *EXTENDED),
     "release": RELEASE,
+}
+LEFT_OUT = {
+    "quick": (
+        "Left out: slow tests, such as most cluster failures and the engine simulation, and tests\n"
+        "that need root, a browser or another server. Run them with `make test-extended`."
+    ),
+    "extended": "Left out: the quick suite. Run it with `make test`.",
+    "all": "Left out: the tests that only a release needs. Run them with `make test-release`.",
+    "release": "Left out: the quick and extended suites. Run them with `make test-all`.",
 }
 
 
@@ -64,6 +75,7 @@ class Result:
     """Outcome of a step. The counts and lists are empty unless the step ran pytest.
 
     Attributes:
+        cpu_s: CPU time of make and its descendants, except those that outlive their parent.
         counts: Number of tests by outcome.
         failures: Names of the failed tests.
         skips: Names of the skipped tests by reason.
@@ -72,6 +84,7 @@ class Result:
     step: Step
     has_passed: bool
     duration_s: float
+    cpu_s: float
     counts: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     skips: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
@@ -95,12 +108,20 @@ def run_step(step: Step, directory: Path) -> Result:
     make = ["make", "--no-print-directory", "--jobs=4", "--keep-going"]
     command = [*make, *step.targets, f"TEST_REPORT={report}"]
     started_s = time.monotonic()
+    cpu_before_s = read_children_cpu_s()
     code = subprocess.run(command, cwd=directory, check=False).returncode
-    result = Result(step, code == 0, time.monotonic() - started_s)
+    cpu_s = read_children_cpu_s() - cpu_before_s
+    result = Result(step, code == 0, time.monotonic() - started_s, cpu_s)
     # There is no report if the step does not run pytest, and no complete one if pytest was killed.
     with contextlib.suppress(FileNotFoundError, ElementTree.ParseError):
         read_report(report, result)
     return result
+
+
+def read_children_cpu_s() -> float:
+    """Return the CPU time of the child processes that have exited."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def read_report(report: Path, result: Result) -> None:
@@ -122,20 +143,21 @@ def read_report(report: Path, result: Result) -> None:
             result.skips[in_text[1] if in_text else skipped.get("message", "")].append(name)
 
 
-def format_summary(results: Sequence[Result]) -> str:
-    """Return the table of steps, the skipped and failed tests, and the overall result."""
+def format_summary(results: Sequence[Result], left_out: str) -> str:
+    """Return the table of steps, the skipped and failed tests, `left_out` and the result."""
     lines = ["", "=== Summary"]
     width = max(len(result.step.name) for result in results)
     for result in results:
         counts = ", ".join(f"{count} {outcome}" for outcome, count in result.counts.most_common())
-        duration = format_duration(result.duration_s)
+        times = f"{format_duration(result.duration_s):>6}  CPU {format_duration(result.cpu_s):>5}"
         status = "passed" if result.has_passed else "FAILED"
-        lines.append(f"{result.step.name:<{width}}  {status} {duration:>6}  {counts}")
+        lines.append(f"{result.step.name:<{width}}  {status} {times}  {counts}")
     for result in results:
         for reason, names in sorted(result.skips.items()):
             modules = sorted({name.partition("::")[0] for name in names})
             lines.append(f"Skipped {len(names)}: {reason} ({', '.join(modules)})")
     lines += [f"Failed: {name}" for result in results for name in result.failures]
+    lines.append(left_out)
     total = format_duration(sum(result.duration_s for result in results))
     status = "PASSED" if all(result.has_passed for result in results) else "FAILED"
     lines.append(f"{status} in {total}")
@@ -151,8 +173,9 @@ def main(arguments: Sequence[str]) -> int:
     """Run the suite named on the command line. Return 0 if every step passed, otherwise 1."""
     parser = argparse.ArgumentParser(description="Run a test suite and print one summary")
     parser.add_argument("suite", choices=SUITES)
-    results = run_steps(SUITES[parser.parse_args(arguments).suite], ROOT)
-    print(format_summary(results))
+    suite = parser.parse_args(arguments).suite
+    results = run_steps(SUITES[suite], ROOT)
+    print(format_summary(results, LEFT_OUT[suite]))
     return 0 if all(result.has_passed for result in results) else 1
 
 

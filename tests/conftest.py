@@ -19,8 +19,6 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from neuro.config.sections.node import default_data_home
-from neuro.util import config_paths
 from tests.support import deadlines, seeds
 from tests.support.closable_loop import ClosableLoop
 from tests.support.node_process import NodeProcess
@@ -39,7 +37,9 @@ pytest_plugins = (
     "tests.support.child_processes",
     "tests.support.cpu_time",
     "tests.support.file_order",
+    "tests.support.host_isolation",
     "tests.support.teardown",
+    "tests.support.workers",
 )
 STARTS_NODES = (
     r"tests\.soak|tests\.support\.(admin_node|attack_target|balancer|etcd_server"
@@ -70,37 +70,6 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _hide_host_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Keep nodes and commands from finding the configuration of a node on this host."""
-    home = tmp_path_factory.mktemp("config")
-    if config_paths.SYSTEM_FILE.parent.exists():  # Subprocesses find the user's file first.
-        (home / "neurocache").mkdir()
-        (home / "neurocache" / "config.toml").touch()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_CONFIG_HOME", str(home))
-        patch.setattr(config_paths, "SYSTEM_FILE", home / "missing.toml")
-        if default_data_home(os.environ).exists():  # A node saves its sites there.
-            patch.delenv("STATE_DIRECTORY", raising=False)
-            patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("data")))
-        yield
-
-
-@pytest.fixture(autouse=True)
-def _isolate_from_host(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[None]:
-    """Ignore the host's HTTP proxy, and a neurocache.toml in the checkout.
-
-    Tests with an extended marker of their own are exempt: some download packages or build the checkout.
-    """
-    with pytest.MonkeyPatch.context() as patch:
-        if not any(map(is_extended, request.node.iter_markers())):
-            patch.setenv("no_proxy", "*")
-            patch.chdir(tmp_path_factory.getbasetemp())
-        yield
 
 
 @pytest.fixture(autouse=True)
@@ -158,9 +127,9 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare each worker of `make test` the import of files from which it would run nothing."""
-    is_default_suite = config.option.markexpr == "not extended"
-    if is_default_suite and collection_path.match("test_*.py"):
+    """Spare `make test` the import of files from which it would run nothing."""
+    is_quick_suite = config.option.markexpr == "not extended"
+    if is_quick_suite and collection_path.match("test_*.py"):
         return source_matches(collection_path, SLOW_MODULE) or None
     return None
 

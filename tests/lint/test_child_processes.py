@@ -51,7 +51,8 @@ def test_crashes_and_undeclared_programs_fail_with_their_evidence(tmp_path: Path
     done = subprocess.run(
         [
             *(sys.executable, "-m", "pytest", "-c", ROOT / "pyproject.toml", "--rootdir", tmp_path),
-            *("-p", "tests.support.child_processes", "-n", "1", "--basetemp", "tmp", "."),
+            *("-p", "tests.support.child_processes", "-p", "tests.support.workers"),
+            *("--workers", "1", "--basetemp", "tmp", "."),
         ],
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": str(ROOT)},

@@ -29,6 +29,7 @@ def test_namespace(): pytest.skip("needs root")
 """
 
 
+@pytest.mark.slow
 def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -45,10 +46,12 @@ def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(
     assert "[2/3] Sample" in capfd.readouterr().out
     assert [result.has_passed for result in results] == [False, False, True]
     assert results[1].counts == {"passed": 1, "failed": 1, "skipped": 2}
-    summary = run_tests.format_summary(results).splitlines()
+    summary = run_tests.format_summary(results, run_tests.LEFT_OUT["quick"]).splitlines()
     assert "Skipped 1: needs root (test_sample)" in summary
     assert "Skipped 1: no torch (test_torch)" in summary
     assert "Failed: test_sample::test_bad" in summary
+    assert "`make test-extended`" in summary[-2]
+    assert results[1].cpu_s > 0
     assert summary[-1].startswith("FAILED in ")
 
 
@@ -67,7 +70,7 @@ def test_gate_runs_every_step_of_test_all_and_no_test_twice() -> None:
 
 
 def test_default_suite_installs_no_system_packages() -> None:
-    targets = [target for step in run_tests.DEFAULT for target in step.targets]
+    targets = [target for step in run_tests.QUICK for target in step.targets]
     command = ["make", "--dry-run", "--always-make", *targets]
     recipes = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     assert "pytest" in recipes

@@ -21,7 +21,6 @@ import pytest
 
 from tests.support.failure_report import TAIL_LINE_COUNT, describe_process, read_tail
 from tests.support.programs import BASE_PROGRAMS, is_extended
-from tests.support.repository import ROOT
 
 CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
 
@@ -44,8 +43,7 @@ def _watch_child_processes() -> Iterator[None]:
         start(process, args, *rest, **options)
         command = args if isinstance(args, list | tuple) else os.fsdecode(args).split()
         program = Path(os.fsdecode(command[0]))
-        is_built = program == ROOT / "build/out/bin/sim-debug" or program.name == "neurocache"
-        is_own = is_built or program.is_relative_to(sys.prefix)
+        is_own = program.name == "neurocache" or program.is_relative_to(sys.prefix)
         if program.name not in BASE_PROGRAMS and not is_own:
             _undeclared_programs.add(program.name)
         if "serve" in command:

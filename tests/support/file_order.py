@@ -14,6 +14,7 @@ BUILD_LOCK = ROOT / "build" / "out" / "program.lock"
 LONGEST_FILES = (
     "tests/applications/differential/test_differential.py",
     "tests/testbed/test_local_cluster.py",
+    "tests/engine/sim/test_simulation.py",
     "tests/features/learning/train/test_model_end_to_end.py",
     "tests/features/learning/train/test_training.py",
     "tests/server/test_handover.py",
