@@ -211,7 +211,7 @@ test-race: $(ZIG_STAMP) sources
 	@$(NICE) $(PYTHON) build/zig_build.py race --summary line
 
 # These tests wait for a larger share of their time than the extended ones.
-test-python: TEST_PROCESSES = 4
+test-python: TEST_PROCESSES = 6
 test-python: tools
 	@$(PYTEST) -m "not extended" $(PYTEST_ARGS)
 

@@ -1,6 +1,6 @@
 """Fixtures for a node with an application's recipe, and a browser.
 
-The default suite runs only the tests that need no download.
+`make test-all` runs only the tests that need no download.
 """
 
 from __future__ import annotations

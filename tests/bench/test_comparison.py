@@ -88,6 +88,7 @@ def test_another_purge_rate_cannot_replace_the_results(tmp_path: Path) -> None:
         run.parse([*arguments, "--write"])
 
 
+@pytest.mark.slow
 def test_cpu_time_includes_running_and_exited_children() -> None:
     script = "import time\nwhile time.process_time() < 0.2: pass\nprint(flush=True)\ninput()"
     command = ["sh", "-c", '"$0" -c "$1"; echo; read line', sys.executable, script]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from bench.simulation.log_clients import LogClients
 from bench.simulation.log_scenario import make_scenario
 from bench.simulation.prediction_annotated_trace import Access
@@ -29,6 +31,7 @@ def replay(site: Scenario, features: Features) -> CacheCounters:
     return simulation.cache.counters
 
 
+@pytest.mark.slow
 def test_each_mechanism_has_the_expected_effect() -> None:
     site = make_site()
     plain = replay(site, OFF)

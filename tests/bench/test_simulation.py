@@ -39,6 +39,7 @@ def test_prefetching_is_rewarded_for_predictable_sessions(
     assert rule < 0.95 * sum(window.cost for each in drawn for window in each.simulate(OFF))
 
 
+@pytest.mark.slow
 def test_changing_site_stays_within_the_budget(
     traffic: dict[str, dict[int, Traffic]],
 ) -> None:
@@ -53,6 +54,7 @@ def test_changing_site_stays_within_the_budget(
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_random_scenarios_stay_within_the_budget(
     traffic: dict[str, dict[int, Traffic]], kind: str
 ) -> None:

@@ -136,6 +136,7 @@ def check_removal(hosts: list[Host], root: Path) -> None:
     second.run("ctl", "purge", "--all")
 
 
+@pytest.mark.slow
 def test_node_started_with_serve_becomes_the_first_member(
     new_host: Callable[[], Host], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -177,6 +177,7 @@ def test_health_and_status_query_the_members_in_the_environment(
     assert ctl.run("health", "--admin", "127.0.0.1:1") == exit_codes.UNREACHABLE
 
 
+@pytest.mark.slow
 def test_full_disk_for_output_gives_an_error_message(
     ctl: Terminal, running: RunningCluster
 ) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+import pytest
+
 from neuro.cli.main import main
 from tests.support.node_process import request
 from tests.support.revisions import (
@@ -18,9 +20,8 @@ from tests.support.revisions import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-    import pytest
 
-
+@pytest.mark.slow
 def test_sites_are_added_listed_warmed_and_removed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -55,6 +55,7 @@ def group(server: EtcdServer, origin: RecordingOrigin, tmp_path: Path) -> Iterat
         yield made
 
 
+@pytest.mark.slow
 def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
     group: Cluster, origin: RecordingOrigin, server: EtcdServer
 ) -> None:

@@ -44,6 +44,7 @@ def next_pages(seed: int) -> Iterator[Page]:
             yield Page(f"/big/{number}", 1_500_000)
 
 
+@pytest.mark.slow
 def test_each_node_is_changed_under_load_and_no_request_fails(cluster: Cluster) -> None:
     for served in cluster.nodes.values():
         for page in HOT:

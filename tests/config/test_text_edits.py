@@ -149,6 +149,7 @@ LAYOUTS = [
 
 @settings(max_examples=60)
 @given(st.sampled_from(LAYOUTS), st.sampled_from(["\n", "\r\n"]), st.lists(CHANGES, max_size=2))
+@pytest.mark.slow
 def test_random_edits_change_nothing_else(
     layout: str, newline: str, edits: list[dict[str, Any]]
 ) -> None:

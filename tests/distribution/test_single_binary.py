@@ -23,6 +23,8 @@ echo "$$ $NEUROCACHE_PROGRAM $*"
 exit 7
 """
 
+pytestmark = pytest.mark.slow  # The launcher must be compiled.
+
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:

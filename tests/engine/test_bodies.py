@@ -14,6 +14,7 @@ from tests.support.waiting import DEADLINE_S
 
 @pytest.mark.parametrize("size", [1, 65536, 65537, 3_000_000])
 @pytest.mark.parametrize("is_chunked", [False, True])
+@pytest.mark.slow
 def test_request_body_arrives_exactly_and_the_next_request_follows(
     driver: EngineDriver, size: int, is_chunked: bool
 ) -> None:

@@ -44,6 +44,7 @@ def test_a_response_is_joined_from_texts_and_stored_bytes(driver: EngineDriver, 
     await_end(driver, request)
 
 
+@pytest.mark.slow
 def test_stored_bytes_stay_whole_for_a_slow_reader_after_their_object_was_replaced(
     driver: EngineDriver,
 ) -> None:

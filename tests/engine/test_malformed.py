@@ -207,6 +207,7 @@ def _interpretation(driver: EngineDriver, pieces: list[bytes]) -> list[object]:
     return seen or [line[:3] for line in client.buffer.split(b"HTTP/1.1 ")[1:2]]
 
 
+@pytest.mark.slow
 def test_mutated_requests_have_one_interpretation_however_they_arrive() -> None:
     generator = random.Random(20260722)
     seeds = [data for _, _, data in REFUSED if len(data) < 200] + [

@@ -151,6 +151,7 @@ def test_proxies_that_are_trusted_keep_their_connections_whatever_they_speak() -
 
 
 @pytest.mark.parametrize("address_count", [1, 3, 16])
+@pytest.mark.slow
 def test_client_with_all_streams_yields_one_to_another(address_count: int) -> None:
     """The streams are unread cache hits, which nothing else would end soon."""
     with EngineDriver(connections_max=64) as driver:

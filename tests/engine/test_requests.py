@@ -295,6 +295,7 @@ def test_client_that_leaves_in_the_middle_of_the_response_is_reported(driver: En
     assert not events[-1].is_complete
 
 
+@pytest.mark.slow
 def test_writer_that_waits_for_writable_is_always_woken(driver: EngineDriver) -> None:
     client = driver.client(receive_bytes=4096)
     client.get("/cache/a")

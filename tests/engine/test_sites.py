@@ -95,6 +95,7 @@ def site_lists(draw: st.DrawFn) -> list[SiteRules]:
     return sites
 
 
+@pytest.mark.slow
 def test_site_and_key_match_the_python_reference() -> None:
     with EngineDriver() as driver:
         client = driver.client()
@@ -315,6 +316,7 @@ def test_a_malformed_table_is_rejected_and_the_old_one_stays() -> None:
         assert client.read_response().get(b"X-Cache") == b"HIT"
 
 
+@pytest.mark.slow
 def test_tables_change_under_load_without_a_wrong_response() -> None:
     """During table swaps, hits must return their own host's body."""
     stop = threading.Event()

@@ -90,6 +90,7 @@ def test_corrupt_slice_is_never_sent(tmp_path: Path) -> None:
         assert (response.is_whole, response.body) == (False, body[:1_000])
 
 
+@pytest.mark.slow
 def test_unread_response_pins_only_the_slice_that_is_being_sent(driver: EngineDriver) -> None:
     body = put_sliced(driver, 20 * MIB, size=MIB)
     driver.put("/wanted")

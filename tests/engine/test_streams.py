@@ -14,6 +14,7 @@ from tests.engine.engine_driver import FRESH, HOST, Client, EngineDriver
 from tests.support.node_process import wait_until
 
 
+@pytest.mark.slow
 def test_slow_reader_gets_exact_bytes_while_its_object_is_replaced_and_evicted() -> None:
     with EngineDriver(arena_bytes=24 << 20) as driver:
         body = driver.put("/a", os.urandom(4 << 20))
@@ -36,6 +37,7 @@ def test_slow_reader_gets_exact_bytes_while_its_object_is_replaced_and_evicted()
         assert bytes(received) == body
 
 
+@pytest.mark.slow
 def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
     """Each body repeats its own key, so a single foreign byte is detected."""
     sizes = [10, 5_000, 20_000, 150_000, 1_200_000]

@@ -80,6 +80,7 @@ def test_half_closed_side_still_receives(proxy: ProxyDriver, is_client_first: bo
 
 
 @pytest.mark.parametrize("reader_is_client", [True, False])
+@pytest.mark.slow
 def test_a_slow_reader_holds_the_other_end_back_and_loses_nothing(
     proxy: ProxyDriver, reader_is_client: bool
 ) -> None:

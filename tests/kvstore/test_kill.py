@@ -8,6 +8,8 @@ import sys
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from neuro.kvstore.log import offline_recovery
 from neuro.kvstore.log.filesystem_interface import RealDisk
 from tests.support.repository import ROOT
@@ -40,6 +42,7 @@ def run_once(directory: Path, random: Random) -> tuple[list[int], list[int]]:
     return [int(number) for number in numbers], acknowledged
 
 
+@pytest.mark.slow
 def test_what_was_acknowledged_before_a_kill_is_there_after_it(tmp_path: Path) -> None:
     random = Random(7)
     directory = tmp_path / "data"

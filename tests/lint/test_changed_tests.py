@@ -28,6 +28,7 @@ def test_every_package_has_an_area_whose_tests_exist() -> None:
         ("zig/src/root.zig", {"tests/lint", "tests/engine", "tests/edge", "zig", *ENGINE_FEATURES}),
     ],
 )
+@pytest.mark.slow
 def test_change_selects_its_area(change: str, expected: set[str]) -> None:
     assert set(select_tests([change])) == expected
 

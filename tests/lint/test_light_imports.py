@@ -58,6 +58,7 @@ print("modules", *sys.modules)
         (["--version"], set()),
     ],
 )
+@pytest.mark.slow
 def test_a_light_command_loads_nothing_heavy(args: list[str], needed: set[str]) -> None:
     result = subprocess.run(
         [sys.executable, "-c", PROGRAM, *args], capture_output=True, text=True, check=True
@@ -69,6 +70,7 @@ def test_a_light_command_loads_nothing_heavy(args: list[str], needed: set[str]) 
     assert not [name for name in loaded if re.fullmatch(r"neuro\.features\.\w+\.status", name)]
 
 
+@pytest.mark.slow
 def test_the_check_would_see_a_heavy_module() -> None:
     result = subprocess.run(
         [sys.executable, "-c", PROGRAM, "config", "show", "--log-level", "info"],

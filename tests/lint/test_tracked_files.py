@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from neuro.testbed import port_reservation as ports
 from neuro.testbed.port_reservation import PORT_MIN, choose_port_range, reserve_port, reserve_ports
 from tests.support.repository import ROOT, name_of, tracked_files
@@ -24,6 +26,7 @@ CHILD = (
 )
 
 
+@pytest.mark.slow
 def test_no_file_names_a_machine_or_a_registry() -> None:
     found = {
         f"{name_of(file)}: {match[0].decode(errors='replace')}"

@@ -50,6 +50,7 @@ def majorities_meet(old: Configuration, new: Configuration) -> bool:
 
 
 @given(st.lists(CHANGES, max_size=5))
+@pytest.mark.slow
 def test_random_changes_keep_every_rule(steps: list[list[Change]]) -> None:
     current = START
     removed: set[int] = set()
@@ -131,6 +132,7 @@ def test_foreign_bytes_are_not_a_configuration(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(("way_ms", "is_promoted"), [(0, True), (100, True), (600, False)])
+@pytest.mark.slow
 def test_learner_promotion_depends_on_latency_not_entry_count(
     way_ms: int, is_promoted: bool
 ) -> None:
@@ -203,6 +205,7 @@ def test_agreed_value_is_what_a_majority_reached(
 
 
 @given(CONFIGURATIONS, VALUES)
+@pytest.mark.slow
 def test_joint_agreement_is_the_weaker_half(
     configuration: Configuration, values: dict[int, int]
 ) -> None:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.support.node_process import request, running_origin, served
 from tests.support.stepped_clock import DAY_S, clock, step
 
 __all__ = ["clock"]  # A fixture.
 
 
+@pytest.mark.slow
 def test_ages_and_lifetimes_survive_a_wall_clock_that_steps(tmp_path: Path, clock: Path) -> None:
     with running_origin() as origin:
         words = ("--origin", origin.url, "--no-cluster")

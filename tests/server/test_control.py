@@ -100,6 +100,7 @@ async def list_members_after_start(directory: Path, **flags: str) -> list[int]:
         pytest.param((2, 3, 4), {"peers": THREE}, [], id="grown since"),
     ],
 )
+@pytest.mark.slow
 async def test_a_node_without_a_log_bootstraps_only_if_no_other_cluster_can_exist(
     tmp_path: Path, former_peers: tuple[int, ...], flags: dict[str, str], members: list[int]
 ) -> None:

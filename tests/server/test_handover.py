@@ -182,6 +182,7 @@ class Pace:
         wait_until(lambda: self._request_count >= wanted or any(map(Future.done, loads)), "load")
 
 
+@pytest.mark.slow
 def test_a_restart_finishes_requests_in_flight_and_keeps_the_cache(
     tmp_path: Path, origin: RecordingOrigin
 ) -> None:

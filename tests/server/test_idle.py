@@ -35,6 +35,7 @@ def wait_until_idle(file: Path) -> Any:
     raise AssertionError(f"too many timers per second: {rates}")
 
 
+@pytest.mark.slow
 def test_monitored_node_sleeps_and_loads_the_admin_api_on_demand(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ from tests.support.programs import environment_program
 
 @pytest.mark.executes_nodes
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.slow
 def test_a_stopping_node_finishes_the_request_in_flight(
     tmp_path: Path, number: signal.Signals
 ) -> None:
@@ -183,6 +184,7 @@ def test_public_listener_requires_the_insecure_flag(tmp_path: Path) -> None:
 
 
 @pytest.mark.executes_nodes
+@pytest.mark.slow
 def test_systemd_is_notified_of_start_liveness_reload_and_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

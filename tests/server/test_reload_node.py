@@ -74,6 +74,7 @@ def count_reloads(node: ServedNode, event: str) -> int:
     return sum(line["event"] == event for line in node.log())
 
 
+@pytest.mark.slow
 def test_a_reload_changes_what_is_stored_already_and_a_dry_run_nothing(
     node: ServedNode, file: Path
 ) -> None:

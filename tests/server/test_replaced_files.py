@@ -98,6 +98,7 @@ def get_statuses(node: ServedNode, host: str) -> set[int]:
 
 
 @pytest.mark.parametrize("name", ["own", "route", "system"])
+@pytest.mark.slow
 def test_reload_drops_and_adds_origin_cas(node: ServedNode, directory: Path, name: str) -> None:
     assert get_statuses(node, f"{name}.test") == {200}
     for content, status in ((OTHER_CA.pem, 502), (OTHER_CA.pem + CA.pem, 200)):

@@ -76,6 +76,7 @@ async def fail(*_: Any) -> None:
     raise OSError("injected")
 
 
+@pytest.mark.slow
 async def test_reload_that_fails_in_any_service_changes_none(tmp_path: Path) -> None:
     async with make_node(tmp_path) as node, make_http_client() as client:
         services = node.services

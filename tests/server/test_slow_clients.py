@@ -173,6 +173,7 @@ def test_origin_is_released_before_the_client_reads(site: Site, kind: str) -> No
         assert_body(read_body(client), LARGE)
 
 
+@pytest.mark.slow
 def test_truncated_response_stays_truncated(site: Site) -> None:
     with site.send(path := f"/truncated/{LARGE}") as client:
         site.wait_for_origin(path)
@@ -213,6 +214,7 @@ def test_failed_writes_lose_no_bytes(site: Site) -> None:
 
 
 @pytest.mark.parametrize("kind", ["cacheable-chunked", ".cacheable-chunked"])
+@pytest.mark.slow
 def test_first_reader_does_not_set_the_speed_of_a_fill(site: Site, kind: str) -> None:
     with site.send(path := f"/{kind}/{LARGE}") as first:
         first.recv(1, socket.MSG_PEEK)
@@ -331,6 +333,7 @@ PROTOCOLS = ["HTTP/1.1", "HTTP/2.0", "HTTP/3.0"]
 
 
 @pytest.mark.parametrize("kind", ["cacheable", "private"])
+@pytest.mark.slow
 def test_aborted_downloads_are_logged_and_counted(site: Site, kind: str) -> None:
     path = f"/aborted-{kind}/{LARGE}"
     request(site.node.edge, "GET", path, headers={"Host": HOST})

@@ -105,6 +105,7 @@ def ctl(node: ServedNode, *args: str) -> int:
     return main(["ctl", *args, "--admin", str(node.admin), "--timeout", "60s"])
 
 
+@pytest.mark.slow
 def test_ten_crashes_under_load_refuse_no_connection(
     tmp_path: Path, origin: RecordingOrigin, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -164,6 +165,7 @@ threading.stack_size(1 << 17)
     assert "#40 " in str(crash["backtrace"]) and "in raw_decode" in str(crash["backtrace"])
 
 
+@pytest.mark.slow
 def test_a_crash_restores_the_last_applied_files(tmp_path: Path, origin: RecordingOrigin) -> None:
     (directory := tmp_path / "etc").mkdir()
     config, page = directory / "node.toml", directory / "denied.html"

@@ -67,6 +67,7 @@ async def test_burst_of_hits_is_learned_in_slices(edge: Any, meter: Meter) -> No
     assert await meter.find_longest_run(COUNT) <= STEP_RECORDS
 
 
+@pytest.mark.slow
 async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Meter) -> None:
     refresh_ahead = edge.service.prediction.expiring.policy
     for connection in send_while_blocking(edge.service.port, b"/page?%d", AGENT):
@@ -81,6 +82,7 @@ async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Mete
 
 
 @pytest.mark.parametrize(("name", "run_max"), [("serve", POLL_COUNT), ("_admit", 1), ("_send", 1)])
+@pytest.mark.slow
 async def test_queries_for_rules_are_served_in_slices(
     edge: Any, meter: Meter, name: str, run_max: int
 ) -> None:
@@ -98,6 +100,7 @@ async def test_queries_for_rules_are_served_in_slices(
             connection.close()
 
 
+@pytest.mark.slow
 async def test_admin_port_starts_one_request_per_iteration(tmp_path: Path, meter: Meter) -> None:
     async with run_admin(tmp_path) as admin:
         streams = [await asyncio.open_connection("127.0.0.1", admin.port) for _ in range(10)]
@@ -109,6 +112,7 @@ async def test_admin_port_starts_one_request_per_iteration(tmp_path: Path, meter
             writer.close()
 
 
+@pytest.mark.slow
 async def test_admin_port_parses_tiny_chunks_in_slices(tmp_path: Path, meter: Meter) -> None:
     async with run_admin(tmp_path) as admin:
         meter.watch(server._Protocol, "parse_piece")

@@ -132,6 +132,7 @@ def test_a_slow_stream_loses_lines_and_never_blocks(monkeypatch: pytest.MonkeyPa
     pipe.stop()
 
 
+@pytest.mark.slow
 def test_an_origin_that_is_down_fills_no_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 1_000.0
     monkeypatch.setattr("time.monotonic", lambda: now_s)

@@ -39,6 +39,7 @@ def count(store: HistoryStore, kind: Any) -> Any:
     return store.query(Selection(kind, 0, 1 << 32))["total"][0][1]
 
 
+@pytest.mark.slow
 def test_rare_error_survives_sampling_and_percentiles_match_the_log(tmp_path: Path) -> None:
     options = ["--no-cluster", "--access-log", "--set", "log.access_format=json"]
     options += ["--set", "log.access_clients=network"]
@@ -96,6 +97,7 @@ def test_origin_costs_omit_urls_with_few_samples() -> None:
     assert [row["requests"] for row in costs.describe(5)] == [200, 1]
 
 
+@pytest.mark.slow
 def test_size_limit_evicts_frequent_requests_and_age_limit_evicts_all(tmp_path: Path) -> None:
     with contextlib.closing(HistoryStore(tmp_path, 256 << 10, 3_600)) as store:
         store.add(1_000, [ERROR], {})

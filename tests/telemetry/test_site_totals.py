@@ -50,6 +50,7 @@ def read_sums(store: HistoryStore, span: str, now_s: int, table: str) -> Counter
     return sum((Counter({row[0]: row[1]}) for row in tables[table]), Counter())
 
 
+@pytest.mark.slow
 def test_every_span_has_the_plain_sums_whether_or_not_they_are_written(tmp_path: Path) -> None:
     chance, now_s = random.Random(1), START_S
     added: list[tuple[int, str, int]] = []
@@ -123,6 +124,7 @@ def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
     assert len(metrics.render()) < 600_000
 
 
+@pytest.mark.slow
 def test_ctl_top_shows_the_sums_of_a_node(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -103,6 +103,7 @@ def read_spans(collector: RecordingOrigin) -> dict[str, dict[str, Any]]:
     return found
 
 
+@pytest.mark.slow
 def test_a_traced_miss_names_the_origin_and_the_store(tmp_path: Path) -> None:
     with RecordingOrigin() as origin, RecordingOrigin() as collector:
         origin.responses[b"/page"] = build_response(b"hello", b"Cache-Control: max-age=60")

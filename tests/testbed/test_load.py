@@ -71,6 +71,7 @@ def send_requests(port: int, request: bytes = REQUEST, **options: Any) -> NodeSt
     return run(Job([port], [request], [0] * 3, 60, **options)).targets[0]
 
 
+@pytest.mark.slow
 def test_responses_hits_and_bytes_of_two_workers_are_counted_for_each_node() -> None:
     miss = RESPONSE.replace(b"; hit; ttl=9", b"; fwd=miss")
     workload = Workload("test", "", [REQUEST], array("I", [0] * 200), is_looping=False)

@@ -104,6 +104,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         assert not [pid for pid in pids if Path(f"/proc/{pid}/cwd").exists()]
 
 
+@pytest.mark.slow
 def test_status_has_a_row_for_each_node_and_one_leader(shell: Shell) -> None:
     rows = json.loads(shell.run("status", "-o", "json"))
     assert [row["id"] for row in rows] == [1, 2, 3]
@@ -131,6 +132,7 @@ def test_status_follows_a_node_through_a_restart(shell: Shell) -> None:
     )
 
 
+@pytest.mark.slow
 def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
     document = json.loads(shell.run("test", "-o", "json"))
     results = {check["name"]: check["result"] for check in document["checks"]}

@@ -62,6 +62,7 @@ def test_zipf_has_a_popular_head_and_a_long_tail() -> None:
     assert len(counts) > TAIL_COUNT / 3
 
 
+@pytest.mark.slow
 def test_mixed_workload_has_its_documented_shares() -> None:
     workload = make_workload("mixed", seed=1, has_demo_origin=True)
     hot = sum(index < HOT_COUNT for index in workload.order) / len(workload.order)

@@ -63,6 +63,7 @@ def test_each_raft_duration_is_a_scaled_timeout_or_a_known_interval() -> None:
         assert scaled[name] == (3 * value if is_timeout else value), name
 
 
+@pytest.mark.slow
 def test_process_of_a_test_gets_lengthened_deadlines() -> None:
     output = subprocess.check_output(
         [sys.executable, "-c", PRINT_DEADLINES], env=clean_environment()

@@ -39,6 +39,7 @@ def test_any_key_is_split(key: str, parts: tuple[str, ...]) -> None:
     assert list(split_key(key.encode())) == [each.encode() for each in found]
 
 
+@pytest.mark.slow
 def test_no_other_module_of_a_node_splits_keys() -> None:
     files = [*ROOT.glob("neuro/**/*.py"), *ROOT.glob("_core/**/*.p[xy][ix]")]
     names = {str(file.relative_to(ROOT)) for file in files if AD_HOC.search(file.read_text())}

@@ -39,6 +39,7 @@ def test_full_table_keeps_what_was_written_recently() -> None:
     assert all(table.get(key) == key for key in range(1_000 - 2 * WAYS, 1_000))
 
 
+@pytest.mark.slow
 def test_full_histories_need_less_than_4_mib() -> None:
     rates = ChangeRates()
     tables: list[RecordTable[Any]] = [rates._objects, rates._groups]

@@ -215,6 +215,7 @@ async def test_content_addresses_are_published(group: PlaneCluster) -> None:
 
 
 @on_all_kinds_at_once(WITHOUT_RETRIES)
+@pytest.mark.slow
 async def test_only_the_purge_is_written_and_not_leases_reports_or_confirmations(
     group: PlaneCluster,
 ) -> None:

@@ -127,6 +127,7 @@ def test_no_rule_extends_the_ttl_of_the_fallback(node: ServedNode, www: Path) ->
     assert read_caching("/assets/late") == read_caching("/assets/late.onnx") == (False, False)
 
 
+@pytest.mark.slow
 def test_only_the_date_of_a_file_itself_gets_a_304(node: ServedNode, www: Path) -> None:
     modified_s = int(write(www / "dated.txt", "text\n" * 500).stat().st_mtime)
     paths = (f"/dated.txt?{number}" for number in itertools.count())
@@ -287,6 +288,7 @@ def test_missing_directory_is_reported_without_a_request(tmp_path: Path) -> None
         wait_until(lambda: "site_down" in str(node.get_json("/readyz")), "a warning", poll_s=0.2)
 
 
+@pytest.mark.slow
 def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
     def poll() -> None:
         while (response := node.get("/uncached"))[2] != b"third":
@@ -300,6 +302,7 @@ def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
     wait_until(lambda: len(list_servers(node)) == 1, "the old server exits")
 
 
+@pytest.mark.slow
 def test_origin_is_down_while_its_link_is_forbidden_or_broken(
     node: ServedNode, home: Path, www: Path
 ) -> None:

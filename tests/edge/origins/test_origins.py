@@ -234,6 +234,7 @@ async def test_probes_take_an_origin_out_and_bring_it_back(
     assert stats.probes >= 5
 
 
+@pytest.mark.slow
 async def test_the_whole_exchange_has_a_deadline_of_its_own(start: Any, origin: Any) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)

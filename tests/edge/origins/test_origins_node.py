@@ -58,6 +58,7 @@ open = "1m"
         assert states == {heavy.url: "up", light.url: "up", dead: "open"}
 
 
+@pytest.mark.slow
 def test_probes_move_traffic_to_the_backup_and_back(tmp_path: Path) -> None:
     is_sick = True
 

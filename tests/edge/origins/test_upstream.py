@@ -277,6 +277,7 @@ async def test_stalled_body_runs_into_the_body_deadline(
     assert await edge.assert_cut(b"/") == b"hello"
 
 
+@pytest.mark.slow
 async def test_connection_limit_queues_then_rejects(origin: Any, start_proxy: StartProxy) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello")
     origin.says(OK)

@@ -56,6 +56,7 @@ async def test_expected_continue_holds_the_body_back(origin: Any, start_proxy: S
     assert b"\r\nExpect: 100-continue\r\n" in origin.heads[0]
 
 
+@pytest.mark.slow
 async def test_origin_that_does_not_read_holds_the_client_back(
     origin: Any, start_proxy: StartProxy
 ) -> None:
@@ -153,6 +154,7 @@ async def test_a_body_that_may_not_have_been_read_is_never_the_next_request(
     assert origin.connection_count == count
 
 
+@pytest.mark.slow
 async def test_hundreds_of_large_bodies_can_be_open_at_once(
     origin: Any, start_proxy: StartProxy
 ) -> None:

@@ -98,6 +98,7 @@ def test_body_is_parsed_once_for_all_of_its_urls(monkeypatch: pytest.MonkeyPatch
     assert parsed == [html]
 
 
+@pytest.mark.slow
 async def test_hostile_page_ends_the_worker_once_and_is_charged(parser: Parser) -> None:
     for number in range(3):
         assert await parse(parser, page(HOSTILE, f"/?{number}")) is None
@@ -110,6 +111,7 @@ async def test_hostile_page_ends_the_worker_once_and_is_charged(parser: Parser) 
     assert parser.error is None
 
 
+@pytest.mark.slow
 async def test_killed_worker_is_replaced(parser: Parser) -> None:
     assert await parse(parser, page(b""))
     os.kill(pid := find_pid(parser), signal.SIGKILL)
@@ -158,6 +160,7 @@ VALUES = st.recursive(
 
 
 @given(st.binary() | st.lists(VALUES, min_size=4, max_size=4).map(msgpack.packb))
+@pytest.mark.slow
 def test_malformed_result_is_a_value_error(data: Any) -> None:
     try:
         cpu_s, _ = decode_result(f"{SITE}/", data)

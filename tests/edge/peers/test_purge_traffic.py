@@ -104,6 +104,7 @@ def test_edit_at_one_node_is_seen_at_all(cluster: Cluster, origin: RecordingOrig
 
 
 @pytest.mark.parametrize("cluster", ["raft"], indirect=True)  # The limit precedes the log.
+@pytest.mark.slow
 def test_flood_of_posts_neither_floods_the_log_nor_hides_an_edit(cluster: Cluster) -> None:
     edge, before = cluster.nodes[1].edge, read_shared(cluster, 1)["purge_last"]
     started_s = time.monotonic()

@@ -70,6 +70,7 @@ class Relay:
     ("lines", "start"),
     [((), 0), ((b"Range: bytes=0-",), 0), ((b"Range: bytes=1000000-",), 1_000_000)],
 )
+@pytest.mark.slow
 async def test_origin_sends_a_file_once_for_all_nodes(
     cluster: PeerCluster,
     video: Video,

@@ -68,6 +68,7 @@ def wait_for_model(cluster: Cluster, name: str, *nodes: int) -> None:
 
 
 @pytest.mark.real_deadlines
+@pytest.mark.slow
 def test_nodes_share_the_directory_and_catch_up_after_downtime(
     group: Cluster, origin: RecordingOrigin
 ) -> None:

@@ -28,6 +28,7 @@ def ctl(cluster: Cluster, *args: str) -> int:
 
 
 @pytest.mark.real_deadlines
+@pytest.mark.slow
 def test_only_copy_survives_a_removal_and_a_drain(tmp_path: Path) -> None:
     with Cluster(tmp_path, "--set", "objects.copies=1") as cluster:
         cluster.start()

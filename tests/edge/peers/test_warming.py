@@ -6,6 +6,8 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from neuro.cli.main import main
 from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, hash_key
 from neuro.edge.peers.cache_warming import KEYS_MAX, RecentHits, choose_keys
@@ -71,6 +73,7 @@ def get(node: ServedNode, path: str, **headers: str) -> str:
     return request(node.edge, "GET", path, headers=headers)[1]["cache-status"]
 
 
+@pytest.mark.slow
 def test_new_node_is_ready_once_it_has_the_popular_objects(tmp_path: Path) -> None:
     ports = reserve_ports(4)
     peers = f"1=127.0.0.1:{ports[0]}/{ports[1]}", f"2=127.0.0.1:{ports[2]}/{ports[3]}"

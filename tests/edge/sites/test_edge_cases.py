@@ -41,6 +41,7 @@ async def test_a_chunked_body_over_the_limit_gets_the_sites_response(
     assert reply.get(b"access-control-allow-origin") == b"https://app.test"
 
 
+@pytest.mark.slow
 async def test_a_denied_client_cannot_flood_python(origin: ScriptedOrigin) -> None:
     async with run_edge(origin.url, rules=read_site('access.deny = ["127.0.0.0/8"]')) as edge:
         assert (await edge.get(b"/\xc3\xa4")).status == 403

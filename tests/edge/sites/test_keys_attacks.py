@@ -149,6 +149,7 @@ def test_object_api_and_site_never_share_a_key(target: Target) -> None:
         target.origin.default = usual
 
 
+@pytest.mark.slow
 def test_flood_of_variants_is_bounded_and_the_node_goes_on(target: Target) -> None:
     """Scenario 19."""
     path = target.fresh_path("vary")

@@ -37,6 +37,7 @@ def assert_aborted_before(driver: EngineDriver, body: bytes, offset: int) -> Non
     [(40_000, 20_000), (LENGTH, 1_500_000), (LENGTH, LENGTH - 32)],
     ids=["direct-io", "page-cache", "last-granule"],
 )
+@pytest.mark.slow
 def test_a_bit_that_flips_on_disk_aborts_the_response(path: str, length: int, offset: int) -> None:
     with EngineDriver(slab=open_scarce(path)) as driver:
         body = put_on_disk(driver, length)["/0"]
@@ -47,6 +48,7 @@ def test_a_bit_that_flips_on_disk_aborts_the_response(path: str, length: int, of
 
 
 @pytest.mark.parametrize("is_in_page_cache", [False, True])
+@pytest.mark.slow
 def test_a_bit_that_flips_while_the_node_is_stopped_aborts_the_response(
     path: str, is_in_page_cache: bool
 ) -> None:
@@ -60,6 +62,7 @@ def test_a_bit_that_flips_while_the_node_is_stopped_aborts_the_response(
         assert_aborted_before(driver, body, 1_500_000)
 
 
+@pytest.mark.slow
 async def test_a_short_body_is_verified_after_a_restart_and_refetched_if_corrupt(
     path: str, origin: ScriptedOrigin
 ) -> None:

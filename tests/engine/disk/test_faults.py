@@ -221,6 +221,7 @@ def test_a_node_starts_as_a_proxy_on_a_read_only_disk_and_acknowledges_no_purge(
         assert [is_hit(node, target) for target in STORED] == [False, True, True]
 
 
+@pytest.mark.slow
 def test_a_node_serves_from_a_read_only_mount_and_reports_it(
     tmp_path: Path, origin: RecordingOrigin
 ) -> None:

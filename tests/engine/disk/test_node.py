@@ -54,6 +54,7 @@ def test_a_file_that_is_written_from_a_running_node_keeps_its_size(folder: Path)
     assert (config.node.cache_size_bytes, config.node.memory_bytes) == (128 * MIB, 16 * MIB)
 
 
+@pytest.mark.slow
 def test_objects_that_are_put_go_through_the_disk_and_a_full_cache_continues(folder: Path) -> None:
     with served(folder, "--cache-size", "128MiB", "--no-cluster") as node:
         bodies = {f"/cache/{number}": noise(str(number), 6 * MIB + number) for number in range(30)}

@@ -186,6 +186,7 @@ async def test_a_page_is_stored_while_all_writers_of_downloads_wait(path: str) -
     store.close()
 
 
+@pytest.mark.slow
 def test_a_cache_that_had_more_memory_keeps_what_fits(path: str) -> None:
     slab = open_scarce(path, memory_bytes=0)
     put(slab, b"small", b"small").release()

@@ -101,6 +101,7 @@ def test_heads_beyond_their_budget_stay_until_new_bodies_need_the_memory(path: s
 
 
 @pytest.mark.parametrize("memory_mib", [8, 16])
+@pytest.mark.slow
 def test_shrinking_keeps_the_uploads(path: str, memory_mib: int) -> None:
     responses, uploads = populate(path)
     verify(open_scarce(path, 16, memory_mib * MIB), uploads, responses)
@@ -124,6 +125,7 @@ def test_shrinking_keeps_what_pending_purges_depend_on(path: str) -> None:
         assert (slab.recovery()["previous"], read_generation(slab)) == ("crashed", generation)
 
 
+@pytest.mark.slow
 def test_shrinking_below_the_uploads_is_rejected_and_changes_nothing(path: str) -> None:
     responses, uploads = populate(path)
     with contextlib.closing(open_slab(path, 40)) as slab:
@@ -156,6 +158,7 @@ def await_verified(slab: Slab, uploads: Bodies) -> Slab:
     return slab
 
 
+@pytest.mark.slow
 def test_shrinking_packs_scattered_uploads_and_keeps_other_pages(path: str) -> None:
     responses, uploads = scatter(path)
     slab = await_verified(open_slab(path, 16), uploads)
@@ -170,6 +173,7 @@ def test_shrinking_moves_only_part_of_an_upload_that_would_not_fit_twice(path: s
     verify(open_slab(path, 18), {b"cache:/a": body}, responses)
 
 
+@pytest.mark.slow
 def test_scattered_uploads_do_not_defeat_the_memory_limit(path: str) -> None:
     responses, uploads = scatter(path)
     with contextlib.closing(await_verified(open_scarce(path, 64, 12 * MIB), uploads)) as slab:
@@ -198,6 +202,7 @@ def await_move(slab: Slab) -> None:
     wait_until(lambda: any(count(slab, "objects_relocated") for _ in range(1_000)), "a move")
 
 
+@pytest.mark.slow
 def test_removals_and_closing_work_while_bodies_move(tmp_path: Path) -> None:
     path = str(tmp_path / "arena")
     with contextlib.closing(open_slab(path, 32)) as slab:

@@ -101,6 +101,7 @@ def test_memory_hits_and_head_requests_do_not_read_the_disk(driver: EngineDriver
     assert count(driver.slab, "disk_reads") == before
 
 
+@pytest.mark.slow
 def test_streams_of_http2_wait_for_the_disk_side_by_side(driver: EngineDriver) -> None:
     bodies = put_on_disk(driver, *LENGTHS)
     client = Http2Client(driver.engine.port)
@@ -109,6 +110,7 @@ def test_streams_of_http2_wait_for_the_disk_side_by_side(driver: EngineDriver) -
     assert {name: client.read_stream(one).body for name, one in streams.items()} == bodies
 
 
+@pytest.mark.slow
 def test_streams_of_http3_wait_for_the_disk_concurrently(driver: EngineDriver) -> None:
     driver.engine.set_certificates([make_certificate(HOST)])
     bodies = put_on_disk(driver, *LENGTHS[:4], scheme="https")
@@ -134,6 +136,7 @@ def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> No
     assert client.read_response().body == expected
 
 
+@pytest.mark.slow
 def test_bodies_still_come_where_heads_have_all_the_memory_that_they_may(path: str) -> None:
     with EngineDriver(slab=open_scarce(path, memory_bytes=8 * MIB)) as driver:
         body = driver.put("/clip", noise("clip", 6 * MIB))
@@ -151,6 +154,7 @@ def test_bodies_still_come_where_heads_have_all_the_memory_that_they_may(path: s
         assert count(driver.slab, "disk_read_bytes") - before < 2 * len(body)
 
 
+@pytest.mark.slow
 def test_clients_that_leave_while_the_disk_reads_leave_no_pin(driver: EngineDriver) -> None:
     bodies = put_on_disk(driver, *[MIB] * 20)
     for name in bodies:
@@ -163,6 +167,7 @@ def test_clients_that_leave_while_the_disk_reads_leave_no_pin(driver: EngineDriv
 
 
 @pytest.mark.parametrize("length", [MIB // 2, 2 * MIB])
+@pytest.mark.slow
 def test_read_error_aborts_one_response_and_drops_the_object(
     driver: EngineDriver, path: str, length: int
 ) -> None:
@@ -183,6 +188,7 @@ def test_read_error_aborts_one_response_and_drops_the_object(
     assert client.read_response().body == b"small"
 
 
+@pytest.mark.slow
 def test_unverified_body_is_not_sent_before_its_check(path: str) -> None:
     with EngineDriver(slab=open_scarce(path)) as driver:
         bodies = put_on_disk(driver, 500_000, 500_000)

@@ -63,6 +63,7 @@ def test_memory_that_was_lowered_names_the_size_that_keeps_the_cache(folder: Pat
     assert not [*cache_sizing.check_memory_size(folder, 144 * MIB, 1_500 * MIB, 144 * MIB)]
 
 
+@pytest.mark.slow
 def test_tmpfs_is_never_reported_as_disk(
     in_memory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

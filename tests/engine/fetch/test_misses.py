@@ -42,6 +42,7 @@ async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
     ],
     ids=["page", "new", "coding", "language", "post"],
 )
+@pytest.mark.slow
 async def test_plain_misses_do_not_reach_python(
     origin: ScriptedOrigin, edge: Edge, method: bytes, lines: tuple[bytes, ...], request_count: int
 ) -> None:
@@ -61,6 +62,7 @@ async def test_plain_misses_do_not_reach_python(
 
 
 @pytest.mark.parametrize("count", [1, 4_000, 20_000])  # A long body has its Date rebased on read.
+@pytest.mark.slow
 async def test_a_validation_that_changes_times_only(
     origin: ScriptedOrigin, edge: Edge, count: int
 ) -> None:

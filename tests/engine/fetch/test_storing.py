@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from tests.engine.engine_driver import listen_settings
 from tests.support.edge import run_edge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
@@ -13,6 +15,7 @@ ROUNDS = 30
 VARIANT_COUNT = 8
 
 
+@pytest.mark.slow
 async def test_concurrent_variants_are_all_stored(origin: ScriptedOrigin) -> None:
     barrier = asyncio.Barrier(VARIANT_COUNT)
 

@@ -64,6 +64,7 @@ async def finish_reading(client: Client, reply: Reply) -> bytes:
 
 @FRAMINGS
 @pytest.mark.parametrize("rules", ["", COMPRESSION], ids=["plain", "compressed"])
+@pytest.mark.slow
 async def test_later_requests_read_the_fill_after_its_client_has_left(
     origin: ScriptedOrigin, rules: str, is_chunked: bool
 ) -> None:

@@ -91,6 +91,7 @@ def test_tokens() -> None:
 
 
 @given(VALUES)
+@pytest.mark.slow
 def test_surrogate_control_gives_known_directives_or_nothing(value: bytes) -> None:
     directives = response_directives(Headers([(b"Surrogate-Control", value)]))
     names = {name for name, _ in directives.members}
@@ -99,6 +100,7 @@ def test_surrogate_control_gives_known_directives_or_nothing(value: bytes) -> No
 
 
 @given(st.lists(VALUES, max_size=3))
+@pytest.mark.slow
 def test_cache_groups_stay_within_their_limits(values: list[bytes]) -> None:
     groups = parse_groups(Headers((b"Cache-Groups", value) for value in values))
     assert len(groups) <= GROUPS_MAX
@@ -107,6 +109,7 @@ def test_cache_groups_stay_within_their_limits(values: list[bytes]) -> None:
 
 
 @given(VALUES, st.sampled_from([200, 206]))
+@pytest.mark.slow
 def test_a_digest_header_is_read_or_skipped(value: bytes, status: int) -> None:
     lines = [(b"Content-Digest", value), (b"Repr-Digest", value)]
     found = call_caching_rule("find_digest", status, lines)
@@ -114,6 +117,7 @@ def test_a_digest_header_is_read_or_skipped(value: bytes, status: int) -> None:
 
 
 @given(VALUES)
+@pytest.mark.slow
 def test_content_range_is_a_span_within_its_total(value: bytes) -> None:
     parsed = parse_content_range(b"bytes " + value)
     if parsed is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -185,6 +186,7 @@ def _must_not_be_stored(response: Headers) -> bool:
 
 
 @given(requests, statuses, fields_of, requests, fields_of, policies, st.integers(0, 200))
+@pytest.mark.slow
 def test_any_sequence_of_decisions_keeps_the_absolute_rules(
     first: CacheRequest,
     status: int,

@@ -278,6 +278,7 @@ def test_truncated_response_arrives_as_far_as_it_came_and_resets_its_stream_alon
     assert client.fetch("/a").body == b"hello"
 
 
+@pytest.mark.slow
 def test_requests_join_a_fill(driver: EngineDriver) -> None:
     client = connect(driver)
     streams = [client.send_request("/held")]

@@ -255,6 +255,7 @@ def test_stop_sending_frees_the_request_and_its_stream(
     client.pump(lambda: client.quic._remote_max_streams_bidi == STREAMS_MAX + 1)
 
 
+@pytest.mark.slow
 def test_stalled_uploads_do_not_block_others(driver: EngineDriver, client: QuicClient) -> None:
     for _ in range(20):
         stalled = client.begin("/cache/stalled", method="PUT", is_end=False)
@@ -334,6 +335,7 @@ def proxy() -> Iterator[ProxyDriver]:
         yield proxy
 
 
+@pytest.mark.slow
 def test_a_websocket_is_a_stream_of_its_own(proxy: ProxyDriver) -> None:
     """RFC 9220. The origin sees an HTTP/1.1 upgrade request."""
     client = connect(proxy)

@@ -204,6 +204,7 @@ def test_slow_cancellations_get_one_goaway(driver: EngineDriver) -> None:
     assert client.closed.error_code == NO_ERROR
 
 
+@pytest.mark.slow
 def test_noise_and_half_open_connections_do_not_lock_out_clients(driver: EngineDriver) -> None:
     """Beyond 64 half-open connections, a client is served after address validation."""
     frames = Frames(FIRST_SEED)

@@ -55,6 +55,7 @@ class Slow:
 
 
 @pytest.mark.parametrize("begins", [False, True], ids=["no-head-yet", "body-on-its-way"])
+@pytest.mark.slow
 async def test_cancelled_request_counts_until_its_fetch_ends(
     start_edge: Any, origin: Any, until: Any, begins: bool
 ) -> None:

@@ -80,6 +80,7 @@ def counts_of(request_s: float, other_s: float) -> list[int]:
     return counts[100:]
 
 
+@pytest.mark.slow
 def test_expensive_requests_begin_one_by_one_and_cheap_ones_together() -> None:
     assert set(counts_of(ITERATION_TARGET_S * 2, 0)) == {1}
     assert set(counts_of(ITERATION_TARGET_S / 100, 0)) == {BATCH_SIZE_MAX}

@@ -30,6 +30,7 @@ async def test_miss_is_stored_and_then_hit_without_the_origin(edge: Any, origin:
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
+@pytest.mark.slow
 async def test_two_hundred_clients_cause_one_request_and_read_while_it_fills(
     edge: Any, origin: Any, until: Any, is_chunked: bool
 ) -> None:
@@ -369,6 +370,7 @@ async def test_a_response_that_came_whole_is_stored_before_its_client_is_served(
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
+@pytest.mark.slow
 async def test_slow_fills_leave_space_for_hot_objects(
     start_edge: Any, origin: Any, is_chunked: bool
 ) -> None:

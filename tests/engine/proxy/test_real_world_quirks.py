@@ -132,6 +132,7 @@ async def test_304_revalidates_a_response_compressed_under_another_etag(
     assert origin.counts[b"/a"] == 2
 
 
+@pytest.mark.slow
 async def test_many_variants_that_are_requested_in_turn_are_all_hits(
     edge: Edge, origin: ScriptedOrigin
 ) -> None:

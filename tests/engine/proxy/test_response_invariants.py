@@ -301,6 +301,7 @@ PROMISES: tuple[Promise, ...] = (
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.name)
+@pytest.mark.slow
 async def test_invariant_holds_on_every_path(path: Path, start_edge: Any, origin: Any) -> None:
     async with run_path(path, start_edge, origin) as edge_for:
         for promise in PROMISES:

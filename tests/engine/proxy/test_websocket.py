@@ -110,6 +110,7 @@ async def test_the_death_of_one_end_is_seen_at_the_other(
     await until(lambda: site.service.stats()["tunnels_open"] == 0)
 
 
+@pytest.mark.slow
 async def test_idle_connection_closes_and_a_full_node_returns_an_error(
     chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:

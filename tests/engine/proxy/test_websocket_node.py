@@ -70,6 +70,7 @@ def rejection_status(node: ServedNode, path: str) -> int:
     return caught.value.response.status_code
 
 
+@pytest.mark.slow
 def test_rules_hold_and_a_reload_keeps_what_a_stop_ends(tmp_path: Path, origin_port: int) -> None:
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("a-secret-of-more-than-thirty-two-characters\n")

@@ -42,6 +42,7 @@ def check_seeds(
     return totals
 
 
+@pytest.mark.slow
 def test_short_runs_pass_and_repeat_exactly(program: Path) -> None:
     totals = check_seeds(program, range(1, 25), 250)
     assert not [name for name in REACHED if not totals[name]]
@@ -54,6 +55,7 @@ def test_more_seeds_pass(program: Path) -> None:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.slow
 def test_fuzzed_connections_do_not_abort_the_node(program: Path, protocol: str) -> None:
     totals = check_seeds(program, range(1, 9), 40, protocol)
     expected = FUZZED if protocol == "http2" else (*FUZZED, *FUZZED_OVER_QUIC)

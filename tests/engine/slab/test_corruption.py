@@ -172,6 +172,7 @@ def test_what_changed_on_the_disk_is_not_served_after_a_clean_stop(path: str) ->
 
 
 @pytest.mark.parametrize("place", [None, 0, -1])
+@pytest.mark.slow
 def test_a_corrupt_journal_lets_nothing_come_back(path: str, place: int | None) -> None:
     """The header on the disk still says live, and the record of the removal can not be read."""
     slab = open_slab(path)

@@ -41,6 +41,7 @@ def test_the_next_slab_finds_every_object(path: str) -> None:
 
 @pytest.mark.parametrize("next_mib", [16, 24], ids=["reused", "truncated"])
 @pytest.mark.parametrize("memory_mib", [0, 8], ids=["memory", "disk"])
+@pytest.mark.slow
 def test_pinned_objects_and_fills_outlive_the_file(
     path: str, next_mib: int, memory_mib: int
 ) -> None:

@@ -40,6 +40,7 @@ def make_keys(prefix: bytes, count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize(("goal", "prefers_slow"), [("latency", True), ("hits", False)])
+@pytest.mark.slow
 def test_only_the_goal_latency_prefers_slow_objects(
     slab: Slab, weights: bytes | None, goal: str, prefers_slow: bool
 ) -> None:
@@ -122,6 +123,7 @@ def test_pages_move_to_the_size_class_whose_objects_are_requested() -> None:
 
 
 @pytest.mark.parametrize("name", traffic_changes.CHANGES)
+@pytest.mark.slow
 def test_misses_after_a_change_of_traffic_are_close_to_those_of_lru(
     weights: bytes | None, name: str
 ) -> None:
@@ -150,6 +152,7 @@ def test_a_pinned_large_object_does_not_block_the_queue(slab: Slab) -> None:
     assert count_cached(slab, popular) == len(popular)
 
 
+@pytest.mark.slow
 def test_objects_of_the_formula_leave_after_a_switch_to_the_actor() -> None:
     slab, old = Slab(16 * MIB, hash_key=(1, 2)), make_keys(b"old", 500)
     slab.set_policy("latency", None)
@@ -199,6 +202,7 @@ def test_invalid_weights_and_goals_are_rejected(invalid: bytes) -> None:
     slab.close()
 
 
+@pytest.mark.slow
 def test_simulator_accepts_any_requests_and_weights() -> None:
     rng = random.Random(1)
     for _ in range(20):

@@ -96,6 +96,7 @@ def test_small_body_of_unknown_length_ends_in_one_contiguous_slot(slab: Slab) ->
     stored.release()
 
 
+@pytest.mark.slow
 def test_hundred_megabytes_are_stored_in_whole_pages_and_read_back() -> None:
     slab = Slab(136 * MIB, object_bytes_max=110 * MIB)
     length = 100 * MIB + 12_345

@@ -89,6 +89,7 @@ def assert_stats_agree(slab: Slab, reference: dict[bytes, bytes]) -> None:
     assert owned + stats["pages_free"] <= stats["pages_total"]
 
 
+@pytest.mark.slow
 def test_space_moves_between_small_and_large_objects() -> None:
     slab = Slab(32 * MIB)
     for turn in range(3):

@@ -106,6 +106,7 @@ def test_a_second_process_is_rejected_while_the_first_lives(path: str) -> None:
         ("clock_back", 64, IN_2100.to_bytes(8, "little")),
     ],
 )
+@pytest.mark.slow
 def test_a_file_that_means_something_else_is_emptied(
     path: str, previous: str, offset: int, value: bytes
 ) -> None:
@@ -120,6 +121,7 @@ def test_a_file_that_means_something_else_is_emptied(
 
 
 @pytest.mark.parametrize("start", [0, PAGE])
+@pytest.mark.slow
 def test_one_copy_of_the_superblock_is_enough(path: str, start: int) -> None:
     open_slab(path).close()
     die_after(path, fill)

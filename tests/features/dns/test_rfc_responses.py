@@ -152,6 +152,7 @@ def test_a_network_is_limited_for_a_second_and_no_other_with_it() -> None:
     assert limit.count_excess(bytes((9, 9, 9, 1)), 2) == 0
 
 
+@pytest.mark.slow
 def test_no_datagram_raises_or_exceeds_the_amplification_limit() -> None:
     responses, statuses, distinct = make_answers(), set(), set()
     for query in break_queries(40_000):

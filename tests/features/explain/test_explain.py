@@ -57,6 +57,7 @@ def site_config(origin: Any) -> SiteConfig:
 
 @pytest.mark.parametrize("obeys_requests", [False, True])
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 async def test_explained_decision_matches_the_node(
     origin: Any, start_edge: Any, seed: int, obeys_requests: bool
 ) -> None:

@@ -53,6 +53,7 @@ def explain(node: ServedNode, url: str) -> Any:
     return json.loads(done.stdout)
 
 
+@pytest.mark.slow
 def test_the_life_of_a_url_is_reported(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text(TOKEN)

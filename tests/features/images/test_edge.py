@@ -68,6 +68,7 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
 
 
 @pytest.mark.parametrize(("extra", "result"), [(b"", "converted"), (b"x", "rejected")])
+@pytest.mark.slow
 async def test_image_is_converted_only_if_its_digest_matches(
     start_edge: Any, origin: Any, extra: bytes, result: str
 ) -> None:
@@ -145,6 +146,7 @@ async def test_repeated_fetch_does_not_get_the_image_of_the_first(
         assert (reply.status, reply.get(b"neurocache-image"), reply.body) == (410, None, b"gone")
 
 
+@pytest.mark.slow
 async def test_repeated_fetch_does_not_continue_the_digest_of_the_first(
     start_edge: Any, origin: Any
 ) -> None:

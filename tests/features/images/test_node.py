@@ -210,6 +210,7 @@ def test_revalidation_needs_no_conversion(site: ImageSite, control: str) -> None
 
 
 @pytest.mark.parametrize("cause", ["purge", "delete"])
+@pytest.mark.slow
 def test_all_variants_are_removed_with_the_original(site: ImageSite, cause: str) -> None:
     path = f"/uploads/{cause}.jpg"
     variants = [(path + query, accept) for query in ("", "?width=16") for accept in (WEBP, "*/*")]
@@ -234,6 +235,7 @@ def test_explain_shows_the_variant(site: ImageSite, capsys: pytest.CaptureFixtur
     assert "selects avif at a width of 100 pixels; stored result: converted" in output
 
 
+@pytest.mark.slow
 def test_killing_the_worker_fails_no_request(site: ImageSite) -> None:
     wait_for_hit(site, "/uploads/hit.jpg")
     os.kill(worker := site.worker_pid, signal.SIGSTOP)

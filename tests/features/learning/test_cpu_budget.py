@@ -116,6 +116,7 @@ def test_site_within_its_fair_share_keeps_all_its_clients(node: Node) -> None:
     assert node.get_level("a") < node.get_level("b") == Level.OVERLOAD
 
 
+@pytest.mark.slow
 def test_flooding_client_takes_nothing_from_others_on_its_site(node: Node) -> None:
     assert node.run({"b": 16}, flood=600)["b"]["learned"] == 16 * 30
 

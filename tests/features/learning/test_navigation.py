@@ -145,6 +145,7 @@ def test_horizon_follows_the_ttls_of_the_objects_that_are_missed() -> None:
     assert site.navigation.horizon_s > 60
 
 
+@pytest.mark.slow
 def test_bounds_hold_for_random_traffic() -> None:
     rng, site, now_s = random.Random(0), Visitors(96 << 10), 0.0
     forms = (
@@ -206,6 +207,7 @@ async def test_file_has_no_personal_or_erased_url(tmp_path: Path) -> None:
     assert narrowed.count_next("/a") == {}
 
 
+@pytest.mark.slow
 async def test_save_makes_no_copy_of_the_table(tmp_path: Path) -> None:
     site, count = Visitors(), 4_000
     for number in range(count):

@@ -40,6 +40,7 @@ def serves_without(node: ServedNode, fault: str) -> None:
 
 
 @pytest.mark.real_deadlines
+@pytest.mark.slow
 def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_away(
     origin: RecordingOrigin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -72,6 +73,7 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
         assert get_body(cluster, 2, "/c") == "/c 1", "unpurged objects are restored"
 
 
+@pytest.mark.slow
 def test_rescued_member_serves_nothing_that_may_have_been_purged(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:

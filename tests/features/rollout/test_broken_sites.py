@@ -51,6 +51,7 @@ def wait_for_import(node: ServedNode) -> None:
     wait_until(lambda: node.get_private_json("/api/v1/config/history")["stable"], "revision 1")
 
 
+@pytest.mark.slow
 def test_sites_are_down_alone_and_recover_with_their_cache(
     tmp_path: Path, deployment: Deployment
 ) -> None:
@@ -94,6 +95,7 @@ def test_sites_are_down_alone_and_recover_with_their_cache(
         assert post(node, "config/site", base=1, name="password.test", remove=True)[0] == 200
 
 
+@pytest.mark.slow
 def test_running_site_keeps_its_file_and_only_its_own_edit_is_rejected(
     tmp_path: Path, deployment: Deployment
 ) -> None:

@@ -81,6 +81,7 @@ def test_an_origin_that_is_down_blocks_neither_a_forced_push_nor_a_rollback(tmp_
         assert read_text(group) == text
 
 
+@pytest.mark.slow
 def test_a_broken_site_is_rolled_back_while_another_site_has_more_errors(
     group: Cluster,
 ) -> None:

@@ -19,6 +19,7 @@ ENTRY = state_machine.Entry(digest=hash_bytes(PACKED), size_bytes=len(PACKED), a
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
+@pytest.mark.slow
 async def test_write_with_an_unknown_outcome_is_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_applied: bool
 ) -> None:

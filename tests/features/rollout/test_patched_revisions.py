@@ -6,6 +6,8 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from neuro.cluster.metadata.system_table import SystemValues
 from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.config.revision import Revision
@@ -23,6 +25,7 @@ class CountingTable(ClusterTable):
         self._replica.put(self.write_count, name, value, expected)
 
 
+@pytest.mark.slow
 async def test_an_edit_writes_few_entries_and_old_parts_are_removed() -> None:
     log: Any = SimpleNamespace(identity=b"log", machine=SimpleNamespace(system=SystemValues()))
     table, rng = CountingTable(log, propose_ms=1), random.Random(1)

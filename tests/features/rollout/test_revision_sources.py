@@ -108,6 +108,7 @@ def push_file(cluster: Cluster, file: Path) -> int:
 
 
 @ON_ONE_AND_THREE
+@pytest.mark.slow
 def test_node_without_a_file_adds_edits_and_keeps_a_site(cluster: Cluster) -> None:
     cluster.start()
     site = {"hosts": [HOST], "origins": [cluster.origin.url], "recipe": "php"}
@@ -132,6 +133,7 @@ def test_node_without_a_file_adds_edits_and_keeps_a_site(cluster: Cluster) -> No
 
 @ON_ONE_AND_THREE
 @pytest.mark.usefixtures("crashes_expected")
+@pytest.mark.slow
 def test_neither_the_file_nor_an_edit_overwrites_the_other(cluster: Cluster) -> None:
     with_file = cluster.ids[:2]
     for node in with_file:

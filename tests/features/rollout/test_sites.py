@@ -189,6 +189,7 @@ async def test_rejected_requests_do_not_displace_the_replayed_ones(
 
 
 @pytest.mark.parametrize("is_enabled", [False, True])
+@pytest.mark.slow
 async def test_speculation_rules_path_of_an_unopened_site(
     origin: RecordingOrigin, is_enabled: bool
 ) -> None:

@@ -214,6 +214,7 @@ def test_bundled_files_are_read_like_a_directory(tmp_path: Path) -> None:
     assert bundled == read_certificates([tmp_path])
 
 
+@pytest.mark.slow
 def test_twice_the_certificates_are_twice_the_work(tmp_path: Path) -> None:
     def count_calls(count: int) -> int:
         for number in range(count):  # one key for all, and two issuers of which each has a copy
@@ -227,6 +228,7 @@ def test_twice_the_certificates_are_twice_the_work(tmp_path: Path) -> None:
     assert 2.05 * count_calls(60) > count_calls(120)
 
 
+@pytest.mark.slow
 def test_an_rsa_key_is_rejected_whichever_of_its_numbers_is_corrupt(tmp_path: Path) -> None:
     key = rsa.generate_private_key(65_537, 2_048)
     certificate = write(tmp_path / "a.pem", issue("a", names=("a.test",), key=key).pem)

@@ -55,6 +55,7 @@ async def write_until_failure(group: InMemoryCluster) -> list[bytes]:
     return acknowledged
 
 
+@pytest.mark.slow
 async def test_acknowledged_writes_survive_a_failure_at_any_operation() -> None:
     failing = 0
     ended = 0

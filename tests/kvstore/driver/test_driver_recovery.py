@@ -107,6 +107,7 @@ async def restore_older_disk(
     assert member.status().is_voteless
 
 
+@pytest.mark.slow
 async def test_member_with_an_older_disk_elects_no_leader_that_lacks_a_commit() -> None:
     case = Case()
     group = case.group
@@ -300,6 +301,7 @@ async def test_a_state_is_restored_beside_the_event_loop() -> None:
     await case.group.close()
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_writes_little_compares_its_states_too() -> None:
     # If the third member has not reported by the next check, the leader counts as corrupt too.
     settings = DriverSettings(space_reserve_bytes=0, housekeeping_ms=20, compare_ms=2_000)

@@ -129,6 +129,7 @@ async def test_an_unkept_lease_ends_on_all_members_and_never_early() -> None:
         await asyncio.gather(*(exit_service(clock) for clock in clocks))
 
 
+@pytest.mark.slow
 async def test_lease_time_stops_without_a_leader() -> None:
     async with serve() as cluster, make_client(cluster.endpoints) as client:
         (clock,) = await start_clocks(cluster)

@@ -152,6 +152,7 @@ def nest(depth: int) -> dict[str, Any]:
         (lambda count: {"a": [[]] * (count - 1)}, ITEM_COUNT_MAX, "too many items"),
     ],
 )
+@pytest.mark.slow
 def test_both_directions_accept_the_limit_and_reject_more(
     encoding: Encoding, make: Any, limit: int, reason: str
 ) -> None:
@@ -259,6 +260,7 @@ def test_message_that_contains_itself_is_rejected(encoding: Encoding) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["msgpack", "json"])
+@pytest.mark.slow
 def test_frame_of_exactly_the_limit_passes_and_one_byte_more_does_not(encoding: Encoding) -> None:
     body = "x" * (FRAME_BYTES_MAX - 8)  # Both encodings add 8 bytes.
     assert read(FrameEncoder().encode({"a": body}, encoding)) == [({"a": body}, encoding)]

@@ -33,6 +33,7 @@ def make_entries(first: int, run: list[tuple[int, EntryKind, bytes]]) -> tuple[E
 
 
 @given(FIRST, RUNS)
+@pytest.mark.slow
 def test_entries_come_back_equal_and_are_entries_in_every_way(
     first: int, run: list[tuple[int, EntryKind, bytes]]
 ) -> None:
@@ -80,6 +81,7 @@ def test_invalid_entry_is_rejected_without_a_partial_result(values: list[Any]) -
 
 
 @given(FIRST, RUNS, st.integers(0, 3))
+@pytest.mark.slow
 def test_the_log_s_records_of_entries_are_the_documented_bytes(
     first: int, run: list[tuple[int, EntryKind, bytes]], places: int
 ) -> None:

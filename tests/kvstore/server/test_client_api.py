@@ -449,6 +449,7 @@ async def test_idle_watch_reports_progress(monkeypatch: pytest.MonkeyPatch) -> N
         await writer.wait_closed()
 
 
+@pytest.mark.slow
 async def test_many_clients_write_at_once_and_nothing_is_lost() -> None:
     async with serve(3) as cluster:
         clients = [make_client(cluster.endpoints) for _ in range(8)]
@@ -505,6 +506,7 @@ async def test_clients_and_members_show_each_other_certificates(tmp_path: Path) 
                     await client.get("k")
 
 
+@pytest.mark.slow
 async def test_transaction_succeeds_despite_a_large_json_encoding() -> None:
     """The transaction took effect, so a "response too large" error would be misleading."""
     async with serve() as cluster:

@@ -87,6 +87,7 @@ async def test_only_silent_members_are_a_timeout_without_effect(frozen: str) -> 
                 await call
 
 
+@pytest.mark.slow
 async def test_a_member_that_hangs_later_costs_a_write_of_a_session_only_time() -> None:
     async with serve(2) as cluster, Client(cluster.endpoints, timeout_ms=1_000) as client:
         await client.put("k", b"0")

@@ -69,6 +69,7 @@ def test_every_fault_is_injected_and_takes_effect() -> None:
     assert silent <= RARE, f"{sorted(silent - RARE)} never fired"
 
 
+@pytest.mark.slow
 def test_cluster_replaces_dead_voters_and_recovers_from_older_disks() -> None:
     swarm = add_repairs(draw_swarm(World(1).random("swarm")), Rng(1))
     swarm = replace(swarm, faults=(*REPAIR_FAULTS, "disk_older"), fault_gap_ms=700, learner_count=1)
@@ -78,6 +79,7 @@ def test_cluster_replaces_dead_voters_and_recovers_from_older_disks() -> None:
     assert report.counters["older_disk_detected"]
 
 
+@pytest.mark.slow
 def test_a_write_that_is_gone_at_the_end_is_noticed() -> None:
     simulation = Simulation(1, fault_ms=500)
     assert not simulation.run().violation

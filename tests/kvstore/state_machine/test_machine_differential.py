@@ -75,6 +75,7 @@ def test_state_machine_matches_the_reference(commands: list[tuple[Any, ...]]) ->
 
 @settings(max_examples=80, deadline=None)
 @given(st.lists(COMMANDS, max_size=30), st.integers(0, 30), st.integers(1, 97))
+@pytest.mark.slow
 def test_a_restored_machine_goes_on_as_if_nothing_had_happened(
     commands: list[tuple[Any, ...]], cut: int, width: int
 ) -> None:

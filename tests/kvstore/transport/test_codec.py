@@ -160,6 +160,7 @@ def test_bytes_of_an_append_are_frozen() -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(MESSAGES)
+@pytest.mark.slow
 def test_the_weight_bounds_the_encoded_size(message: Message) -> None:
     size_bytes, items = estimate_size(message)
     value = encode_message(message)

@@ -54,6 +54,7 @@ async def test_both_directions_work_at_once(net: Net) -> None:
     assert driver_two.messages == [heartbeat(1, 2, 1)]
 
 
+@pytest.mark.slow
 async def test_calls_are_independent_and_recover_from_a_timeout_or_a_flood(net: Net) -> None:
     one, _, two, _ = await net.pair()
 
@@ -477,6 +478,7 @@ async def test_a_snapshot_that_is_not_wanted_is_reported_failed(net: Net) -> Non
     assert source.is_closed
 
 
+@pytest.mark.slow
 async def test_a_snapshot_that_is_corrupt_is_reported_failed(net: Net) -> None:
     one, driver_one, _, driver_two = await net.pair()
     driver_two.accepts_snapshots = False
@@ -503,6 +505,7 @@ async def test_a_snapshot_for_a_dead_peer_is_reported_failed(net: Net) -> None:
     assert sorted(driver_one.reports) == [(2, False), (9, False)]
 
 
+@pytest.mark.slow
 async def test_the_same_snapshot_twice_is_one_transfer(net: Net) -> None:
     one, driver_one, _, driver_two = await net.pair()
     first, second = (MemorySource(1, 2, bytes(1 << 20)) for _ in range(2))

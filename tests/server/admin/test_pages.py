@@ -78,6 +78,7 @@ def test_the_dashboards_types_and_the_manual_are_up_to_date() -> None:
     assert page == admin_api.render_page(page), HINT
 
 
+@pytest.mark.slow
 async def test_a_node_describes_every_path_that_it_serves(admin: Admin) -> None:
     document = (await admin.get("/api/v1/openapi.json")).json()
     assert document["openapi"].startswith("3.1")

@@ -133,6 +133,7 @@ async def test_every_kind_of_hit_is_served_without_python(
     assert len(video.ranges) == 1
 
 
+@pytest.mark.slow
 async def test_download_continues_when_a_slice_is_evicted(
     origin: ScriptedOrigin, player: Player
 ) -> None:
@@ -147,6 +148,7 @@ async def test_download_continues_when_a_slice_is_evicted(
 
 
 @pytest.mark.parametrize("has_changed", [False, True])
+@pytest.mark.slow
 async def test_download_of_a_removed_file_continues_only_in_its_version(
     origin: ScriptedOrigin, player: Player, has_changed: bool
 ) -> None:

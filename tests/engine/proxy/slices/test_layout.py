@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -36,6 +37,7 @@ def test_slice_keys_keep_the_format_of_existing_cache_files() -> None:
     st.lists(st.tuples(st.integers(0, 900), st.integers(0, 900)), min_size=1, max_size=20),
     st.integers(1, 800),
 )
+@pytest.mark.slow
 def test_joined_ranges_hold_what_was_requested_once(
     pairs: list[tuple[int, int]], total: int
 ) -> None:

@@ -128,6 +128,7 @@ async def test_several_clients_of_two_servers_at_once_get_complete_files(
     assert all(videos[0].body.endswith(reply.body) for reply in replies)
 
 
+@pytest.mark.slow
 async def test_response_waits_for_a_slow_client(origin: Any, edge: Any) -> None:
     videos = Video(origin, 200 * SLICE), OtherVideo(origin, 200 * SLICE)
     responders = round_robin(origin, *videos)

@@ -51,6 +51,7 @@ def test_shipped_graph_computes_the_network_with_any_weights() -> None:
         assert [found[url] for url in pages.urls] == pytest.approx(row[: len(found)], rel=0.01)
 
 
+@pytest.mark.slow
 def test_shipped_weights_beat_the_hand_rule_on_sites_that_they_have_not_seen() -> None:
     """This fails if the inputs have changed without `make models`."""
     network, by_model, by_rule = training.load_network(read_pretrained().weights), 0, 0

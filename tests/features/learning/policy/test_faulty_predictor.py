@@ -9,6 +9,8 @@ import random
 from bisect import bisect
 from itertools import accumulate
 
+import pytest
+
 from neuro.engine.settings import PrefetchParameters
 from neuro.features.learning.actions.expiry import RefreshTable
 from tests.features.learning.prefetch.predictors.simulated_site import Site
@@ -65,6 +67,7 @@ class SimulatedNode(Site):
         return (misses + 0.25 * (misses + own)) / requests
 
 
+@pytest.mark.slow
 def test_a_predictor_that_lies_costs_little() -> None:
     requests = 15_000
     without = SimulatedNode(forgotten_after_s=30)  # Objects are popular only briefly.

@@ -117,6 +117,7 @@ def test_clock_that_jumps_back_gives_no_times_below_zero() -> None:
 
 
 @given(st.lists(PATTERNS, max_size=20), st.integers(0, 4_000))
+@pytest.mark.slow
 def test_what_fits_is_read_back_and_the_bound_holds(
     patterns: list[AccessPattern], bytes_max: int
 ) -> None:

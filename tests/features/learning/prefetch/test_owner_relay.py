@@ -41,6 +41,7 @@ def list_prefetched(origin: ScriptedOrigin) -> list[bytes]:
     return sorted(each.target for each in origin.requests if each.get(OWN[0]) == OWN[1])
 
 
+@pytest.mark.slow
 async def test_owner_prefetches_for_the_first_visitor_of_a_peer(origin: ScriptedOrigin) -> None:
     async with run_pair(origin) as cluster:
         page, following, script = (

@@ -326,6 +326,7 @@ def test_prefetch_never_repeats_a_credential(name: bytes) -> None:
     assert find_selecting_headers(meta) is None
 
 
+@pytest.mark.slow
 async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cache_it(
     origin: Any, start_edge: Any
 ) -> None:

@@ -68,6 +68,7 @@ def is_prefetched(response: Reply) -> bool:
     return b"; hit" in response.cache_status and b"detail=prefetched" in response.cache_status
 
 
+@pytest.mark.slow
 async def test_popular_page_is_refreshed_before_it_expires(origin: Any, start_edge: Any) -> None:
     serve_pages(origin, b"/popular", b"/private")
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:

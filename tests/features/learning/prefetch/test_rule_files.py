@@ -63,11 +63,13 @@ async def count_queries(edge: Any, addresses: range) -> int:
     return after - before
 
 
+@pytest.mark.slow
 async def test_rules_are_computed_again_when_the_views_have_doubled(edge: Any) -> None:
     assert await count_queries(edge, range(60, 60 + VISITOR_COUNT)) == 0
     assert await count_queries(edge, range(70, 72)) == 1
 
 
+@pytest.mark.slow
 async def test_visitor_with_a_history_gets_the_rules_of_the_page(edge: Any) -> None:
     async with open_browser(edge, 60) as browser:
         await browser.view("/b")
@@ -85,6 +87,7 @@ async def test_visitor_with_a_history_gets_the_rules_of_the_page(edge: Any) -> N
         ("prefix", "http://site.test/b", True),
     ],
 )
+@pytest.mark.slow
 async def test_purged_page_leaves_the_rules_without_a_query(
     edge: Any, kind: Any, value: str, is_soft: bool
 ) -> None:
@@ -103,6 +106,7 @@ async def test_page_that_the_origin_makes_private_leaves_the_rules(origin: Any, 
     assert await list_named(edge, 60) in ONLY_C
 
 
+@pytest.mark.slow
 async def test_link_that_an_edit_removes_leaves_the_rules(origin: Any, edge: Any) -> None:
     origin.gives(b"/a", b"<a href=/c>", *PAGE, b"Vary: Accept-Language")
     async with open_browser(edge, 61) as browser:
@@ -112,6 +116,7 @@ async def test_link_that_an_edit_removes_leaves_the_rules(origin: Any, edge: Any
     assert (await list_named(edge, 62))["moderate"] == ["/c"]
 
 
+@pytest.mark.slow
 async def test_new_variant_of_a_page_does_not_remove_it_from_the_rules(edge: Any) -> None:
     async with open_browser(edge, 61, Accept_Language="fr") as browser:
         await browser.client.get("/b")
@@ -137,6 +142,7 @@ async def test_erasure_discards_the_cached_rules(edge: Any) -> None:
     assert await count_queries(edge, range(60, 61)) == 1
 
 
+@pytest.mark.slow
 async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: Any) -> None:
     counts = edge.service.prediction.visitors.counts
     async with open_browser(edge, 60) as browser:
@@ -150,6 +156,7 @@ async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: An
         assert await browser.view("/a") == []
 
 
+@pytest.mark.slow
 async def test_prefetch_of_the_rules_is_not_a_page_view(edge: Any) -> None:
     counts = edge.service.prediction.visitors.counts
     async with open_browser(edge, 60) as browser:
@@ -157,6 +164,7 @@ async def test_prefetch_of_the_rules_is_not_a_page_view(edge: Any) -> None:
     await poll_until(lambda: counts["declined"] == 1)
 
 
+@pytest.mark.slow
 async def test_status_names_the_site_and_scores_the_cached_rules(edge: Any) -> None:
     describe = edge.service.prediction.describe
     assert describe()["cpu"]["sites"] == [{"site": "site.test", "level": Level.OVERLOAD}]

@@ -76,6 +76,7 @@ def read(node: ServedNode, endpoint: str) -> Any:
     return json.loads(request(node.admin, "GET", f"/api/v1/{endpoint}", headers=headers)[2])
 
 
+@pytest.mark.slow
 def test_sitemap_is_warmed_for_all_browsers_and_problems_are_listed(
     node: ServedNode, origin: RecordingOrigin
 ) -> None:

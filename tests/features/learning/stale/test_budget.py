@@ -21,6 +21,7 @@ def make_steady(mode: Mode = "auto") -> Site:
 
 
 @given(st.lists(st.tuples(st.integers(0, 40), st.integers(1, 30), st.booleans()), max_size=80))
+@pytest.mark.slow
 def test_outdated_responses_never_exceed_the_budget(steps: list[tuple[int, int, bool]]) -> None:
     site = Site(10)
     site.go_round()
@@ -36,6 +37,7 @@ def test_outdated_responses_never_exceed_the_budget(steps: list[tuple[int, int, 
         budget.learn(held, held.born_s, is_changed=is_changed, served_stale=served_stale)
 
 
+@pytest.mark.slow
 def test_unused_budget_does_not_accumulate_without_bound() -> None:
     site = make_steady()
     for _ in range(30):
@@ -55,6 +57,7 @@ def test_what_changes_at_every_view_is_left_alone_and_costs_the_others_nothing()
 
 
 @pytest.mark.parametrize(("mode", "has_resumed"), [("auto", True), ("baseline", False)])
+@pytest.mark.slow
 def test_deployment_costs_at_most_the_bucket_and_the_learned_policy_resumes_first(
     mode: Mode, has_resumed: bool
 ) -> None:

@@ -27,6 +27,7 @@ def make_budgets() -> list[StalenessBudget]:
 
 
 @given(st.lists(st.tuples(NODES, NODES, st.integers(0, 300), st.booleans()), max_size=40))
+@pytest.mark.slow
 def test_cluster_spends_no_more_than_its_income(steps: list[tuple[int, int, int, bool]]) -> None:
     budgets = make_budgets()
     for taker, giver, requests, is_lost in steps:

@@ -110,6 +110,7 @@ def test_invented_urls_do_not_grow_the_tables(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_policy_that_always_serves_stale_cannot_exceed_the_budget(seed: int) -> None:
     """The origin changes everything at once, at random times, and the weights are the worst."""
     site, random = Site(mode="frozen"), Random(seed)

@@ -195,6 +195,7 @@ async def test_client_goes_to_the_origin_if_python_does_not_reply(
         assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status
 
 
+@pytest.mark.slow
 async def test_origin_or_client_can_forbid_serving_stale(origin: ScriptedOrigin) -> None:
     forced = TtlRule(path=("/forced*",), ttl_ms=10_000, mode="force")
     ttl = (forced, TtlRule(path=("/graced",), ttl_ms=10_000, stale_if_error_ms=10_000))
@@ -232,6 +233,7 @@ async def test_a_rule_gives_a_budget_to_its_paths_alone(origin: ScriptedOrigin) 
 
 
 @pytest.mark.parametrize("status", [b"404 Not Found", b"503 Service Unavailable"])
+@pytest.mark.slow
 async def test_next_client_waits_after_a_failed_revalidation(
     origin: ScriptedOrigin, status: bytes
 ) -> None:
@@ -245,6 +247,7 @@ async def test_next_client_waits_after_a_failed_revalidation(
         assert count(edge)["outdated"] == status.startswith(b"404")
 
 
+@pytest.mark.slow
 async def test_object_known_to_be_gone_is_not_served_stale(origin: ScriptedOrigin) -> None:
     page = Page(origin, b"/a")
     async with trusting(origin) as edge:
@@ -325,6 +328,7 @@ async def test_revalidation_by_a_peer_counts_as_unchanged(origin: ScriptedOrigin
 
 
 @pytest.mark.usefixtures("patient_peers")
+@pytest.mark.slow
 async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: ScriptedOrigin) -> None:
     """It may have been purged softly, of which a copy has no mark."""
     Page(origin, b"/steady")
@@ -384,6 +388,7 @@ async def test_owner_without_clients_spends_the_tokens_of_a_peer(origin: Scripte
 
 
 @pytest.mark.parametrize("control", [b"max-age=10", b"max-age=10, stale-while-revalidate=999"])
+@pytest.mark.slow
 async def test_browser_prefetch_is_served_stale_and_revalidates_the_normal_response(
     origin: ScriptedOrigin, control: bytes
 ) -> None:

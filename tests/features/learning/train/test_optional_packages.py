@@ -39,6 +39,7 @@ def test_commands_and_jobs_load_without_optional_packages() -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_training_without_torch_reports_the_missing_package() -> None:
     program = "from neuro.cli.main import main; sys.exit(main())"
     done = run_without_packages(program, "train-job", "gpt", "--models", "models", "access.log")

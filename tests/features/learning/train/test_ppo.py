@@ -30,6 +30,7 @@ def test_equation_7_clips_only_large_improvements(change: float, is_clipped: boo
     assert any(each.any() for each in gradients) != is_clipped
 
 
+@pytest.mark.slow
 def test_critic_learns_the_return() -> None:
     """Episodes have one step, and the reward is 2 in one state and -1 in the other."""
     torch.manual_seed(0)
@@ -50,6 +51,7 @@ def test_entropy_bonus_lowers_the_loss_as_in_equation_9() -> None:
     assert loss.item() == pytest.approx(-0.5 * entropy.item(), rel=1e-5)
 
 
+@pytest.mark.slow
 def test_policy_accepts_a_cost_for_a_later_reward() -> None:
     """Action 1 costs 1 in an episode's first step, and yields 3 in its second step."""
     torch.manual_seed(0)
@@ -113,6 +115,7 @@ def test_advantage_discounts_the_rewards_of_a_limited_number_of_steps() -> None:
     assert found.tolist() == pytest.approx([0, *reversed(discounts)], rel=1e-5)
 
 
+@pytest.mark.slow
 def test_actor_does_not_change_during_the_iterations_of_the_critic() -> None:
     torch.manual_seed(0)
     agent, observation, actions = ppo.ActorCritic(2, 4, 2), torch.eye(2), torch.tensor([0, 1])

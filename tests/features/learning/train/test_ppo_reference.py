@@ -12,6 +12,8 @@ from neuro.features.learning.ppo import reference
 from neuro.features.learning.ppo.learner import Decision, Learner
 from neuro.features.learning.ppo.reference import Policy, Samples, make_optimizer, train, update
 
+pytestmark = pytest.mark.slow  # An optimizer of torch takes seconds to import.
+
 DECISION = Decision("test", feature_count=27, price_min=0.05, price_max=150)
 
 
@@ -71,7 +73,6 @@ def test_entropy_bonus_keeps_the_policy_closer_to_uniform(monkeypatch: pytest.Mo
     assert with_bonus > train_entropy()
 
 
-@pytest.mark.slow
 def test_reference_learns_a_rule_that_is_not_linear() -> None:
     samples = make_samples(4_000, scale=1)
     policy = Policy(DECISION.feature_count, Learner(DECISION).network.get_weights())

@@ -131,6 +131,7 @@ def test_wasted_download_is_charged_until_its_last_byte() -> None:
 
 
 @pytest.mark.parametrize("count", [200, 1_000, 5_000])
+@pytest.mark.slow
 def test_origin_gets_at_most_40_percent_more_work_than_without_prefetch(count: int) -> None:
     """Every prediction is confident and random, and the traffic ends abruptly."""
     objects = [TraceObject(f"/{number}", 1_000, 0) for number in range(300)]

@@ -55,6 +55,7 @@ def test_steady_object_stays_fresh_through_a_lifetime_without_requests() -> None
     assert site.misses < 0.1 * site.hits
 
 
+@pytest.mark.slow
 def test_rare_objects_cost_no_more_than_the_budget() -> None:
     rates = {b"%d" % index: 0.02 for index in range(60)}
     plain, ahead = Site(is_refreshing=False), Site()
@@ -169,6 +170,7 @@ def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
     assert site.lifetimes.next_due_s > site.now_s + 80_000
 
 
+@pytest.mark.slow
 def test_evicted_objects_are_freed_before_they_expire() -> None:
     def count_in_memory() -> int:
         return sum(type(each) is TrackedObject for each in gc.get_objects())

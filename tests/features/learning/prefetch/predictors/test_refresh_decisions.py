@@ -43,6 +43,7 @@ def poll(cache: SimulatedCache, ttls_min: float, ttls_max: float, *, is_periodic
 @pytest.mark.parametrize(
     ("period_ttls", "waste_max"), [((1.3, 2), CLIENT_SHARE), ((2, 4), 0.1), ((8, 15), 0.1)]
 )
+@pytest.mark.slow
 def test_polled_objects_are_refreshed_before_the_next_request(
     period_ttls: tuple[float, float], waste_max: float
 ) -> None:
@@ -53,6 +54,7 @@ def test_polled_objects_are_refreshed_before_the_next_request(
     assert counters.fetches < (1 + waste_max) * counters.requests
 
 
+@pytest.mark.slow
 def test_waits_that_the_period_avoids_are_not_credited_to_ppo() -> None:
     for cache in (caches := (make_cache("baseline"), make_cache())):
         poll(cache, 2.5, 6, is_periodic=True)
@@ -68,6 +70,7 @@ def test_irregular_requests_cause_few_refreshes() -> None:
     assert cache.counters.fetches < 1.03 * cache.counters.requests
 
 
+@pytest.mark.slow
 def test_network_decides_from_the_start_but_cannot_exceed_the_budget() -> None:
     cache = make_cache("frozen")
     assert make_cache().refresh_ahead.learner.is_learned_active

@@ -1,4 +1,4 @@
-"""`make test` has a test of each guarantee in tests/README.md, and the tests of access control."""
+"""The tables of tests/README.md agree with the suites that their tests are in."""
 
 from __future__ import annotations
 
@@ -12,24 +12,19 @@ import pytest
 
 from tests.support.file_order import LONGEST_FILES
 from tests.support.programs import is_extended
+from tests.support.quick_suite import list_references, read_rows
 from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-README = (ROOT / "tests/README.md").read_text()
-TEST_PATH = re.compile(r"`(tests/[^`]+)`")
 ZIG_TEST = re.compile(r"`zig/test/(\w+_test\.zig)`")
 """The files that `make test-zig` runs."""
 
 
-def read_rows(heading: str) -> list[list[str]]:
-    """Return the cells of all table rows in a section of the README, without the headers."""
-    section = README.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    rows = [row.split(" | ") for row in re.findall(r"(?m)^\| (.*) \|$(?!\n\|-)", section)]
-    assert rows, f"tests/README.md has no table under `{heading}`"
-    return rows
+def is_in_gate(markers: list[pytest.Mark]) -> bool:
+    return all(marker.name != "release" for marker in markers)
 
 
 def list_tests(
@@ -66,27 +61,37 @@ def find_tests(reference: str) -> Iterator[tuple[str, list[pytest.Mark]]]:
 @pytest.mark.parametrize(
     ("guarantee", "tests"), read_rows("Guarantees and their tests"), ids=lambda text: text[:30]
 )
-def test_guarantee_has_a_test_in_the_default_suite(guarantee: str, tests: str) -> None:
+@pytest.mark.slow
+def test_guarantee_has_a_test_in_the_gate(guarantee: str, tests: str) -> None:
     zig_tests = (ROOT / "zig/test/tests.zig").read_text()
     assert any(f'"{name}"' in zig_tests for name in ZIG_TEST.findall(tests)) or any(
-        not any(map(is_extended, markers))
-        for reference in TEST_PATH.findall(tests)
+        is_in_gate(markers)
+        for reference in list_references(tests)
+        if not reference.startswith("tests/applications")  # Most of them need a download.
         for _, markers in find_tests(reference)
-    ), f"add a test that is not extended: {guarantee}"
+    ), f"add a test that `make test-all` runs: {guarantee}"
 
 
-def test_named_tests_are_in_the_default_suite() -> None:
+@pytest.mark.slow
+def test_named_tests_are_in_the_gate() -> None:
     """A row names a single test if the other tests of its file would not check the guarantee."""
-    for reference in TEST_PATH.findall(README):
+    for reference in list_references((ROOT / "tests/README.md").read_text()):
         for _, markers in find_tests(reference) if "::" in reference else ():
-            assert not any(map(is_extended, markers)), reference
+            assert is_in_gate(markers), reference
+
+
+def test_listed_tests_of_whole_nodes_are_in_the_quick_suite() -> None:
+    for subject, tests in read_rows("Tests of whole nodes"):
+        (reference,) = list_references(tests)
+        ((_, markers),) = find_tests(reference)
+        assert not any(map(is_extended, markers)), subject
 
 
 @pytest.mark.parametrize(
     ("subject", "tests"), read_rows("Tests of access control"), ids=lambda text: text[:30]
 )
 def test_access_control_is_never_left_out_for_being_slow(subject: str, tests: str) -> None:
-    for reference in TEST_PATH.findall(tests):
+    for reference in list_references(tests):
         for name, markers in find_tests(reference):
             reasons = {marker.name for marker in markers if is_extended(marker)}
             assert not reasons or reasons & {"root", "needs"}, f"{subject}: {name}"
