@@ -249,9 +249,11 @@ check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other P
 bench: tools $(if $(filter-out micro,$(NAME)),,test-torch) ## run the pytest-benchmark suites, or the benchmark NAME; NAME=list shows the names
 	@bench/run.sh $(or $(NAME),micro)
 
-sim: tools ## simulate the KV store, or with NAME=engine the engine, under injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
+sim: tools ## simulate the KV store, or with NAME=engine or NAME=freshness that part, under injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
 ifeq ($(NAME),engine)
 	@$(PYTHON) -m tests.engine.sim $(SIM_ARGS)
+else ifeq ($(NAME),freshness)
+	@$(PYTHON) -m tests.features.freshness.sim $(or $(SIM_ARGS),--count 500)
 else
 	@$(PYTHON) -m tests.kvstore.sim $(or $(SIM_ARGS),--count 200)
 endif

@@ -1,0 +1,322 @@
+"""What happens in a run: changes of the site, faults, and the requests of all clients."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from tests.features.freshness.sim.checkers import OBSTACLE_S, Change
+from tests.features.freshness.sim.origin import BASE, FILES, HOST, Entry, Server, spell
+from tests.features.freshness.sim.world import World
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+EDITOR: Final = 1
+LATE_S_MAX: Final = 28.0
+"""The guide allows a save to take effect 30 s late."""
+UPLOAD_PAUSE_S_MAX: Final = 8.0
+"""It also allows pauses of 10 s during a deployment."""
+FAILOVER_S: Final = 8.0
+"""The time in which the cluster notices that a node has failed."""
+_CHANGES: Final = {
+    "edit": 6,
+    "menu": 4,
+    "withdrawal": 1,
+    "redirect": 1,
+    "upload": 1,
+    "rebuild": 1,
+    "deployment": 3,
+    "slow deployment": 2,
+    "repeated deployment": 1,
+}
+
+
+def simulate(seed: int) -> World:
+    """Run a seed. Its violations are in `checkers.violations` of the result."""
+    world = World(seed)
+    world.run(_run(world))
+    return world
+
+
+async def _run(world: World) -> None:
+    scenario, random = world.scenario, world.random
+    editor = Editor(world)
+    if scenario.has_obstacle:
+        editor.set_private(is_private=True)
+    for node in world.nodes.values():
+        await node.start()
+    world.update_members()
+    await _visit_first(world)
+    world.spawn(_browse(world))
+    if scenario.write_interval_s:
+        world.spawn(_write_constantly(world, scenario.write_interval_s))
+    for kind in scenario.strangers:
+        world.spawn(_intrude(world, kind))
+    await asyncio.sleep(scenario.page_count * scenario.turn_s + scenario.quiet_s)
+    world.checkers.check_quiet_site()
+    if scenario.has_obstacle:
+        await editor.remove_obstacle()
+    faults = world.spawn(_inject_faults(world))
+    await asyncio.sleep(random.uniform(0, 15))
+    for remaining in reversed(range(scenario.change_count)):
+        await editor.change(random.choices([*_CHANGES], [*_CHANGES.values()])[0])
+        if remaining:
+            await asyncio.sleep(random.uniform(0.5, random.choice((5, 30, 90))))
+    await faults
+    await world.checkers.finish()
+
+
+# ------------------------------------------------------------------- changes
+
+
+class Editor:
+    """Makes one change of the site at a time."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._random = world.random
+        self._origin = world.origin
+        self._revisions = count(1)
+        self._edited: list[str] = []
+
+    def set_private(self, *, is_private: bool) -> None:
+        for server in self._origin.servers:
+            for path in self._origin.pages:
+                server.contents[path] = server.contents[path]._replace(is_private=is_private)
+
+    async def remove_obstacle(self) -> None:
+        self.set_private(is_private=False)
+        self._world.note("the pages become cacheable")
+        if self._random.random() < 0.5:
+            self._world.write(self._world.nodes[1])
+        scenario = self._world.scenario
+        await asyncio.sleep(OBSTACLE_S + scenario.page_count * scenario.turn_s)
+        self._world.checkers.check_all_cached()
+
+    async def change(self, kind: str) -> None:
+        if kind == "repeated deployment":
+            for _ in range(self._random.randint(2, 5)):
+                await self.change("deployment")
+                await asyncio.sleep(self._random.uniform(1, 35))
+            return
+        change = Change(kind, next(self._revisions), self._world.loop.time())
+        is_direct = kind.endswith(("deployment", "rebuild")) or self._random.random() < 0.4
+        if not is_direct and (node := self._world.choose_node()) is not None:
+            change.is_saved = True
+            self._world.write(node)
+            if self._random.random() < 0.2:
+                self._world.note(f"save through node {node.number}, which takes effect late")
+                await asyncio.sleep(self._random.uniform(1, LATE_S_MAX))
+        edits, entries = self._plan(kind, change.revision)
+        self._world.checkers.begin_change(change, [*edits])
+        servers = self._random.sample(self._origin.servers, len(self._origin.servers))
+        for server in servers:
+            if kind == "deployment" and server is not servers[0]:
+                change.is_rolling = True
+                await asyncio.sleep(self._random.uniform(5, 50))
+            await self._apply(change, server, edits, entries, is_last=server is servers[-1])
+        self._world.checkers.end_change(change)
+        if change.is_saved and self._random.random() < 0.3 and (node := self._world.choose_node()):
+            self._world.open_page(node, next(iter(edits)), EDITOR)
+
+    def _plan(
+        self, kind: str, revision: int
+    ) -> tuple[dict[str, dict[str, Any]], dict[str, Entry | None]]:
+        """Return the new fields of each changed path, and the new entries of the sitemap."""
+        origin, random, word = self._origin, self._random, spell(revision)
+        pages = origin.pages + origin.unlisted
+        entry = Entry(self._world.wall_ms() / 1_000, word)
+        page = random.choice(self._edited * 3 + random.choices(pages[1:], k=4))
+        self._edited = [page]
+        edits: dict[str, dict[str, Any]] = {page: {"text": word, "status": 200}}
+        entries: dict[str, Entry | None] = {page: entry}
+        match kind:
+            case "edit" | "withdrawal" | "redirect":
+                if kind != "edit":
+                    edits[page] = {"status": 404 if kind == "withdrawal" else 302}
+                if kind == "withdrawal":
+                    entries[page] = None
+                if random.random() < 0.3:
+                    edits["/"] = {"text": word}
+            case "upload":
+                edits, entries = {random.choice(FILES): {"text": word}}, {}
+            case "rebuild":
+                edits, entries = {page: {"text": word}}, {}
+            case _:
+                menu = f"Menu {revision if kind != 'slow deployment' else word}"
+                fields = random.choice([{"menu": menu}, {"stylesheet": word}])
+                has_front = kind != "menu" or random.random() < 0.7
+                edits = dict.fromkeys(pages if has_front else pages[1:], fields)
+                has_dates = kind != "menu" and random.random() < 0.3
+                entries = dict.fromkeys(origin.servers[0].entries, entry) if has_dates else {}
+        if self._world.scenario.has_sitemap:
+            return edits, {path: each for path, each in entries.items() if path in origin.pages}
+        listed = origin.servers[0].entries
+        return edits, {path: each for path, each in entries.items() if path in listed}
+
+    async def _apply(
+        self,
+        change: Change,
+        server: Server,
+        edits: dict[str, dict[str, Any]],
+        entries: dict[str, Entry | None],
+        *,
+        is_last: bool,
+    ) -> None:
+        paths = self._random.sample([*edits], len(edits))
+        duration_s = 0.0
+        if change.kind == "slow deployment" and is_last:
+            # Without a sitemap, the node cannot follow an upload of pages that it does not know.
+            duration_s = self._random.uniform(5, 90 if self._world.scenario.has_sitemap else 20)
+        is_followed = [path in server.entries and server.contents[path].status == 200 for path in paths]
+        pause_s = min(UPLOAD_PAUSE_S_MAX, duration_s / max(1, sum(is_followed)))
+        for path, has_pause in zip(paths, is_followed, strict=True):
+            if pause_s and has_pause:
+                await asyncio.sleep(pause_s)
+            old = server.contents[path]
+            new = old._replace(**edits[path])
+            if new != old and 200 in (old.status, new.status) or new.status != old.status:
+                new = new._replace(revision=change.revision)
+                change.paths.add(path)
+            server.contents[path] = new
+        if change.kind == "rebuild":
+            server.build = change.revision
+            server.contents["/"] = server.contents["/"]._replace(build=change.revision)
+        for path, entry in entries.items():
+            if self._origin.show_entry(entry) != self._origin.show_entry(server.entries.get(path)):
+                change.named.add(path)
+            if entry is None:
+                server.entries.pop(path, None)
+            else:
+                server.entries[path] = entry
+        server.rendered.clear()
+
+
+# -------------------------------------------------------------------- faults
+
+
+async def _inject_faults(world: World) -> None:
+    for kind in world.scenario.faults:
+        await asyncio.sleep(world.random.uniform(0, 30))
+        duration_s = world.random.uniform(1, world.random.choice((10, 40, 120)))
+        if kind in ("restart", "crash", "partition"):
+            await _fail_node(world, kind, duration_s)
+        else:
+            with _apply_fault(world, kind):
+                await asyncio.sleep(duration_s + (60 if kind not in ("outage", "ban") else 0))
+
+
+@contextlib.contextmanager
+def _apply_fault(world: World, kind: str) -> Iterator[None]:
+    origin, random = world.origin, world.random
+    node = random.choice([*world.nodes.values()])
+    path = ""
+    match kind:
+        case "outage":
+            origin.outage_status = random.choice((0, 500, 503))
+        case "ban":
+            origin.refuses_checks = True
+        case "failing page" | "hanging page":
+            path = random.choice(origin.pages[1:])
+            origin.failing[path] = 0 if kind == "hanging page" else random.choice((500, 503, 504))
+        case "failing file":
+            path = f"/part-{random.randrange(world.scenario.file_count)}.xml"
+            origin.failing[path] = random.choice((500, 503, 504))
+        case "full cache":
+            node.slab.is_full = True
+            for key in [*node.slab.objects]:
+                if random.random() < 0.7:
+                    node.slab.delete(key)
+        case "frozen disk":
+            node.slab.is_frozen = True
+    is_local = kind in ("full cache", "frozen disk")
+    with world.checkers.record_fault(kind, node.number if is_local else 0, path):
+        yield
+    origin.outage_status = None
+    origin.refuses_checks = node.slab.is_full = node.slab.is_frozen = False
+    origin.failing.clear()
+
+
+async def _fail_node(world: World, kind: str, duration_s: float) -> None:
+    nodes = [*world.nodes.values()]
+    node = world.random.choice(nodes + [each for each in nodes if HOST in each.watchers.by_site] * 2)
+    with world.checkers.record_fault(kind, node.number, ""):
+        if kind == "partition":
+            node.is_isolated = True
+        else:
+            await node.stop()
+        # The others may not notice a restart.
+        await asyncio.sleep(min(duration_s, FAILOVER_S))
+        if kind != "restart":
+            world.update_members()
+            world.checkers.record_failover()
+            await asyncio.sleep(duration_s)
+        node.is_isolated = False
+        if not node.is_running:
+            await node.start()
+        node.apply_log()
+        world.update_members()
+
+
+# ------------------------------------------------------------------- clients
+
+
+def _list_paths(world: World) -> list[str]:
+    return [*world.origin.pages, *world.origin.unlisted, *FILES]
+
+
+async def _visit_first(world: World) -> None:
+    """Give some pages one visitor and others two, on any node."""
+    await asyncio.sleep(0.1)
+    for node in world.nodes.values():
+        await world.view(node, "/", 1 + node.number)
+    paths = _list_paths(world)
+    for path in world.random.sample(paths, min(len(paths), world.random.choice((3, 10, 25)))):
+        for _ in range(world.random.randint(1, 2)):
+            node = world.random.choice([*world.nodes.values()])
+            world.spawn(world.view(node, path, world.random.randint(2, 50)))
+
+
+async def _browse(world: World) -> None:
+    random, paths = world.random, _list_paths(world)
+    interval_s = random.choice((4, 15, 60)) * max(1, world.scenario.quiet_s / 10_000)
+    while True:
+        await asyncio.sleep(random.expovariate(1 / interval_s))
+        if (node := world.choose_node()) is not None:
+            is_crawler = random.random() < 0.2
+            path = random.choice(paths)
+            world.spawn(world.view(node, path, random.randint(2, 50), is_crawler=is_crawler))
+
+
+async def _write_constantly(world: World, interval_s: float) -> None:
+    while True:
+        await asyncio.sleep(interval_s)
+        if (node := world.choose_node()) is not None:
+            world.write(node)
+
+
+async def _intrude(world: World, kind: str) -> None:
+    """Send the requests of strangers, who have many addresses."""
+    random = world.random
+    await asyncio.sleep(random.uniform(1, 30))
+    for number in count(100):
+        await asyncio.sleep(2 * max(1, world.scenario.quiet_s / 5_000))
+        if (node := world.choose_node()) is None:
+            continue
+        match kind:
+            case "writes":
+                world.write(node)
+                world.open_page(node, random.choice(world.origin.pages), number)
+            case "posts":  # An unsafe request invalidates its URL on all nodes.
+                for each in world.nodes.values():
+                    each.engine.purge(f"{BASE}/".encode())
+            case "searches":
+                key = f"{BASE}/?s={number // 2 % 30}".encode()
+                world.spawn(node.engine.view(key, number))
+            case "hosts" if world.scenario.has_wildcard_host and world.scenario.has_sitemap:
+                world.spawn(node.engine.view(b"http://other.invalid/", number))
+            case "ports":
+                world.spawn(node.engine.view(f"{BASE}:81/".encode(), number))

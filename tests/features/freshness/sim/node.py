@@ -1,0 +1,285 @@
+"""One node: the product's background checks, on models of the engine, the network and the log."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final
+from zlib import crc32
+
+from neuro.cluster.coordination.member_calls import HEARTBEAT_TIMEOUT_S, CallFailed
+from neuro.config.sites.checks import ChecksConfig
+from neuro.config.sites.rules import StaleRule
+from neuro.edge.parsing import worker
+from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
+from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, make_replacement_actor
+from neuro.engine.cpu_budget import Level, Load
+from neuro.engine.fetch_report import Finding
+from neuro.engine.settings import BackgroundLimits
+from neuro.features.freshness.fetch_results import FetchResults
+from neuro.features.freshness.page_comparer import PageComparer
+from neuro.features.freshness.sender import Sender
+from neuro.features.freshness.serving import StaleServer
+from neuro.features.freshness.site_report import describe_site
+from neuro.features.freshness.watchers import Watchers
+from tests.features.freshness.sim.cache import PEER_S, Engine, Slab
+from tests.features.freshness.sim.origin import HOST
+from tests.features.freshness.sim.scenario import ORIGIN_PERCENT, REQUESTS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+
+    from neuro.cluster.coordination.member_calls import Procedure
+    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.status import SiteChecks
+    from tests.features.freshness.sim.scenario import Scenario
+    from tests.features.freshness.sim.world import World
+
+COMMIT_S: Final = 0.5
+"""The time for which purges are batched, as in neuro/features/purge/outbox.py."""
+_NO_LIMIT: Final = 10**9
+
+
+class _IdleCpu(contextlib.nullcontext[None]):
+    def get_load(self) -> Load:
+        return Load(next(iter(Level)))
+
+
+class _Parser:
+    """The worker's tasks, in this process."""
+
+    async def run_task(self, name: str, body: bytes, *arguments: object) -> Any:
+        return worker._TASKS[name](body, *arguments)
+
+
+class _GenerousBudget:
+    """The worst case of a staleness budget, which serves every expired object."""
+
+    def allows_stale(self, _key: bytes) -> bool:
+        return True
+
+    def decide(self, query: Any) -> None:
+        query.reply(b"spare")
+
+
+def _make_site(scenario: Scenario) -> Any:
+    hosts = ["*" if scenario.has_wildcard_host else HOST]
+    checks = ChecksConfig(origin_percent=ORIGIN_PERCENT, requests_per_s_max=REQUESTS_PER_S)
+    config = SimpleNamespace(
+        hosts=hosts, checks=checks, peer_scope="region", stale=(StaleRule(outdated_max=1_000),)
+    )
+    table = SimpleNamespace(make_key=lambda *parts: b"%b://%b%b" % parts)
+    member = SimpleNamespace(origin=SimpleNamespace(directory=None))
+    origins = SimpleNamespace(url="http://origin", settings=SimpleNamespace(members=[member]))
+    return SimpleNamespace(
+        has_checks=True,
+        rules=SimpleNamespace(title=HOST, hosts=hosts, config=config, table=table),
+        origins=SimpleNamespace(own=origins, sets=[origins]),
+    )
+
+
+class Node:
+    """A node. The object is also its peer service, its calls and its purge feature."""
+
+    def __init__(self, world: World, number: int) -> None:
+        self.world = world
+        self.number = number
+        self.slab = Slab()
+        self.engine = Engine(self)
+        self.is_running = False
+        self.is_isolated = False
+        self.members: list[int] = []
+        """The other nodes that this one takes to be alive."""
+        self.route_listeners: list[Callable[[], None]] = []
+        self.calls = self
+        self._handlers: dict[str, Callable[[Any], Any]] = {}
+        self._access_readers: list[Callable[[bytes], object]] = []
+        self._purge_listeners: list[Any] = []
+        self._outbox: dict[tuple[bytes, int], None] = {}
+        self._log_position = 0
+        self._is_committing = False
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._services = contextlib.AsyncExitStack()
+
+    # ------------------------------------------------------------- lifecycle
+
+    async def start(self) -> None:
+        """Assemble the parts as `FreshnessFeature` does."""
+        edge, cpu = self._make_edge(), _IdleCpu()
+        untyped: Any = SimpleNamespace(parser=_Parser(), cpu=cpu, node=self, engine=self.engine)
+        self._rates = ChangeRates()
+        limits = BackgroundLimits(requests_per_s_max=_NO_LIMIT, bytes_per_min_max=_NO_LIMIT)
+        sender = Sender(lambda: edge.sites, untyped.cpu, limits)
+        comparer = PageComparer(edge.store.slab, untyped.parser, untyped.cpu, edge.clock)
+        self.watchers = Watchers(
+            edge,
+            self,
+            node=self.number,
+            fetcher=untyped.engine,
+            parser=untyped.parser,
+            comparer=comparer,
+            sender=sender,
+            rates=self._rates,
+        )
+        server = StaleServer(edge, self.watchers, lambda _: None)
+        if self.world.scenario.has_staleness_budget:
+            budget: Any = _GenerousBudget()
+            server.budget = budget
+        FetchResults(edge, comparer).listeners += [self._learn, self.watchers.record_fetch]
+        for service in (comparer, sender, self.watchers, server):
+            await self._services.enter_async_context(service)
+        self.is_running = True
+        self.apply_log()
+
+    async def stop(self) -> None:
+        """End the process. Only the cache and the pending purges are kept."""
+        self.is_running = False
+        await self._services.aclose()
+        self._handlers.clear()
+        self._access_readers.clear()
+        self._purge_listeners.clear()
+        self.route_listeners.clear()
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        task = self.world.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _make_edge(self) -> Any:
+        site = _make_site(self.world.scenario)
+        is_wildcard = self.world.scenario.has_wildcard_host
+
+        def find(authority: bytes) -> Any:
+            return site if is_wildcard or authority.partition(b":")[0] == HOST.encode() else None
+
+        is_serving = asyncio.Event()
+        is_serving.set()
+        return SimpleNamespace(
+            port=80,
+            data_dir=None,
+            is_serving=is_serving,
+            clock=self.world,
+            peers=self if self.world.scenario.node_count > 1 else None,
+            settings=SimpleNamespace(excluded_urls=()),
+            queries=SimpleNamespace(register=self._handlers.__setitem__),
+            store=SimpleNamespace(
+                slab=self.slab, restore_status=lambda: SimpleNamespace(is_scanning=False)
+            ),
+            access=SimpleNamespace(
+                cpu=_IdleCpu(),
+                add_budget=lambda _: SimpleNamespace(sample=range),
+                subscribe=lambda pick: self._access_readers.append(pick),
+            ),
+            sites=SimpleNamespace(
+                titles=[HOST],
+                find=find,
+                find_title=lambda authority: HOST if find(authority) else "",
+                open_checked=tuple,
+                list_open=lambda: [site],
+            ),
+        )
+
+    def _learn(self, fetched: FetchedObject) -> None:
+        report = fetched.report
+        if fetched.finding != Finding.UNKNOWN and not report.is_check:
+            kind = classify(report.content_type)
+            previous = CachedCopy.from_key(fetched.key, kind, report.born_s, report.expires_s)
+            is_changed = fetched.finding == Finding.CHANGED
+            self._rates.record(previous, self.world.wall_s(), is_changed=is_changed)
+
+    def read_status(self) -> SiteChecks | None:
+        """Return the status of the site, if this node watches it."""
+        watcher = self.watchers.by_site.get(HOST) if self.is_running else None
+        return None if watcher is None else describe_site(watcher, self.number, self.world.wall_s())
+
+    # ------------------------------------------------- the engine's messages
+
+    def notify(
+        self, topic: str, key: bytes, payload: bytes = b"", reply: Callable[..., None] | None = None
+    ) -> None:
+        if self.is_running:
+            request = SimpleNamespace(key=key, authority=HOST.encode())
+            self._handlers[topic](SimpleNamespace(request=request, payload=payload, reply=reply))
+
+    def record_access(self, record: bytes) -> None:
+        for read in self._access_readers:
+            read(record)
+
+    # ----------------------------------------------------------------- peers
+
+    def is_alone(self) -> bool:
+        return not self.members
+
+    def list_members(self) -> list[int]:
+        return self.members
+
+    def list_peers(self) -> list[int]:
+        return self.members
+
+    def list_owners(self, *_: object, is_cluster_wide: bool = False) -> list[int]:
+        find_region = self.world.scenario.find_region
+        region = find_region(self.number)
+        return [each for each in (self.number, *self.members) if find_region(each) == region]
+
+    def find_owner(self, key: bytes, *_: object, is_cluster_wide: bool = False) -> int | None:
+        digest = crc32(key, self.world.seed)
+        owner = max(self.list_owners(), key=lambda node: hash((digest, node)))
+        return None if owner == self.number else owner
+
+    def find_site_owner(self, key: bytes) -> int | None:
+        return self.find_owner(key) if self.members else None
+
+    @contextlib.contextmanager
+    def offer(self, procedure: Procedure[Any, Any], handler: Any) -> Iterator[None]:
+        self._handlers[procedure.name] = handler
+        yield
+
+    async def call(self, node: int, procedure: Procedure[Any, Any], request: object) -> Any:
+        await asyncio.sleep(PEER_S)
+        if self.world.can_reach(self.number, node):
+            reply = await self.world.nodes[node]._handlers[procedure.name](request)
+            if self.world.can_reach(self.number, node):
+                return reply
+        if node in self.members:
+            await asyncio.sleep(HEARTBEAT_TIMEOUT_S)
+        raise CallFailed(f"node {node} does not respond")
+
+    call_with_heartbeats = call
+
+    # ---------------------------------------------------------------- purges
+
+    def add_listener(self, listener: Any) -> None:
+        self._purge_listeners.append(listener)
+
+    def replace_copies(self, key: bytes, keeper: int) -> None:
+        if self.world.scenario.node_count > 1:
+            self._outbox[key, keeper] = None
+            if not self._is_committing:
+                self._is_committing = True
+                self.world.loop.call_later(COMMIT_S, self._commit)
+
+    def _commit(self) -> None:
+        if not self.world.has_quorum(self):
+            self.world.loop.call_later(COMMIT_S, self._commit)
+            return
+        self._is_committing = False
+        self.world.append_purges([*self._outbox])
+        self._outbox.clear()
+
+    def apply_log(self) -> None:
+        """Apply the purges that this node has not seen yet, if it can read them."""
+        if not self.is_running or self.is_isolated:
+            return
+        for batch in self.world.log[self._log_position :]:
+            for key, keeper in batch:
+                if keeper != self.number:
+                    self._purge(key, make_replacement_actor(keeper))
+        self._log_position = len(self.world.log)
+
+    def _purge(self, key: bytes, actor: str) -> None:
+        purge = Purge(0, 0, False, actor, (Selector(SelectorKind.URL, key),))
+        self.engine.purge(key)
+        for listener in self._purge_listeners:
+            listener.on_purge_begun(purge)
+            listener.on_purge_ended(purge)

@@ -1,0 +1,26 @@
+"""Describes a run for a person who must find the cause of its failure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from tests.support.virtual_loop import START_S
+
+if TYPE_CHECKING:
+    from tests.features.freshness.sim.world import World
+
+EVENTS_MAX: Final = 200
+
+
+def describe_run(world: World, *, has_checks: bool = False) -> str:
+    """Return the scenario, the events up to the first violation, and the command to repeat it."""
+    events = list(world.events)
+    if has_checks:
+        for each in world.origin.checks:
+            events.append(f"{each.started_s - START_S:9.2f}     check {each.region} {each.path}")
+        events.sort(key=lambda event: float(event[:9]))
+    else:
+        end = next((n for n, event in enumerate(events) if "VIOLATION" in event), len(events))
+        events = events[: end + 1][-EVENTS_MAX:]
+    command = f'make sim NAME=freshness SIM_ARGS="--seed {world.seed} --trace"'
+    return "\n".join([str(world.scenario), *events, command])

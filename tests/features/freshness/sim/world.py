@@ -1,0 +1,181 @@
+"""The cluster, the origin and the checkers of one run, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+import time
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from tests.features.freshness.sim.checkers import Checkers
+from tests.features.freshness.sim.node import Node
+from tests.features.freshness.sim.origin import BASE, Origin
+from tests.features.freshness.sim.scenario import draw_scenario
+from tests.support.virtual_loop import START_S
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Iterator
+
+EPOCH_S: Final = 1_800_000_000
+_TICK_S: Final = 1e-6
+"""Added to each wait, so that rounding cannot stop the clock."""
+_TIMED_MODULES: Final = ("neuro.features.freshness", "neuro.util.tasks")
+
+
+class _Loop(asyncio.BaseEventLoop):
+    """An event loop without I/O. Unlike `VirtualLoop`, it makes no system call for each step."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._now_s = START_S
+        self._selector = self
+
+    def time(self) -> float:
+        return self._now_s
+
+    def select(self, timeout_s: float | None) -> tuple[()]:
+        assert timeout_s is not None, "all tasks wait for each other"
+        if timeout_s:
+            self._now_s += timeout_s + _TICK_S
+        return ()
+
+    def _process_events(self, _events: object) -> None:
+        pass
+
+
+class _LogReader(logging.Handler):
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self._world = world
+
+    def emit(self, record: logging.LogRecord) -> None:
+        fields = {name: vars(record)[name] for name in vars(record).keys() - _RECORD_FIELDS}
+        self._world.note(f"  log: {record.getMessage()} {dict(sorted(fields.items()))}")
+        if record.levelno >= logging.ERROR:
+            self._world.checkers.fail("exception", logging.Formatter().format(record))
+
+
+_RECORD_FIELDS: Final = frozenset({*vars(logging.makeLogRecord({})), "site", "message"})
+
+
+class World:
+    """Everything that one seed creates. The object is also the nodes' wall clock."""
+
+    def __init__(self, seed: int) -> None:
+        self.seed = seed
+        self.random = Random(seed)
+        self.scenario = draw_scenario(seed, self.random)
+        self.loop = _Loop()
+        self.origin = Origin(self.scenario, Random(seed), self.wall_s)
+        self.nodes = {n: Node(self, n) for n in range(1, self.scenario.node_count + 1)}
+        self.log: list[list[tuple[bytes, int]]] = []
+        """The committed batches of purges, each with the node that keeps its copy."""
+        self.events: list[str] = []
+        self.checkers = Checkers(self)
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def wall_s(self) -> int:
+        return self.wall_ms() // 1_000
+
+    def wall_ms(self) -> int:
+        return int((self.loop.time() - START_S + EPOCH_S) * 1_000)
+
+    def note(self, event: str) -> None:
+        self.events.append(f"{self.loop.time() - START_S:9.2f} {event}")
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[Any]:
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def run(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run until `work` has ended, with the product's clock and log redirected."""
+        with self._use_virtual_time(), self._read_log(), contextlib.closing(self.loop):
+            self.loop.run_until_complete(work)
+            for node in self.nodes.values():
+                self.loop.run_until_complete(node.stop())
+            while tasks := asyncio.all_tasks(self.loop):
+                for task in tasks:
+                    task.cancel()
+                self.loop.run_until_complete(asyncio.wait(tasks))
+
+    @contextlib.contextmanager
+    def _use_virtual_time(self) -> Iterator[None]:
+        modules = [
+            vars(module)
+            for name, module in sys.modules.items()
+            if name.startswith(_TIMED_MODULES) and hasattr(module, "monotonic")
+        ]
+        for module in modules:
+            module["monotonic"] = self.loop.time
+        try:
+            yield
+        finally:
+            for module in modules:
+                module["monotonic"] = time.monotonic
+
+    @contextlib.contextmanager
+    def _read_log(self) -> Iterator[None]:
+        logger, reader = logging.getLogger("neuro"), _LogReader(self)
+        level, propagates = logger.level, logger.propagate
+        logger.addHandler(reader)
+        logger.setLevel(logging.INFO)
+        logger.propagate = False
+        self.loop.set_exception_handler(lambda _, error: self.checkers.fail("exception", str(error)))
+        try:
+            yield
+        finally:
+            logger.removeHandler(reader)
+            logger.setLevel(level)
+            logger.propagate = propagates
+
+    # --------------------------------------------------------------- cluster
+
+    def can_reach(self, sender: int, receiver: int) -> bool:
+        pair = self.nodes[sender], self.nodes[receiver]
+        return all(node.is_running and not node.is_isolated for node in pair)
+
+    def has_quorum(self, node: Node) -> bool:
+        reachable = [other for other in self.nodes if self.can_reach(node.number, other)]
+        return 2 * len(reachable) > len(self.nodes)
+
+    def append_purges(self, batch: list[tuple[bytes, int]]) -> None:
+        self.log.append(batch)
+        self.checkers.record_log_entry()
+        for node in self.nodes.values():
+            node.apply_log()
+
+    def update_members(self) -> None:
+        """Let each node notice which others it can reach."""
+        for number, node in self.nodes.items():
+            members = [n for n in self.nodes if n != number and self.can_reach(number, n)]
+            if members != node.members:
+                node.members = members
+                for listener in node.route_listeners:
+                    listener()
+
+    def choose_node(self) -> Node | None:
+        running = [node for node in self.nodes.values() if node.is_running]
+        return self.random.choice(running) if running else None
+
+    # --------------------------------------------------------------- clients
+
+    async def view(self, node: Node, path: str, client: int, *, is_crawler: bool = False) -> None:
+        """Request a URL of the site, and let the checkers judge the response."""
+        started_s = self.loop.time()
+        key = (BASE + path).encode()
+        response = await node.engine.view(key, client, is_crawler=is_crawler)
+        self.checkers.judge_view(node, path, started_s, response, is_crawler=is_crawler)
+
+    def write(self, node: Node) -> None:
+        """Send a write request with a session, which the origin accepts."""
+        self.checkers.record_write()
+        node.notify("hint", BASE.encode())
+
+    def open_page(self, node: Node, path: str, client: int) -> None:
+        """Request a page with a session."""
+        node.notify("opened", (BASE + path).encode(), client.to_bytes(8, "little"))
