@@ -11,6 +11,8 @@ programs=(
     "curl|curl|the README's commands, and 100-continue with a real client"
     "openssl|openssl|TLS with a real client, and certificates of other authorities"
     "nginx|nginx-light|nginx as an origin and in benchmarks"
+    "apache2|apache2-bin|background checks of an origin with mod_evasive"
+    "/usr/lib/apache2/modules/mod_evasive20.so|libapache2-mod-evasive|background checks of an origin with mod_evasive"
     "caddy|caddy|the differential test in a browser behind Caddy"
     "haproxy|haproxy|the PROXY protocol from a real sender"
     "h2load|nghttp2-client|HTTP/2 with a real client"

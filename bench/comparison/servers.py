@@ -88,14 +88,16 @@ class Cache(servers.Server):
 
 
 class NeuroCache(Cache, Node):
-    """A node with the unchanged recipe, and the defaults for everything else."""
+    """A node with the recipe, and the defaults for everything but the origin's rate limit."""
 
     title = "NeuroCache"
     cache_path = "data/arena"
     uses_page_cache = True
     hosts: tuple[str, ...] = (HOST,)
     """Each is a site with `rules`."""
-    rules = RECIPES["wordpress"].rules
+    rules = RECIPES["wordpress"].rules.replace(
+        "[site.checks]\n", "[site.checks]\nrequests_per_s_max = 100_000\n"
+    )
     sections = ""
     """The configuration outside of the sites."""
     models: tuple[str, ...] = ("GPT-2", "PPO")

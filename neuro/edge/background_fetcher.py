@@ -163,7 +163,7 @@ class BackgroundFetcher:
         headers: Headers = BROWSER_HEADERS,
         *,
         is_listed: bool = False,
-        accepts_empty: bool = False,
+        is_confirming: bool = False,
     ) -> Future[FetchResult] | None:
         """Start fetching or revalidating a page in any state. Returns None if that is not allowed.
 
@@ -176,7 +176,8 @@ class BackgroundFetcher:
 
         Args:
             is_listed: Whether the site has published the URL, which is then no secret.
-            accepts_empty: Whether an empty response may replace a stored page.
+            is_confirming: Whether an empty response may replace a stored page, and a refusal such
+                as 403 may remove it.
         """
         request = make_anonymous_request(key)
         site = self._evaluate(request, is_listed=is_listed)
@@ -185,7 +186,7 @@ class BackgroundFetcher:
         if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
             headers = self._keep_one_coding(request, headers)
         headers = add_user_agent(headers)
-        kind: Kind = "confirming_check" if accepts_empty else "check"
+        kind: Kind = "confirming_check" if is_confirming else "check"
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
 
     def may_download(self, url: bytes) -> bool:

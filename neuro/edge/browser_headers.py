@@ -30,13 +30,18 @@ NAVIGATION_HEADERS: Final = Headers(
 """The Accept header of Firefox and Safari navigations. Without it, some origins return JSON."""
 BROWSER_HEADERS: Final = NAVIGATION_HEADERS.append(ENCODING, AS_BROWSERS)
 """The headers of a prefetch while no variant is known."""
-OWN_AGENT: Final = b"neurocache/" + neuro.__version__.encode()
+_PRODUCT: Final = b"neurocache/" + neuro.__version__.encode()
+OWN_AGENT: Final = _PRODUCT + b" (bot)"
+"""View counters exclude agents with the word `bot`. Prerenderers look for named crawlers."""
 VARIANTS_MAX: Final = 4_096
 HEADER_BYTES_MAX: Final = 1_024
 NAMES_MAX: Final = 16
 _ALWAYS_VARIED: Final = frozenset({ENCODING})
 _AGENT: Final = b"user-agent"
-_DEVICE_AGENTS: Final = {b"mobile": b"NeuroCache (Mobile)", b"tablet": b"NeuroCache (Tablet)"}
+_DEVICE_AGENTS: Final = {
+    b"mobile": _PRODUCT + b" (bot; Mobile)",
+    b"tablet": _PRODUCT + b" (bot; Tablet)",
+}
 """User agents from which the engine derives each device class (zig/src/rules/cache_key.zig)."""
 _CREDENTIAL: Final = re.compile(rb"auth|token|key|secret|session|passw|signature|jwt|x-user")
 _OF_BROWSER: Final = re.compile(

@@ -52,7 +52,8 @@ class FetchResult(NamedTuple):
     """Whether a check has found the page gone, moved or private, and has removed its copies.
 
     A check that fails with status 200 but without this flag could not store a public page: the
-    cache is full, a purge has intervened, or the body was incomplete or empty.
+    cache is full, a purge has intervened, or the body was incomplete or empty. After a refusal such
+    as 403, only a `confirming_check` removes the copies.
     """
     is_empty: int = False
     """Whether an empty 200 was discarded, because the stored response has content.

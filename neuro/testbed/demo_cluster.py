@@ -58,6 +58,10 @@ recipe = "website"
 [site.key]
 ignored_cookies = {cookies}
 
+# The demo's origin has no rate limit.
+[site.checks]
+requests_per_s_max = 1000
+
 # The simulated visitors cannot decode Brotli.
 [site.compression]
 encodings = ["zstd", "gzip"]

@@ -71,7 +71,7 @@ def _load(source: str) -> tuple[str, bytes]:
     if source == "-":
         data = sys.stdin.buffer.read(BYTES_MAX + 1)
     elif HTTP_URL.match(source):
-        headers = {"User-Agent": f"neurocache/{neuro.__version__}"}
+        headers = {"User-Agent": f"neurocache/{neuro.__version__} (bot)"}
         request = urllib.request.Request(encode_url(source), headers=headers)  # noqa: S310
         with urllib.request.urlopen(request, timeout=_TIMEOUT_S) as response:  # noqa: S310
             source, data = response.url, response.read(BYTES_MAX + 1)

@@ -53,6 +53,17 @@ class ChecksConfig:
         maximum=100,
         is_public=True,
     )
+    requests_per_s_max: int = option(
+        INTEGER,
+        "Maximum number of background requests per second to an origin, evenly spaced. It covers "
+        "checks and warming, and on a site with checks also prefetches. Sites with the same origin "
+        "take turns. In a cluster, each region has this limit",
+        reason="below common rate limits, such as 10 per second",
+        default=8,
+        minimum=1,
+        maximum=100_000,
+        is_public=True,
+    )
     sitemap: str = option(
         _SITEMAP,
         "The site's sitemap, as a path or as a URL on one of the site's hosts. If empty, the node "

@@ -21,7 +21,8 @@ decides whether the content has changed. `observer` turns each node's requests a
 `messages`, which `relay` passes to the watcher. `saved_sites` keeps some state across restarts.
 
 All background requests, also those of prediction, take one path. They wait in their site's `queue`
-and are paid from its `budget` of origin time. `sender` starts them when `origin_load` allows it.
+and are paid from its `budget` of origin time. `sender` starts them when the origin's `pace` and
+`origin_load` allow it.
 
 `feature` connects all this to a node, and needs no prediction. `page_views` measures the effect on
 visitors, and `routes` serves the admin API in the schemas of `status`.

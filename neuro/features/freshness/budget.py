@@ -43,6 +43,8 @@ class OriginBudget:
         self.level_s = self.capacity_s
         self.mean_s = COST_S_MIN
         """The average cost of recent checks."""
+        self.gap_s = 0.0
+        """The least time between two checks. The watcher sets it."""
         self.spent_s = 0.0
         self.request_count = 0
         self._refilled_s = now_s
@@ -56,6 +58,11 @@ class OriginBudget:
     def fill(self) -> float:
         """The unspent fraction, up to 1. It is negative after an unexpectedly slow response."""
         return self.level_s / self.capacity_s
+
+    @property
+    def turn_s(self) -> float:
+        """The usual time from one check of a sweep to the next."""
+        return max(self.mean_s, self.gap_s)
 
     def set_share(self, share: float) -> None:
         """Change the steady income. The unspent fraction stays the same."""

@@ -16,7 +16,7 @@ from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache.key import url_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
-from neuro.features.freshness.messages import Exchange, Fetched, Outcome
+from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step
 from neuro.features.freshness.sender import RETRY_S
 from neuro.features.freshness.stored_copies import hash_tags, read_copy, remove_other_variants
 from neuro.telemetry.miss_causes import list_causes
@@ -66,6 +66,13 @@ def describe_fetch(copy: Copy, fetched: FetchedObject, node: int) -> Fetched:
     )
 
 
+def describe_exchange(result: FetchResult, duration_s: float) -> Exchange:
+    """Return the message for a request that was sent."""
+    return Exchange(
+        duration_s, result.status, result.retry_after_s, result.body_bytes, bool(result.is_empty)
+    )
+
+
 def _explain_uncacheable(result: FetchResult) -> str:
     """Name the cookies or the header that have kept a response out of the cache."""
     causes = list_causes(result.reason, b"", result.header_lines)
@@ -111,6 +118,9 @@ class Checker:
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
         """Fetch or revalidate a page, and return the result and what it has cost the origin."""
         headers = add_user_agent(Headers.from_bytes(check.variant) or BROWSER_HEADERS)
+        if check.step == Step.CONTROL:
+            _, exchange = await self._send(check, headers)
+            return self._describe_no_copy(check, Outcome.FAILED, "", None), exchange
         found = self._fetcher.peek_checked(check.key, headers, is_listed=check.is_listed)
         if found is None:
             problem = "the site's rules deny, redirect or bypass it"
@@ -120,35 +130,31 @@ class Checker:
             return describe_copy(previous, Outcome.FOUND, self._node, previous.born_s), Exchange()
         comparison = self._comparisons[check.key] = asyncio.get_running_loop().create_future()
         try:
-            result, exchange = await self._fetch(check, headers)
+            result, exchange = await self._send(check, headers)
             return await self._describe(check, result, previous, comparison), exchange
         finally:
             if self._comparisons.get(check.key) is comparison:
                 del self._comparisons[check.key]
 
-    async def _fetch(self, check: Check, headers: Headers) -> tuple[FetchResult, Exchange]:
-        result, duration_s = await self._send(check, headers, accepts_empty=False)
-        if result.is_empty:  # An application that is being updated can send an empty page.
-            result, second_s = await self._send(check, headers, accepts_empty=True)
-            duration_s += second_s
-        return result, Exchange(duration_s, result.status, result.retry_after_s, result.body_bytes)
-
-    async def _send(
-        self, check: Check, headers: Headers, *, accepts_empty: bool
-    ) -> tuple[FetchResult, float]:
-        """Return the result and its duration. A client's fetch may predate an edit, so it waits."""
+    async def _send(self, check: Check, headers: Headers) -> tuple[FetchResult, Exchange]:
+        """Send one request. A client's fetch may predate an edit, so this waits for its end."""
         deadline_s = monotonic() + WAIT_S
         while (started_s := monotonic()) < deadline_s:
-            fetch = self._fetcher.check(
-                check.key, headers, is_listed=check.is_listed, accepts_empty=accepts_empty
-            )
-            if fetch is None:
+            if (fetch := self._start(check, headers)) is None:
                 break
             result = await fetch
             if result.outcome != FetchOutcome.SKIPPED:
-                return result, monotonic() - started_s
+                return result, describe_exchange(result, monotonic() - started_s)
             await asyncio.sleep(RETRY_S)
-        return FetchResult(), 0.0
+        return FetchResult(), Exchange()
+
+    def _start(self, check: Check, headers: Headers) -> asyncio.Future[FetchResult] | None:
+        if check.step == Step.CONTROL:
+            return self._fetcher.download(check.key, headers)
+        is_confirming = check.step == Step.CONFIRMATION
+        return self._fetcher.check(
+            check.key, headers, is_listed=check.is_listed, is_confirming=is_confirming
+        )
 
     async def _describe(
         self,
@@ -189,7 +195,7 @@ class Checker:
             unusable = self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
             return unusable._replace(redirect=self._find_redirect(check.key, result.location))
         if status != HTTPStatus.OK:
-            return self._describe_no_copy(check, Outcome.FAILED, problem, None)
+            return self._describe_no_copy(check, Outcome.FAILED, problem, previous)
         if previous is None and self._slab.eviction()["has_been_full"]:
             return self._describe_no_copy(check, Outcome.CACHE_FULL, "the cache is full", None)
         return self._describe_no_copy(check, Outcome.FAILED, "its response was not stored", None)

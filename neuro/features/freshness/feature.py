@@ -12,9 +12,11 @@ from neuro.edge.feature import Feature
 from neuro.edge.parsing.parser import Parser
 from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
 from neuro.engine.fetch_report import Finding
+from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.fetch_results import US_PER_S, FetchResults
+from neuro.features.freshness.origin_load import is_refusal
 from neuro.features.freshness.page_comparer import PageComparer
 from neuro.features.freshness.page_views import PageViewCounter
 from neuro.features.freshness.queue import Reason
@@ -214,9 +216,16 @@ class FreshnessFeature(Feature):
         title, status = next(iter(failed.items()))
         others = f" and {len(failed) - 1:,} more" if len(failed) > 1 else ""
         cause = f"responds with status {status}" if status else "does not respond"
+        fix = "to show a maintenance page, purge the site"
+        if is_refusal(status):
+            cause = f"refuses the background checks with status {status}"
+            fix = (
+                f"allow the user agent `neurocache` and the address {ANONYMOUS_ADDRESS} there, or "
+                "lower `checks.requests_per_s_max`; if the site is now private, purge it"
+            )
         text = (
             f"the origin of site {title}{others} {cause}, so changes are not found and visitors "
-            "get the cached pages; to show a maintenance page, purge the site"
+            f"get the cached pages; {fix}"
         )
         return make_alerts("traffic", [("warning", text, "neurocache ctl predict status")])
 

@@ -73,6 +73,17 @@ class Fetched(NamedTuple):
     """Why the page has no copy, for the operator."""
 
 
+class Step(IntEnum):
+    """The purpose of one of the requests that a check can need."""
+
+    FIRST = auto()
+    """An empty response or a refusal leaves the copy as it is."""
+    CONTROL = auto()
+    """It requests another page without the cache, to see whether the origin refuses the node."""
+    CONFIRMATION = auto()
+    """It repeats the first request, and accepts any response."""
+
+
 class Check(NamedTuple):
     """A request to the owner of a key to fetch or revalidate it."""
 
@@ -82,6 +93,7 @@ class Check(NamedTuple):
     only_if_missing: bool
     is_outdated: bool = False
     """Whether the page is known to have changed, if only in another variant."""
+    step: Step = Step.FIRST
 
 
 class Exchange(NamedTuple):
@@ -91,6 +103,8 @@ class Exchange(NamedTuple):
     status: int = 0
     retry_after_s: int = 0
     size_bytes: int = 0
+    is_empty: bool = False
+    """Whether an empty response was discarded."""
 
 
 class ExpiredCopy(NamedTuple):

@@ -2,6 +2,9 @@
 
 One pause applies to all of them. Prefetches may run in parallel, but only as many as together take
 `PARALLEL_S` at the origin's recent latency. An origin that slows down therefore gets fewer.
+
+A *refusal* is a status such as 403, which may concern a private page or the node itself. It proves
+nothing until the watcher has requested other pages, and has called `record_ban` if they fail too.
 """
 
 from __future__ import annotations
@@ -22,6 +25,18 @@ PARALLEL_S: Final = 2.0
 PARALLEL_MAX: Final = 48
 """Leaves most of a site's background requests to the revalidations that clients cause."""
 BUSY_STATUSES: Final = (0, HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
+_OTHER_CLIENT_ERRORS: Final = (
+    HTTPStatus.NOT_FOUND,
+    HTTPStatus.REQUEST_TIMEOUT,
+    HTTPStatus.GONE,
+    HTTPStatus.TOO_MANY_REQUESTS,
+)
+
+
+def is_refusal(status: int) -> bool:
+    """Whether a status may reject the client. Mirrors zig/src/http/classification.zig."""
+    is_client_error = HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR
+    return is_client_error and status not in _OTHER_CLIENT_ERRORS
 
 
 class OriginLoad:
@@ -41,12 +56,19 @@ class OriginLoad:
         """The number of prefetches that may be in flight."""
         return max(1, int(PARALLEL_S / max(self._latency_s, PARALLEL_S / PARALLEL_MAX)))
 
+    @property
+    def is_banned(self) -> bool:
+        """Whether the origin has refused the node, and no request has succeeded since."""
+        return is_refusal(self.failed_status or 0)
+
     def record_latency(self, latency_s: float) -> None:
         """Record a prefetch's time to first byte."""
         self._latency_s += (latency_s - self._latency_s) / RECENT
 
     def record_response(self, status: int, retry_after_s: int, now_s: float) -> None:
         """Start a pause if the origin is in trouble. `status` is 0 if there was no response."""
+        if is_refusal(status):
+            return
         is_busy = status in BUSY_STATUSES
         if not is_busy and status < HTTPStatus.INTERNAL_SERVER_ERROR:
             self._error_count = 0
@@ -55,8 +77,14 @@ class OriginLoad:
                 self.failed_status = None
             return
         self._error_count += 1
-        if not is_busy and self._error_count < ERRORS_MAX:
-            return
+        if is_busy or self._error_count >= ERRORS_MAX:
+            self._pause(status, retry_after_s, now_s)
+
+    def record_ban(self, status: int, retry_after_s: int, now_s: float) -> None:
+        """Start a pause, because the origin has refused several pages in a row."""
+        self._pause(status, retry_after_s, now_s)
+
+    def _pause(self, status: int, retry_after_s: int, now_s: float) -> None:
         if now_s >= self.paused_until_s:
             self._pause_s = min(PAUSE_S_MAX, max(RECHECK_S, 2 * self._pause_s))
         pause_s = max(self._pause_s, min(retry_after_s, RETRY_AFTER_S_MAX))

@@ -256,6 +256,11 @@ class Pages:
         pages = [page for page in self.by_key.values() if page.state != State.MISSING]
         return sorted(pages, key=lambda page: page.rank)
 
+    def list_by_last_check(self) -> list[Page]:
+        """Return the pages that may have a copy and count as evidence, the last checked first."""
+        pages = [page for page in self.list_by_demand() if self.is_evidence(page)]
+        return sorted(pages, key=lambda page: page.checked_s, reverse=True)
+
     def _open_single_view(self, key: bytes) -> _SingleView:
         if len(key) > URL_LENGTH_MAX:
             return _SingleView()
@@ -299,8 +304,7 @@ class Pages:
             for page in self.by_key.values()
             if not self._needs_copy(page) and page.is_stable and self.is_evidence(page)
         )
-        fallback = self.by_key.get(self.follow_redirect(self.front_key))
-        return min(usable, key=lambda page: page.rank, default=fallback)
+        return min(usable, key=lambda page: page.rank, default=front)
 
     def set_varying_urls(self, page: Page, *, has_varying_urls: bool | None) -> None:
         """Record whether a page has a URL that differs at each rendering, and so may expire."""

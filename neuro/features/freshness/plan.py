@@ -339,6 +339,7 @@ class SitePlan:
             self.pages.open(fetched.redirect, now_s)
 
     def _record_copy(self, page: Page, fetched: Fetched, started_s: float) -> None:
+        self.probes.record_copy()
         page.state = State.CACHED
         page.checked_s = max(page.checked_s, started_s)
         page.retry_s = -inf

@@ -6,6 +6,7 @@ from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from neuro.features.freshness.pages import State
 from neuro.features.freshness.queue import HINT_RESERVE
 
 if TYPE_CHECKING:
@@ -16,6 +17,10 @@ RECHECK_S: Final = 10.0
 """The least time between two routine requests for one page, by probes or for its visitors."""
 INTERVAL_S_MAX: Final = 50.0
 """This leaves 10 s of the promised minute for the checks that follow a probe."""
+IDLE_INTERVAL_S: Final = 600.0
+"""The interval while no page has a copy. In such an application, each request may start a
+session.
+"""
 INCOME_SHARE: Final = 0.25
 """The share of the budget's income that decides the interval. A slow origin's probes may take twice
 as much, and beyond that they exceed `INTERVAL_S_MAX`.
@@ -37,6 +42,7 @@ class Probes:
         self.started_s = -inf
         self.succeeded_s = -inf
         self._is_running = False
+        self._is_idle = False
         self._costs_s = deque([0.0], maxlen=MISSED_MAX)
 
     @property
@@ -48,7 +54,7 @@ class Probes:
     @property
     def _useful_s(self) -> float:
         """The longest interval after which a sweep of a small site still ends within a minute."""
-        sweep_s = len(self._pages.by_key) * self._budget.mean_s
+        sweep_s = len(self._pages.by_key) * self._budget.turn_s
         return INTERVAL_S_MAX - sweep_s if sweep_s < INTERVAL_S_MAX else INTERVAL_S_MAX
 
     @property
@@ -75,10 +81,16 @@ class Probes:
         if self._is_running:
             return inf
         due_s = self.started_s + self.interval_s
+        if self._is_idle:
+            due_s = max(due_s, self.started_s + IDLE_INTERVAL_S)
         times = [hint_s + delay_s for delay_s in AFTER_HINT_S if hint_s + delay_s > self.started_s]
         if times and self._budget.fill >= HINT_RESERVE:
             return min(due_s, max(times[0], self.started_s + gap_s))
         return due_s
+
+    def record_copy(self) -> None:
+        """Record that a page has a copy, so that there is something to compare."""
+        self._is_idle = False
 
     def begin(self, now_s: float) -> None:
         """Record that a probe is queued."""
@@ -88,6 +100,8 @@ class Probes:
     def end(self, now_s: float, cost_s: float | None, *, has_succeeded: bool) -> None:
         """Record a probe's result. `cost_s` is None if it has read more than a regular one."""
         self._is_running = False
+        pages = self._pages.by_key.values()
+        self._is_idle = has_succeeded and all(page.state == State.MISSING for page in pages)
         if cost_s is not None:
             self._costs_s.append(cost_s)
         if has_succeeded:

@@ -84,6 +84,8 @@ class Request:
     deadline_s: float = field(default=inf, compare=False)
     """The time after which a job is not worth starting."""
     origin: str = field(default="", compare=False)
+    gap_s: float = field(default=0.0, compare=False)
+    """The time that a job takes of its origin's pace, or 0 if the pace does not apply."""
     job: Job | None = field(default=None, compare=False)
 
 

@@ -3,6 +3,9 @@
 A site's watcher pops its checks from the site's queue, and waits in `take_turn`. The sender itself
 pops and starts the jobs, which are prefetches and the operator's warming. All of them obey the
 pause of their origin, and the node's limits on requests and bytes.
+
+They also obey the origin's `pace`, except the prefetches of a site without checks, whose number
+follows its clients' misses. If checks wait, warming gets every second turn, and prefetches none.
 """
 
 from __future__ import annotations
@@ -21,15 +24,17 @@ from neuro.engine.cache.key import primary_of
 from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.features.freshness.budget import OriginBudget
 from neuro.features.freshness.origin_load import BUSY_STATUSES, OriginLoad
+from neuro.features.freshness.pace import Pace
 from neuro.features.freshness.queue import JOBS, Reason, Request, RequestQueue
 from neuro.util.key_parts import split_key
-from neuro.util.scaled_clock import get_time_scale
+from neuro.util.scaled_clock import get_time_scale, to_real_s
 from neuro.util.service import Service
 from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
 
+    from neuro.edge.origins.origin_set import OriginSet
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.cpu_budget import CpuBudget
@@ -41,6 +46,10 @@ WAITING_MAX: Final = 1_024
 """The jobs that one site may queue for each reason."""
 RETRY_S: Final = 0.25
 """The interval at which a request that must wait is tried again."""
+PAUSED_RETRY_S: Final = 1.0
+"""The same for a check whose origin is paused. A hint may end the pause early."""
+PROBE_TURNS: Final = 4
+"""The turns from one probe to the next at an origin. A probe usually takes 2 of them."""
 
 
 @dataclass(slots=True)
@@ -50,8 +59,15 @@ class Origin:
     load: OriginLoad = field(default_factory=OriginLoad)
     checks: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(get_time_scale()))
     """Allows one check at a time, unless a benchmark replays a log faster."""
+    pace: Pace = field(default_factory=Pace)
+    probes: TokenBucket = field(default_factory=lambda: TokenBucket(1))
+    """The seconds of the pace that the probes of its sites have reserved."""
     job_count: int = 0
     """The jobs in flight."""
+    waiting_check_count: int = 0
+    """The checks that wait for the pace."""
+    was_check_last: bool = False
+    """Whether the last turn of the pace went to a check."""
 
     @property
     def paused_for_s(self) -> float:
@@ -62,6 +78,14 @@ class Origin:
     def is_full(self) -> bool:
         """Whether another job must wait for one to end."""
         return self.job_count >= self.load.parallel_max
+
+    def find_job_wait_s(self, reason: Reason) -> float:
+        """Return the time for which the pace holds back a job, or 0."""
+        wait_s = max(0.0, self.pace.next_s - monotonic())
+        may_overtake = reason == Reason.WARM and self.was_check_last
+        if self.waiting_check_count and not may_overtake:
+            return wait_s or RETRY_S
+        return wait_s
 
 
 class _RateLimit:
@@ -166,22 +190,56 @@ class Sender(Service):
 
     @contextlib.asynccontextmanager
     async def take_turn(self, site: Site, key: bytes = b"") -> AsyncIterator[None]:
-        """Wait until the origin is not paused and has no other check, and keep it that way."""
+        """Wait until the origin may get one request of a check, and keep other checks waiting.
+
+        The caller ends its turn with `record_exchange`.
+        """
         origin = self.open_origin(site, key)
         async with origin.checks:
-            while origin.paused_for_s or self.is_limited:
-                if self.is_limited:
-                    self._jobs_yield_until_s = monotonic() + 2 * RETRY_S
-                await asyncio.sleep(1 if origin.paused_for_s else RETRY_S)  # A hint may end it.
+            origin.waiting_check_count += 1
+            try:
+                while wait_s := self._find_check_wait_s(site, key):
+                    if self.is_limited:
+                        self._jobs_yield_until_s = monotonic() + 2 * RETRY_S
+                    await asyncio.sleep(wait_s)
+            finally:
+                origin.waiting_check_count -= 1
+            origin.pace.record_start(find_gap_s(site, key), monotonic())
+            origin.was_check_last = True
             self._request_limit.charge(1)
             yield
 
+    def _find_check_wait_s(self, site: Site, key: bytes) -> float:
+        """Return the time after which a check should try again, or 0 if it may start."""
+        name = _name_origin(site, key)
+        origin = self._open_named(name)
+        if origin.paused_for_s:
+            return PAUSED_RETRY_S
+        if self.is_limited:
+            return RETRY_S
+        start_s = origin.pace.find_start_s(key)
+        queues = (queue for queue, names in self._waiting.items() if name in names)
+        if origin.was_check_last and any(queue.count(Reason.WARM) for queue in queues):
+            start_s += find_gap_s(site, key)
+        return max(0.0, start_s - monotonic())
+
     def record_exchange(self, site: Site, exchange: Exchange, key: bytes = b"") -> None:
         """Charge a check to its site and to the node, and pause its origin if necessary."""
+        origin, now_s = self.open_origin(site, key), monotonic()
+        if not exchange.duration_s:
+            origin.pace.cancel_start(now_s)
+            return
         self.open_queue(site).budget.charge(exchange.duration_s)
         self._byte_limit.charge(exchange.size_bytes)
-        load = self.open_origin(site, key).load
-        load.record_response(exchange.status, exchange.retry_after_s, monotonic())
+        origin.pace.record_end(key, exchange.duration_s, find_gap_s(site, key), now_s)
+        origin.load.record_response(exchange.status, exchange.retry_after_s, now_s)
+
+    def reserve_probe(self, site: Site) -> float:
+        """Return how long a probe must wait, so that many sites leave turns for their sweeps."""
+        probes, now_s = self.open_origin(site).probes, monotonic()
+        delay_s = probes.compute_debt_s(now_s)
+        probes.charge(PROBE_TURNS * find_gap_s(site), now_s)
+        return delay_s
 
     def record_remote_check(self, key: bytes, exchange: Exchange) -> None:
         """Pause an origin here too, if a check for another node's watcher has found it busy."""
@@ -212,6 +270,8 @@ class Sender(Service):
             return
         queue = self.open_queue(site)
         request.origin = _name_origin(site, request.key)
+        if request.reason == Reason.WARM or site.has_checks:
+            request.gap_s = find_gap_s(site, request.key)
         if self._open_named(request.origin).paused_for_s:
             self._drop(request, "paused")
         elif queue.has(request.reason, request.key):
@@ -227,12 +287,14 @@ class Sender(Service):
         """Start or drop the best jobs of a site, as far as its origins and the node allow."""
         origins = {name: self._open_named(name) for name in self._waiting.get(queue, ())}
         postponed = []
+        reasons = [*JOBS]
+        retry_s = RETRY_S
         has_started = False
         is_check_waiting = monotonic() < self._jobs_yield_until_s
         while not (is_check_waiting or self.is_limited) and not all(
             each.is_full for each in origins.values()
         ):
-            if (request := queue.pop(JOBS)) is None:
+            if (request := queue.pop(reasons)) is None:
                 break
             origin = origins[request.origin]
             if origin.paused_for_s:
@@ -243,6 +305,10 @@ class Sender(Service):
                 self._drop(request, "budget")
             elif origin.is_full:
                 postponed.append(request)
+            elif request.gap_s and (wait_s := origin.find_job_wait_s(request.reason)):
+                postponed.append(request)
+                reasons.remove(request.reason)
+                retry_s = min(retry_s, wait_s)
             else:
                 has_started = True
                 self._start(request, origin)
@@ -252,8 +318,16 @@ class Sender(Service):
             self._waiting.pop(queue, None)
         elif has_started:  # The other sites go first next time.
             self._waiting[queue] = self._waiting.pop(queue)
-        if self._waiting and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._retry)
+        if self._waiting:
+            self._retry_within(retry_s)
+
+    def _retry_within(self, delay_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        if self._timer is not None:
+            if self._timer.when() <= loop.time() + delay_s:
+                return
+            self._timer.cancel()
+        self._timer = loop.call_later(delay_s, self._retry)
 
     def _start(self, request: Request, origin: Origin) -> None:
         assert request.job is not None
@@ -261,6 +335,9 @@ class Sender(Service):
             request.job.end(FetchResult(), 0.0)
             return
         origin.job_count += 1
+        if request.gap_s:
+            origin.pace.record_start(request.gap_s, monotonic())
+            origin.was_check_last = False
         self._request_limit.charge(1)
         fetch.add_done_callback(partial(self._end, request, origin, monotonic()))
 
@@ -270,13 +347,16 @@ class Sender(Service):
         assert request.job is not None
         result = fetch.result()
         origin.job_count -= 1
+        duration_s = monotonic() - started_s
+        if request.gap_s and result.outcome != FetchOutcome.SKIPPED:
+            origin.pace.record_end(request.key, duration_s, request.gap_s, monotonic())
         with self._cpu:
             if result.outcome != FetchOutcome.SKIPPED:
                 self._byte_limit.charge(result.body_bytes)
                 _record_status(origin, result.status, result.retry_after_s)
             if result.status:
                 origin.load.record_latency(result.first_byte_s)
-            request.job.end(result, monotonic() - started_s)
+            request.job.end(result, duration_s)
             for queue in [each for each, names in self._waiting.items() if request.origin in names]:
                 self._start_jobs(queue)
 
@@ -321,8 +401,19 @@ def _record_status(origin: Origin, status: int, retry_after_s: int) -> None:
         origin.load.record_response(status, retry_after_s, monotonic())
 
 
+def find_gap_s(site: Site, key: bytes = b"") -> float:
+    """Return the time from a site's request to its origin's next one. A directory needs none."""
+    members = _choose_origins(site, key).settings.members
+    if all(member.origin.directory is not None for member in members):
+        return 0.0
+    return to_real_s(1 / site.rules.config.checks.requests_per_s_max)
+
+
 def _name_origin(site: Site, key: bytes) -> str:
-    origins = site.origins.own
+    return _choose_origins(site, key).url or site.rules.title
+
+
+def _choose_origins(site: Site, key: bytes) -> OriginSet:
     if key and len(site.origins.sets) > 1:
-        origins = site.origins.choose(make_anonymous_request(primary_of(key)))
-    return origins.url or site.rules.title
+        return site.origins.choose(make_anonymous_request(primary_of(key)))
+    return site.origins.own

@@ -44,7 +44,7 @@ class SiteChecks(TypedDict):
     watchers: Annotated[list[int], "The nodes that watch the origin, one in each region"]
     state: Annotated[
         CheckState,
-        "`paused` means that the origin is unreachable, fails, or has sent 429 or 503",
+        "`paused` means that the origin is unreachable, fails, is busy, or refuses the checks",
         Gauge(
             "site_checks_state",
             "1 for the current state of the background checks",

@@ -124,7 +124,7 @@ class Sweeps:
         """
         unfinished = [each for each in self._running if each.has_found or each.is_complete]
         first = []
-        if unfinished and len(unfinished[-1].pages) * self._budget.mean_s <= LATE_S:
+        if unfinished and len(unfinished[-1].pages) * self._budget.turn_s <= LATE_S:
             first.append(unfinished.pop())
         if sweep.is_complete:
             unfinished = [each for each in unfinished if each.has_found]

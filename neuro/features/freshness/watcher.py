@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
+from itertools import islice
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
@@ -19,17 +20,29 @@ from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.features.freshness.audience import BaseUrl, Majority
-from neuro.features.freshness.messages import Check, Exchange, Fetched, Hint, Opened, Outcome, View
-from neuro.features.freshness.origin_load import BUSY_STATUSES
+from neuro.features.freshness.checker import describe_exchange
+from neuro.features.freshness.messages import (
+    Check,
+    Exchange,
+    Fetched,
+    Hint,
+    Opened,
+    Outcome,
+    Step,
+    View,
+)
+from neuro.features.freshness.origin_load import BUSY_STATUSES, is_refusal
 from neuro.features.freshness.pages import (
     INTERVAL_S_MIN,
     UNLISTED_MAX,
+    Page,
     PageAllowance,
     Pages,
 )
 from neuro.features.freshness.plan import CHECKS, PROBE_KEY, SitePlan
 from neuro.features.freshness.queue import Reason
 from neuro.features.freshness.saved_sites import SavedSite
+from neuro.features.freshness.sender import find_gap_s
 from neuro.features.freshness.sitemap import SitemapReader
 from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale
@@ -47,7 +60,6 @@ if TYPE_CHECKING:
     from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.http.headers import Headers
     from neuro.features.freshness.messages import Event
-    from neuro.features.freshness.pages import Page
     from neuro.features.freshness.relay import Relay
     from neuro.features.freshness.sender import Sender
     from neuro.features.freshness.sitemap import Sitemap
@@ -55,6 +67,12 @@ if TYPE_CHECKING:
 ACTIVE_PROBES_PER_S: Final = 20
 IDLE_PROBES_PER_S: Final = 4
 """A node's limits for the sites with and without recent visitors."""
+CONTROLS_MAX: Final = 2
+"""Other pages that must be refused too before a pause. One may have become private as well."""
+CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
+"""The wait before a refusal is confirmed. It exceeds the time that a rate limit has needed to admit
+the control request, so that such a limit does not remove a page.
+"""
 _FIRST_DIRECTORY: Final = re.compile(rb"/[\w.-]+/")
 
 
@@ -95,6 +113,7 @@ class SiteWatcher:
         budget = self.queue.budget
         budget.refill(monotonic())
         budget.set_share(site.rules.config.checks.origin_percent / 100)
+        budget.gap_s = find_gap_s(site)
         budget.level_s = saved.fill * budget.capacity_s
         self._start_plan()
         for key, demand in saved.demand.items():
@@ -246,38 +265,90 @@ class SiteWatcher:
 
     async def _check(self, page: Page, reason: Reason) -> tuple[Outcome, float]:
         """Check a page, and return the outcome and the origin time."""
-        parts, peers = self._parts, self._parts.edge.peers
-        origin = parts.sender.open_origin(self.site, page.key)
+        origin = self._parts.sender.open_origin(self.site, page.key)
         if origin is not self.origin and origin.paused_for_s:  # Waiting would stop the probes.
             paused = Fetched(page.key, Outcome.FAILED, problem="the origin of its route is paused")
             self._record_result(paused, monotonic(), reason)
             return paused.outcome, 0.0
+        peers = self._parts.edge.peers
+        owner = None if peers is None else peers.find_site_owner(page.key)
+        is_required = reason == Reason.REQUIRED
+        fetched, exchange, started_s = await self._send(owner, page, Step.FIRST, is_required)
+        origin_s = exchange.duration_s
+        needs_confirmation = exchange.is_empty
+        if is_refusal(exchange.status):
+            needs_confirmation = await self._is_refusal_specific(owner, fetched, exchange)
+        if needs_confirmation:
+            fetched, exchange, started_s = await self._send(owner, page, Step.CONFIRMATION)
+            origin_s += exchange.duration_s
+        if fetched.outcome == Outcome.FOUND:
+            started_s = self._to_monotonic_s(fetched.born_s)
+        self._record_result(fetched._replace(key=page.key), started_s, reason)
+        return fetched.outcome, origin_s
+
+    async def _send(
+        self, owner: int | None, page: Page, step: Step, is_required: bool = False
+    ) -> tuple[Fetched, Exchange, float]:
+        """Let a node send one request in the origin's next turn. Also returns the time of that."""
+        parts = self._parts
         async with parts.sender.take_turn(self.site, page.key):
             check = Check(
                 key=page.key,
                 variant=self._variant.value,
                 is_listed=self.plan.pages.is_listed(page.key),
-                only_if_missing=reason == Reason.REQUIRED and page.lacks_known_copy,
+                only_if_missing=is_required and page.lacks_known_copy,
                 is_outdated=page.is_outdated,
+                step=step,
             )
             started_s = monotonic()
-            owner = None if peers is None else peers.find_site_owner(page.key)
             fetched, exchange = await parts.relay.check(owner, check)
             if exchange.status in BUSY_STATUSES and not check.is_listed:
                 # Clients have chosen this URL, so it must not pause the whole site by itself.
                 exchange = exchange._replace(status=HTTPStatus.BAD_GATEWAY, retry_after_s=0)
-            if exchange.duration_s:
-                parts.sender.record_exchange(self.site, exchange, page.key)
-        if fetched.outcome == Outcome.FOUND:
-            started_s = self._to_monotonic_s(fetched.born_s)
-        self._record_result(fetched._replace(key=page.key), started_s, reason)
-        return fetched.outcome, exchange.duration_s
+            parts.sender.record_exchange(self.site, exchange, page.key)
+        return fetched, exchange, started_s
+
+    async def _is_refusal_specific(
+        self, owner: int | None, refused: Fetched, refusal: Exchange
+    ) -> bool:
+        """Whether the origin still serves another page to the node that it has refused.
+
+        If it refuses the other pages too, this starts a pause.
+        """
+        origin = self._parts.sender.open_origin(self.site, refused.key)
+        for control in self._choose_controls(refused):
+            _, exchange, _ = await self._send(owner, control, Step.CONTROL)
+            if origin.paused_for_s:
+                return False
+            if not is_refusal(exchange.status):
+                await asyncio.sleep(CONFIRMATION_TURNS * find_gap_s(self.site, refused.key))
+                return True
+        origin.load.record_ban(refusal.status, refusal.retry_after_s, monotonic())
+        return False
+
+    def _choose_controls(self, refused: Fetched) -> list[Page]:
+        """Return the other pages of the same origin that were most recently public."""
+        open_origin = partial(self._parts.sender.open_origin, self.site)
+        origin = open_origin(refused.key)
+        pages = (
+            page
+            for page in self.plan.pages.list_by_last_check()
+            if page.key != refused.key and open_origin(page.key) is origin
+        )
+        if (controls := list(islice(pages, CONTROLS_MAX))) or refused.previous_born_s:
+            return controls
+        # A firewall may exempt this file, so it must not decide about a copy.
+        return [Page(self._planned_base + b"/robots.txt")]
 
     # ---------------------------------------------------------------- probes
 
     async def _probe(self) -> None:
         await self._wait_for_probe_limit()
         plan = self.plan
+        if self.origin.load.is_banned and not await self._has_ban_ended():
+            plan.probes.end(monotonic(), None, has_succeeded=False)
+            self.wake()
+            return
         is_complete, plan.needs_complete_sitemap = plan.needs_complete_sitemap, False
         self._download_s = 0.0
         self._reader.record_directory(self._directory.value)
@@ -298,8 +369,17 @@ class SiteWatcher:
         plan.probes.end(monotonic(), None if is_complete else cost_s, has_succeeded=has_succeeded)
         self.wake()
 
+    async def _has_ban_ended(self) -> bool:
+        """Try a page before the sitemap, because a refused file would count as missing."""
+        self.plan.needs_complete_sitemap = True
+        if (page := self.plan.pages.choose_probed()) is None:
+            return True  # Only the sitemap can show that.
+        await self._check(page, Reason.PROBE)
+        return not self.origin.load.is_banned
+
     async def _wait_for_probe_limit(self) -> None:
-        """Wait for the node's limit on probes. A visitor ends the long wait of an idle site."""
+        """Wait for the limits on probes. A visitor ends the long wait of an idle site."""
+        await asyncio.sleep(self._parts.sender.reserve_probe(self.site))
         is_first = self.sitemap is None
         if not is_first and monotonic() - self._active_s > INTERVAL_S_MIN:
             delay_s = _reserve(self._parts.idle_probes)
@@ -327,18 +407,15 @@ class SiteWatcher:
 
     async def _download(self, url: bytes, headers: Headers) -> FetchResult | None:
         sender = self._parts.sender
-        async with sender.take_turn(self.site):
+        async with sender.take_turn(self.site, url):
             started_s = monotonic()
-            if (download := self._parts.fetcher.download(url, headers)) is None:
-                return None
-            result = await download
-            if result.outcome != FetchOutcome.SKIPPED:
-                duration_s = monotonic() - started_s
-                self._download_s += duration_s
-                exchange = Exchange(
-                    duration_s, result.status, result.retry_after_s, result.body_bytes
-                )
-                sender.record_exchange(self.site, exchange)
+            download = self._parts.fetcher.download(url, headers)
+            result = None if download is None else await download
+            exchange = Exchange()
+            if result is not None and result.outcome != FetchOutcome.SKIPPED:
+                exchange = describe_exchange(result, monotonic() - started_s)
+            self._download_s += exchange.duration_s
+            sender.record_exchange(self.site, exchange, url)
         return result
 
 

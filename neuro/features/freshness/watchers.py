@@ -1,7 +1,8 @@
 """Decides which sites this node watches, and passes events, purges and decisions to each watcher.
 
-The watcher of a site is chosen by rendezvous hashing of its name, among the nodes that share
-their caches. Each region therefore has one, and the others take over if it fails.
+The watcher of a site is chosen by rendezvous hashing of its first origin, among the nodes that
+share their caches. Each region therefore has one, and the others take over if it fails. Sites with
+the same origin have the same watcher, which keeps that origin's pace.
 """
 
 from __future__ import annotations
@@ -171,8 +172,9 @@ class Watchers(Service):
         if (peers := self._edge.peers) is None:
             return None
         is_cluster_wide = site.rules.config.peer_scope == "cluster"
-        origins = [site.origins.own.settings]
-        return peers.find_owner(site.rules.title.encode(), origins, is_cluster_wide=is_cluster_wide)
+        origins = site.origins.own
+        name = (origins.url or site.rules.title).encode()
+        return peers.find_owner(name, [origins.settings], is_cluster_wide=is_cluster_wide)
 
     def _stop(self, title: str) -> list[asyncio.Task[None]]:
         if (watcher := self.by_site.pop(title, None)) is None:

@@ -40,11 +40,11 @@ class CheckedEdge(Edge):
         self._fetched: asyncio.Queue[FetchedObject] = asyncio.Queue()
         freshness.results.listeners.append(self._fetched.put_nowait)
 
-    async def check(self, path: bytes, *, accepts_empty: bool = False) -> FetchResult:
+    async def check(self, path: bytes, *, is_confirming: bool = False) -> FetchResult:
         """Check a page, once no other fetch of it is in progress."""
         async with asyncio.timeout(DEADLINE_S):
             while True:
-                started = self.fetcher.check(BASE + path, accepts_empty=accepts_empty)
+                started = self.fetcher.check(BASE + path, is_confirming=is_confirming)
                 assert started is not None
                 if (result := await started).outcome:
                     return result

@@ -12,6 +12,7 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
+from neuro.features.freshness.origin_load import is_refusal
 from tests.features.freshness.checked_edge import (
     BASE,
     BROWSER,
@@ -61,6 +62,9 @@ async def test_check_is_sent_in_any_state_and_reports_its_finding(
         (301, b"Location: /b", True),
         (200, b"Cache-Control: private", True),
         (200, b"Set-Cookie: a=b\r\n" + PAGE[1], True),
+        (410, PAGE[1], True),
+        (401, PAGE[1], False),
+        (403, PAGE[1], False),
         (429, PAGE[1], False),
         (503, PAGE[1], False),
     ],
@@ -78,6 +82,21 @@ async def test_check_removes_all_variants_only_of_a_page_that_is_no_longer_publi
         assert (*result[:2], result.is_withdrawn) == (FetchOutcome.FAILED, status, is_withdrawn)
         assert ((await edge.next_fetched()).finding == Finding.CHANGED) == is_withdrawn
         assert (await edge.get(b"/a")).body == (NEW if is_withdrawn else OLD)
+
+
+@pytest.mark.slow
+async def test_engine_and_watcher_agree_which_statuses_need_a_confirmation(
+    origin: ScriptedOrigin,
+) -> None:
+    async with run_checked_edge(origin.url) as edge:
+        for status in range(400, 505):
+            origin.gives(b"/a", OLD, *PAGE)
+            await edge.check(b"/a")
+            origin.gives(b"/a", NEW, *PAGE, status=b"%d X" % status)
+            await edge.check(b"/a")
+            was_kept = edge.has(b"/a")
+            await edge.check(b"/a", is_confirming=True)
+            assert (was_kept and not edge.has(b"/a")) == is_refusal(status), status
 
 
 @pytest.mark.parametrize(
@@ -142,7 +161,7 @@ async def test_empty_response_replaces_a_page_only_when_it_is_confirmed(
         assert (result.outcome, result.is_empty, result.is_withdrawn) == (FetchOutcome.FAILED, 1, 0)
         assert (await edge.next_fetched()).finding == Finding.UNKNOWN
         assert (await edge.get(b"/a", BROWSER)).body == OLD
-        assert (await edge.check(b"/a", accepts_empty=True)).outcome == FetchOutcome.STORED
+        assert (await edge.check(b"/a", is_confirming=True)).outcome == FetchOutcome.STORED
         assert (await edge.get(b"/a", BROWSER)).body != OLD
         assert (await edge.check(b"/a")).outcome == FetchOutcome.STORED
 

@@ -59,6 +59,20 @@ def test_a_short_slowdown_does_not_delay_the_next_probe() -> None:
     assert site.plan.probes.interval_s == RECHECK_S
 
 
+def test_site_without_any_copy_is_probed_rarely_until_it_has_one() -> None:
+    site = PlannedSite(1, render_s=0.01)
+    del site.versions[FRONT]
+    site.warm()
+    request_count = site.budget.request_count
+    site.run(3_600)
+    assert site.budget.request_count - request_count <= 10
+    site.edit(FRONT)
+    site.view(FRONT)
+    site.edit(FRONT)
+    site.run(RECHECK_S + 1)
+    assert not site.list_outdated()
+
+
 def test_front_page_that_changes_by_itself_is_replaced_by_the_most_popular_page() -> None:
     site = PlannedSite(volatile={FRONT}).warm()
     site.view(site.keys[40])

@@ -32,7 +32,7 @@ CONFIG = """
 [[site]]
 hosts = ["site.test"]
 origins = ["%s"]
-checks = { origin_percent = 5 }
+checks = { origin_percent = 5, requests_per_s_max = 1000 }
 stale = [{ outdated_max = "1/1000" }]
 """
 PATHS = [f"/post-{letter}/" for letter in "abcdefghijkl"]
@@ -82,9 +82,9 @@ def blog() -> Iterator[Blog]:
 
 @contextlib.contextmanager
 def run_nodes(
-    directory: Path, blog: Blog, count: int = 1, more: str = ""
+    directory: Path, blog: Blog, count: int = 1, more: str = "", *, has_site: bool = True
 ) -> Iterator[Sequence[ServedNode]]:
-    (config := directory / "site.toml").write_text(CONFIG % blog.url + more)
+    (config := directory / "site.toml").write_text((CONFIG % blog.url if has_site else "") + more)
     if count > 1:
         with run_sharing_cluster(
             directory, blog, node_args=lambda _: [f"--config={config}"]
@@ -342,6 +342,120 @@ def test_503_pauses_the_checks_with_an_alert_until_a_hint(tmp_path: Path, blog: 
         blog.responses = {}
         save(node)
         wait_until_cached(node, len(PATHS))
+
+
+def list_alerts(node: ServedNode) -> str:
+    return str(node.get_private_json("/api/v1/status")["alerts"])
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("status", "node_count", "spares_files"), [(403, 1, False), (401, 1, True), (418, 3, False)]
+)
+def test_ban_pauses_the_checks_and_keeps_the_copies_until_it_ends(
+    tmp_path: Path, blog: Blog, status: int, node_count: int, spares_files: bool
+) -> None:
+    serve = blog.default
+    refused = []
+
+    def refuse(request: RecordedRequest) -> None:
+        is_spared = spares_files and b"." in request.target
+        if is_spared or b"bot" not in (request.get(b"user-agent") or b""):
+            serve(request)
+            return
+        refused.append(request.target)
+        request.respond(b"banned", status=b"%d Banned" % status)
+
+    with run_nodes(tmp_path, blog, node_count) as nodes:
+        wait_until(lambda: len((read_checks(nodes[0]) or {}).get("watchers", ())) == 1, "one")
+        wait_until_cached(nodes[0], len(PATHS))
+        blog.default = refuse
+        blog.texts = dict.fromkeys(PATHS, "second")
+        save(nodes[0])
+        alert = f"refuses the background checks with status {status}"
+        wait_until(lambda: any(alert in list_alerts(node) for node in nodes), "the alert is raised")
+        assert read_checks(nodes[0])["state"] == "paused"
+        assert {view(node, path) for node in nodes for path in PATHS} == {"old"}
+        assert len(refused) < len(PATHS)
+        blog.default = serve
+        wait_for_change(nodes[0], len(PATHS))
+        assert not any("refuses" in list_alerts(node) for node in nodes)
+        assert read_checks(nodes[0])["sitemap_pages"] == len(PATHS)
+
+
+@pytest.mark.slow
+def test_firewall_for_the_user_agent_leaves_the_front_page_of_visitors(
+    tmp_path: Path, blog: Blog
+) -> None:
+    serve = blog.default
+    blog.texts = {"/": "old"}
+    blog.responses[b"/sitemap.xml"] = build_response(b"", status=b"404 Not Found")
+    blog.responses[b"/robots.txt"] = build_response(b"")
+
+    def refuse(request: RecordedRequest) -> None:
+        if b"bot" in (request.get(b"user-agent") or b""):
+            request.respond(b"banned", status=b"403 Forbidden")
+        else:
+            serve(request)
+
+    blog.default = refuse
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until(lambda: (read_checks(node) or {}).get("probed_at"), "the first probe has ended")
+        assert view(node, "/") == "old"
+        wait_until(lambda: "refuses the background" in list_alerts(node), "the alert is raised")
+        assert is_hit(node, "/", {})
+
+
+@pytest.mark.parametrize("private_count", [1, pytest.param(len(PATHS), marks=pytest.mark.slow)])
+def test_pages_that_become_private_are_removed_without_a_pause(
+    tmp_path: Path, blog: Blog, private_count: int
+) -> None:
+    blog.texts["/"] = "old"
+    private = PATHS[:private_count]
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(blog.texts))
+        denied = build_response(b"denied", status=b"403 Forbidden")
+        blog.responses = dict.fromkeys(map(str.encode, private), denied)
+        save(node)
+        wait_for_change(node, private_count)
+        assert {view(node, path) for path in private} == {"denied"}
+        assert read_checks(node)["state"] == "running"
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("node_count", [1, 3])
+def test_sites_and_warming_share_the_pace_of_their_origin(
+    tmp_path: Path, blog: Blog, node_count: int
+) -> None:
+    """A slow host only lengthens the time that the requests take, so this cannot fail by that."""
+    hosts = [f"{name}.test" for name in ("site", "b", "c", "d")]
+    times_s = []
+    serve = blog.default
+
+    def respond(request: RecordedRequest) -> None:
+        times_s.append(time.monotonic())
+        if request.target != b"/sitemap.xml":
+            serve(request)
+            return
+        base = b"http://" + (request.get(b"host") or b"")
+        urls = b"".join(b"<url><loc>%b%b</loc></url>" % (base, path.encode()) for path in PATHS)
+        request.respond(b"<urlset>%b</urlset>" % urls, b"Content-Type: text/xml")
+
+    blog.default = respond
+    site = CONFIG.replace(", requests_per_s_max = 1000", "") % blog.url
+    with run_nodes(tmp_path, blog, node_count, has_site=False) as nodes:
+        times_s.clear()
+        started_s = time.monotonic()
+        (tmp_path / "site.toml").write_text("".join(site.replace(hosts[0], each) for each in hosts))
+        for node in nodes:
+            node.signal(signal.SIGHUP)
+        if node_count == 1:
+            wait_until(lambda: read_checks(nodes[0]), "the site is watched")
+            urls = [f"http://site.test/extra-{letter}" for letter in "abcdefgh"]
+            start_ctl(nodes[0], "warm", *urls).communicate()
+            assert all(blog.request_counts[f"/extra-{letter}"] for letter in "abcdefgh")
+        wait_until(lambda: len(blog.checked) >= len(hosts) * len(PATHS), "all pages are fetched")
+    assert all(at_s - started_s >= count / 8 for count, at_s in enumerate(times_s))
 
 
 @pytest.mark.extended

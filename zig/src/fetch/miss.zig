@@ -255,6 +255,7 @@ pub const Miss = struct {
             .fetch = self.fetch,
             .is_from_peer = self.peer.source != null,
             .is_check = self.background.isCheck(),
+            .is_refused = self.background.is_refused,
         });
         self.background.finish(&self.input, &self.cache, self.fetch);
         self.slices.reset();

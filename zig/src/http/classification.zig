@@ -87,3 +87,9 @@ pub fn isGatewayFailure(status: u16) bool {
 pub fn isSpecificToUrl(status: u16) bool {
     return status < 500 and status != 408 and status != 429;
 }
+
+/// Whether a status may reject the client, as a firewall does, and not only the URL. Mirrored in
+/// neuro/features/freshness/origin_load.py.
+pub fn isRefusal(status: u16) bool {
+    return status >= 400 and isSpecificToUrl(status) and status != 404 and status != 410;
+}

@@ -295,6 +295,7 @@ pub const Ending = struct {
     fetch: ?*const Fetch,
     is_from_peer: bool,
     is_check: bool,
+    is_refused: bool,
 };
 
 /// Report the result. Call while the miss has its fetch. Idempotent.
@@ -406,6 +407,7 @@ fn compare(state: *const State, ending: Ending, response_status: ?u16, current: 
             return .unknown;
         }
         const is_gone_or_private = classification.isSpecificToUrl(status) and
+            !ending.is_refused and
             status != 206 and
             status != 304;
         if (is_gone_or_private and !state.has_unkeyed_headers and !ending.is_from_peer) {

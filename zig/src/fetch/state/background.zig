@@ -24,9 +24,10 @@ pub const Kind = enum {
     refresh_ahead,
     /// Like `prefetch`, but only from a peer's cache and never from an origin.
     peer_copy,
-    /// Fetch or revalidate a page in any state, and remove it if it is no longer public.
+    /// Fetch or revalidate a page in any state, and remove it if it is no longer public. It stays
+    /// after a refusal such as 403, which may concern this node and not the page.
     check,
-    /// A check whose response is stored even if it is empty; see storing/empty_response.zig.
+    /// A check that accepts a refusal, and an empty response; see storing/empty_response.zig.
     confirming_check,
     /// Send the origin's response to Python, without using the cache.
     download,
@@ -64,6 +65,8 @@ pub const Background = struct {
     /// The key of the variant to refresh, and later that of the stored response.
     key: []const u8 = "",
     has_slot: bool = false,
+    /// Whether the response was a refusal that says nothing about the stored response.
+    is_refused: bool = false,
     result: Result = .{},
 
     /// Whether no client request has triggered the fetch.
