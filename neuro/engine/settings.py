@@ -320,12 +320,9 @@ class BackgroundLimits:
     @classmethod
     def from_policy(cls, policy: PolicyConfig) -> BackgroundLimits:
         """Read the limits from `[policy]`."""
-        limits = cls()
-        if policy.prefetch_requests_max is not None:
-            limits = replace(limits, requests_per_s_max=policy.prefetch_requests_max)
-        if policy.prefetch_bytes_max is not None:
-            limits = replace(limits, bytes_per_min_max=policy.prefetch_bytes_max)
-        return limits
+        if policy.prefetch_bytes_max is None:
+            return cls()
+        return cls(bytes_per_min_max=policy.prefetch_bytes_max)
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,19 +78,10 @@ class PolicyConfig:
         default=True,
         is_public=True,
     )
-    prefetch_requests_max: int | None = option(
-        INTEGER,
-        "Maximum number of background requests (checks, prefetches and warming) per second, "
-        "regardless of their expected benefit",
-        reason="the budgets are the usual limit",
-        default_text="6,400",
-        minimum=0,
-        maximum=100_000,
-        is_public=True,
-    )
     prefetch_bytes_max: int | None = option(
         SIZE,
-        "Maximum body bytes per minute for background requests (checks, prefetches and warming)",
+        "Maximum body bytes per minute for background requests (checks, prefetches and warming); "
+        "0 stops them",
         reason="roughly 1/10 of a gigabit link",
         default_text="`1GiB`",
         minimum=0,

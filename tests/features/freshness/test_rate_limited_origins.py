@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config.value_types import Address
+from neuro.util.units import Address
 from tests.features.freshness.test_site_checks import BROWSER, read_checks
 from tests.support.nginx import run_nginx
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
@@ -114,7 +114,7 @@ def read_statuses(folder: Path) -> set[int]:
         pytest.param(
             run_apache,
             403,
-            marks=pytest.mark.needs("apache2", f"{MODULES}/mod_evasive20.so"),
+            marks=pytest.mark.needs("apache2"),
             id="mod_evasive",
         ),
         pytest.param(

@@ -125,7 +125,6 @@ async def test_origin_of_a_route_has_its_own_pause(origin: ScriptedOrigin) -> No
 @pytest.mark.parametrize(
     "policy",
     [
-        PolicyConfig(prefetch_requests_max=0),
         PolicyConfig(prefetch_bytes_max=0),
         PolicyConfig(prefetch_bytes_max=1_000),
     ],
