@@ -60,6 +60,7 @@ class Content(NamedTuple):
     body: bytes
     coding: bytes | None
     etag: bytes | None
+    last_modified: bytes | None = None
 
 
 class FileLoader:
@@ -91,7 +92,8 @@ class FileLoader:
             if result.status not in REDIRECTS:
                 _require_body(url, result)
                 coding = response.get(b"content-encoding")
-                return Content(url, result.body, coding, response.get(b"etag"))
+                validators = response.get(b"etag"), response.get(b"last-modified")
+                return Content(url, result.body, coding, *validators)
             url = self.resolve(url, response.get(b"location") or b"")
             headers = _HEADERS
         raise FileUnusable("missing", url, "redirects too often")
@@ -112,7 +114,7 @@ class FileLoader:
 
     async def parse(self, task: str, content: Content, *arguments: object) -> FileEntries:
         """Run a task of `neuro.edge.parsing.sitemap_listing`."""
-        url, body, coding, _ = content
+        url, body, coding, *_ = content
         try:
             value = await self._parser.run_task(task, body, coding, [*self._hosts], *arguments)
             return decode_listing(value)

@@ -44,6 +44,8 @@ _ASSET_TAG: Final = re.compile(
 )
 _AUTHORITY: Final = re.compile(rb"\A(?:https?:)?//[^/?]*")
 _START_TAG: Final = re.compile(rb"<[a-zA-Z]")
+_NUMBER: Final = re.compile(rb"[0-9]+")
+_RELATIVE_TIME: Final = re.compile(rb"\b(?:[0-9]{1,3}|an?) [a-z]{3,7} ago\b")
 _VOID: Final = frozenset(b"area base br col embed hr img input link meta source track wbr".split())
 _OPTIONAL_END: Final = frozenset(b"dd dt li option p td th tr".split())
 _RAW_TEXT: Final = {
@@ -72,6 +74,10 @@ class Difference(NamedTuple):
     """Whether a script or stylesheet has a URL that only one version of the page has."""
     has_other_asset_name: bool
     """The same for its file name. A URL that only has another version number does not count."""
+    is_numeric: bool
+    """Whether only numbers differ, as in a counter or a clock."""
+    is_relative_time: bool
+    """Whether only phrases such as "5 minutes ago" differ."""
 
 
 class Comparison(NamedTuple):
@@ -275,7 +281,13 @@ def _describe(
         has_varying_url=bool(varying_names),
         has_other_asset_url=bool(asset_urls),
         has_other_asset_name=bool(_find_file_names(asset_urls) & assets.names),
+        is_numeric=not asset_urls and _mask(_NUMBER, old) == _mask(_NUMBER, new),
+        is_relative_time=old != new and _mask(_RELATIVE_TIME, old) == _mask(_RELATIVE_TIME, new),
     )
+
+
+def _mask(pattern: re.Pattern[bytes], texts: list[bytes]) -> list[bytes]:
+    return [pattern.sub(b"0", text) for text in texts]
 
 
 def _select_content(texts: list[bytes]) -> list[bytes]:

@@ -222,11 +222,17 @@ class PeerService(Service):
         """Return the address of each other live node that has a peer port."""
         return self.topology.members
 
+    def list_owners(
+        self, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
+    ) -> tuple[int, ...]:
+        """Return the nodes that own the keys of these origins for this node, which may be one."""
+        return self.topology.route(origins, is_cluster_wide=is_cluster_wide).owners
+
     def find_owner(
         self, key: bytes, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
     ) -> int | None:
         """Return the peer that owns a key of these origins, or None if this node does."""
-        owners = self.topology.route(origins, is_cluster_wide=is_cluster_wide).owners
+        owners = self.list_owners(origins, is_cluster_wide=is_cluster_wide)
         return next((n for n in rank_nodes(key, owners)[:1] if n != self._parts.node), None)
 
     def find_site_owner(self, key: bytes) -> int | None:

@@ -99,6 +99,12 @@ def make_replacement_actor(keeper: int) -> str:
     return f"{_REPLACEMENT_ACTOR}{keeper}"
 
 
+def find_keeper(actor: str) -> int | None:
+    """Return the node that a requester from `make_replacement_actor` names, or else None."""
+    number = actor.removeprefix(_REPLACEMENT_ACTOR)
+    return int(number) if number != actor and number.isdecimal() else None
+
+
 def parse_selector(kind: str, text: str) -> Selector:
     """Parse and normalize a purge selector from operator input.
 

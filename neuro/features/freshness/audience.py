@@ -2,7 +2,8 @@
 
 The configuration and the sitemap name the host. Visitors show the scheme, the port and the values
 of the headers on which pages vary. They count by client, so one client cannot choose for the
-others. This module does no I/O and has no clock.
+others. A site with only wildcard hosts is first read under its visitors' host. If its sitemap names
+another one, visitors no longer affect the host. This module does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -11,13 +12,15 @@ from collections import Counter
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from neuro.features.freshness.sweeps import GAP_S_MAX, GAP_S_MIN
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
 CLIENTS_MAX: Final = 64
+HOLD_S_MIN: Final = 15.0
+HOLD_S_MAX: Final = 600.0
+"""The range of the time for which a new value is kept. It doubles with each change."""
 
 
 class Majority:
@@ -27,7 +30,7 @@ class Majority:
         self.value = value
         self._by_client: dict[int, bytes] = {}
         self._kept_until_s = -inf
-        self._delay_s = GAP_S_MIN
+        self._delay_s = HOLD_S_MIN
 
     def record(self, value: bytes, client: int, now_s: float, *, is_usual: bool = True) -> None:
         """Count a client's use of a value, which wins with over twice the current one's clients.
@@ -47,7 +50,7 @@ class Majority:
         if counts[value] > 2 * current_count:
             self.value = value
             self._kept_until_s = now_s + self._delay_s
-            self._delay_s = min(GAP_S_MAX, 2 * self._delay_s)
+            self._delay_s = min(HOLD_S_MAX, 2 * self._delay_s)
 
 
 class BaseUrl:
@@ -57,7 +60,7 @@ class BaseUrl:
         """Create the choice. `configured` is empty if the site has only wildcard hosts."""
         self._named = configured
         self._own_ports = {b"%d" % port for port in own_ports}
-        self._has_exact_host = bool(configured)
+        self._is_host_fixed = bool(configured)
         self._majority = Majority(saved)
         self._has_usual_visitors = False
 
@@ -69,6 +72,9 @@ class BaseUrl:
 
     def record_listed(self, base: bytes) -> None:
         """Record the base URL of the sitemap's pages, which the site must serve."""
+        # Some applications list whatever host a request names, which proves nothing.
+        if _split_authority(base)[0] != _split_authority(self.value)[0]:
+            self._is_host_fixed = True
         self._named = base
 
     def record_visit(self, base: bytes, client: int, now_s: float) -> None:
@@ -87,7 +93,7 @@ class BaseUrl:
     def _has_named_host(self, base: bytes) -> bool:
         host, _ = _split_authority(base)
         named_host, _ = _split_authority(self._named)
-        return host == named_host or not self._has_exact_host
+        return host == named_host or not self._is_host_fixed
 
 
 def _split_authority(base: bytes) -> tuple[bytes, bytes]:

@@ -26,7 +26,7 @@ CLIENT_SHARE: Final = 0.4
 COST_S_MIN: Final = 0.005
 """What a faster response is charged, because it costs this node time too."""
 MEAN_REQUESTS: Final = 32
-"""Requests over which their cost is averaged."""
+"""Prefetches over which their cost is averaged."""
 
 
 class OriginBudget:
@@ -41,10 +41,10 @@ class OriginBudget:
         self._prefetch_debt_s = 0.0
         self._prefetch_mean_s = 0.0
         self.level_s = self.capacity_s
-        self.mean_s = COST_S_MIN
-        """The average cost of recent checks."""
-        self.gap_s = 0.0
-        """The least time between two checks. The watcher sets it."""
+        self.income_s = 0.0
+        """All income so far, including what has exceeded the capacity."""
+        self.charged_s = 0.0
+        """What all checks so far were charged."""
         self.spent_s = 0.0
         self.request_count = 0
         self._refilled_s = now_s
@@ -59,11 +59,6 @@ class OriginBudget:
         """The unspent fraction, up to 1. It is negative after an unexpectedly slow response."""
         return self.level_s / self.capacity_s
 
-    @property
-    def turn_s(self) -> float:
-        """The usual time from one check of a sweep to the next."""
-        return max(self.mean_s, self.gap_s)
-
     def set_share(self, share: float) -> None:
         """Change the steady income. The unspent fraction stays the same."""
         fill = self.fill
@@ -75,12 +70,14 @@ class OriginBudget:
         passed_s = max(0.0, now_s - self._refilled_s)
         self._refilled_s = now_s
         self._recent_income_s *= exp(-passed_s / RECENT_S)
+        self.income_s += passed_s * self.share
         self.deposit(passed_s * self.share)
 
     def record_client_time(self, duration_s: float, count: int = 1) -> None:
         """Add the income from `count` origin requests that clients have caused."""
         income_s = CLIENT_SHARE * count * max(COST_S_MIN, duration_s)
         self._recent_income_s += income_s
+        self.income_s += income_s
         self.pay_for_prefetch(-income_s)
 
     def deposit(self, time_s: float) -> None:
@@ -93,7 +90,7 @@ class OriginBudget:
         self.request_count += 1
         self.spent_s += duration_s
         self.level_s -= cost_s
-        self.mean_s += (cost_s - self.mean_s) / min(self.request_count, MEAN_REQUESTS)
+        self.charged_s += cost_s
 
     # ------------------------------------------------------------ prefetches
 

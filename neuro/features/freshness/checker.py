@@ -18,7 +18,7 @@ from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step
 from neuro.features.freshness.sender import RETRY_S
-from neuro.features.freshness.stored_copies import hash_tags, read_copy, remove_other_variants
+from neuro.features.freshness.stored_copies import hash_tags, read_copy, read_digest, remove_other_variants
 from neuro.telemetry.miss_causes import list_causes
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
@@ -52,14 +52,18 @@ def describe_copy(copy: Copy, outcome: Outcome, node: int, previous_born_s: floa
         ttl_s=copy.ttl_s,
         previous_born_s=previous_born_s,
         kind=copy.kind,
+        validators=copy.validators,
         tags=b"".join(hash_tags(copy.meta.tags)),
     )
 
 
-def describe_fetch(copy: Copy, fetched: FetchedObject, node: int) -> Fetched:
+def describe_fetch(copy: Copy, fetched: FetchedObject, node: int, digest: int) -> Fetched:
     """Return the message for a fetch that has stored or revalidated `copy`."""
     message = describe_copy(copy, _OUTCOMES[fetched.finding], node, fetched.report.born_s)
     return message._replace(
+        digest=digest,
+        is_recurring=fetched.traits.is_recurring,
+        has_ignored_difference=fetched.traits.has_ignored_difference,
         needs_second_rendering=fetched.traits.needs_second_rendering,
         has_new_assets=fetched.traits.has_new_assets,
         has_varying_urls=fetched.traits.has_varying_urls,
@@ -167,11 +171,14 @@ class Checker:
             return self._describe_failure(check, result, previous)
         if (copy := read_copy(self._slab, result.handle)) is None:
             return self._describe_unusable_copy(check, result, previous)
-        if check.is_outdated or (previous is None and not check.only_if_missing):
-            remove_other_variants(self._slab, result.handle)  # They cannot be compared.
+        digest = read_digest(self._slab, result.handle)
+        is_uncompared = previous is None and not check.only_if_missing
+        if check.is_outdated or is_uncompared or check.digest not in (0, digest):
+            remove_other_variants(self._slab, result.handle)
         with contextlib.suppress(TimeoutError):
-            return describe_fetch(copy, await asyncio.wait_for(comparison, WAIT_S), self._node)
-        return describe_copy(copy, Outcome.STORED, self._node, 0)
+            fetched = await asyncio.wait_for(comparison, WAIT_S)
+            return describe_fetch(copy, fetched, self._node, digest)
+        return describe_copy(copy, Outcome.STORED, self._node, 0)._replace(digest=digest)
 
     def _describe_unusable_copy(
         self, check: Check, result: FetchResult, previous: Copy | None
@@ -182,7 +189,8 @@ class Checker:
         header_lines = pinned.headers
         pinned.release()
         problem = "it is not a page" if has_ttl else _explain_missing_ttl(header_lines)
-        return self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
+        unusable = self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
+        return unusable._replace(is_uncacheable=not has_ttl)
 
     def _describe_failure(
         self, check: Check, result: FetchResult, previous: Copy | None
@@ -193,12 +201,18 @@ class Checker:
             if status == HTTPStatus.OK:
                 problem = _explain_uncacheable(result)
             unusable = self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)
-            return unusable._replace(redirect=self._find_redirect(check.key, result.location))
+            return unusable._replace(
+                redirect=self._find_redirect(check.key, result.location),
+                is_uncacheable=status == HTTPStatus.OK,
+            )
         if status != HTTPStatus.OK:
             return self._describe_no_copy(check, Outcome.FAILED, problem, previous)
         if previous is None and self._slab.eviction()["has_been_full"]:
             return self._describe_no_copy(check, Outcome.CACHE_FULL, "the cache is full", None)
-        return self._describe_no_copy(check, Outcome.FAILED, "its response was not stored", None)
+        # If the cache still has a usable copy, the response was probably empty or incomplete.
+        is_kept = previous is not None and not self._edge.store.is_frozen
+        outcome = Outcome.FAILED if is_kept else Outcome.NOT_STORED
+        return self._describe_no_copy(check, outcome, "its response was not stored", None)
 
     def _describe_no_copy(
         self, check: Check, outcome: Outcome, problem: str, previous: Copy | None

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import SiteSettings
     from neuro.features.freshness.fetch_results import FetchedObject
     from neuro.features.freshness.serving import StalenessBudget
-    from neuro.features.freshness.status import SitePageViews
+    from neuro.features.freshness.status import PageCheck, SitePageViews
     from neuro.features.freshness.watchers import Purges
     from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
@@ -182,6 +182,13 @@ class FreshnessFeature(Feature):
         """Return the regions of a page whose last differences did not count as a change."""
         return self.comparer.list_ignored(key)
 
+    async def describe_check(self, key: bytes) -> PageCheck | None:
+        """Return when a page was checked and is due, or None if no watcher reports that."""
+        title = self._edge.sites.find_title(split_key(key).authority)
+        if title not in self.watchers.sites:
+            return None
+        return await self.watchers.relay.describe_check(title, key)
+
     def record_accesses(self, block: bytes) -> None:
         """Count page views that have no access record, such as those of prefetched pages."""
         self._page_views.record_prefetched_views(block)
@@ -227,7 +234,7 @@ class FreshnessFeature(Feature):
             f"the origin of site {title}{others} {cause}, so changes are not found and visitors "
             f"get the cached pages; {fix}"
         )
-        return make_alerts("traffic", [("warning", text, "neurocache ctl predict status")])
+        return make_alerts("traffic", [("warning", text, "neurocache ctl site status")])
 
     def count_savings(self) -> dict[str, int]:
         views = self._page_views

@@ -161,6 +161,7 @@ class EntryChanges:
     modified: list[bytes] = field(default_factory=list)
     needs_new_table: bool = False
     has_feed_changed: bool = False
+    is_rebuilt: bool = False
 
     def list_modified(self) -> list[bytes]:
         """Return the keys with another lastmod, including those that have moved."""

@@ -13,6 +13,12 @@ class Hint(NamedTuple):
     """A site may have been edited."""
 
 
+class Gap(NamedTuple):
+    """A node has started, or its peers have changed, so hints and orders may have been lost."""
+
+    node: int
+
+
 class Opened(NamedTuple):
     """A logged-in user has opened a page."""
 
@@ -44,6 +50,8 @@ class Outcome(IntEnum):
     UNUSABLE = auto()
     """It is gone, moved or private, and has no copy now."""
     CACHE_FULL = auto()
+    NOT_STORED = auto()
+    """The origin has sent the page, but the disk or a purge has kept it out of the cache."""
     FAILED = auto()
     """Nothing is known, and any copy is still there."""
 
@@ -64,6 +72,12 @@ class Fetched(NamedTuple):
     """The content kind of `neuro.engine.cache.change_rates`."""
     tags: bytes = b""
     """The CRC-32 of each cache tag, in 4 bytes."""
+    digest: int = 0
+    """A checksum of the new copy's body, or 0 if that is unknown."""
+    validators: int = 0
+    """A checksum of its `ETag` and `Last-Modified`."""
+    is_recurring: bool = False
+    has_ignored_difference: bool = False
     needs_second_rendering: bool = False
     has_new_assets: bool = False
     has_varying_urls: bool | None = None
@@ -71,6 +85,8 @@ class Fetched(NamedTuple):
     """The key of the same site to which the page redirects."""
     problem: str = ""
     """Why the page has no copy, for the operator."""
+    is_uncacheable: bool = False
+    """Whether that reason is a header, which the application's owner can change."""
 
 
 class Step(IntEnum):
@@ -94,6 +110,30 @@ class Check(NamedTuple):
     is_outdated: bool = False
     """Whether the page is known to have changed, if only in another variant."""
     step: Step = Step.FIRST
+    digest: int = 0
+    """If the new copy has another checksum than this, its other variants are removed."""
+
+
+class Action(IntEnum):
+    """What an `Order` requires."""
+
+    EXPIRE_PAGE = auto()
+    """End the TTL of a page. The watcher may still allow serving it."""
+    EXPIRE_FILES = auto()
+    """Revalidate the site's stylesheets, scripts and media before they are served again."""
+    REPLACE_PAGE = auto()
+    """Remove the copies of a page, except on node `keeper` and those with the checksum `digest`."""
+    REPORT_HINT = auto()
+    """Pass a hint from another region to this region's watcher."""
+
+
+class Order(NamedTuple):
+    """A message about one site to a node. It is repeated until it arrives."""
+
+    action: Action
+    key: bytes = b""
+    keeper: int = 0
+    digest: int = 0
 
 
 class Exchange(NamedTuple):
@@ -129,5 +169,5 @@ class Decision(IntEnum):
     """Leave the decision to the staleness budget."""
 
 
-Event = Hint | Opened | View | Fetched
+Event = Hint | Gap | Opened | View | Fetched
 """The types differ in their number of fields, by which a receiver recognizes each."""

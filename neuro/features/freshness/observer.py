@@ -9,24 +9,26 @@ from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache.change_rates import DATA, PAGE, classify
+from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.checker import describe_fetch
-from neuro.features.freshness.messages import Fetched, Hint, Opened, Outcome, View
-from neuro.features.freshness.stored_copies import read_copy
+from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
+from neuro.features.freshness.stored_copies import find_file_key, read_copy, read_digest
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.engine.cache import EntryMeta
     from neuro.engine.queries import Query
     from neuro.features.freshness.fetch_results import FetchedObject
-    from neuro.features.freshness.messages import Event
+    from neuro.features.freshness.relay import Relay
+    from neuro.features.freshness.served_files import ServedFiles
 
 RELATED_SITES_MAX: Final = 4
 """Other sites that a hint reaches, because a headless CMS has its own host."""
@@ -40,14 +42,17 @@ class Observer:
         edge: EdgeService,
         node: int,
         watched: Mapping[str, Site],
-        report: Callable[[str, Event], None],
+        relay: Relay,
+        files: ServedFiles,
     ) -> None:
         """Create the observer. `watched` has the sites with checks, by name."""
         self._edge = edge
         self._slab = edge.store.slab
         self._node = node
         self._watched = watched
-        self._report = report
+        self._relay = relay
+        self._report = relay.report
+        self._files = files
         self._by_domain: dict[str, list[str]] = {}
         self._work = edge.access.add_budget(WorkBudget("checks"))
         edge.queries.register("hint", self._record_hint)
@@ -78,13 +83,19 @@ class Observer:
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Report what the origin has sent for a client or a prefetch."""
         report = fetched.report
-        if not fetched.site.has_checks or report.is_check or report.is_from_peer:
+        if not fetched.site.has_checks or report.is_check:
             return
         title = fetched.site.rules.title
-        if (copy := read_copy(self._slab, report.handle)) is not None:
+        copy = read_copy(self._slab, report.handle)
+        if copy is None:
+            self._record_file(report.handle)
+        if report.is_from_peer:
+            return
+        if copy is not None:
             # Many applications validate by a post's own date, which a changed menu does not affect.
             if not (fetched.finding == Finding.UNCHANGED and copy.is_validated_by_date):
-                self._report(title, describe_fetch(copy, fetched, self._node))
+                digest = read_digest(self._slab, report.handle)
+                self._report(title, describe_fetch(copy, fetched, self._node, digest))
         elif report.key and classify(report.content_type) in (PAGE, DATA):
             is_gone = fetched.finding == Finding.CHANGED
             self._report(
@@ -93,7 +104,10 @@ class Observer:
 
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:
         _, _, client, _, handle, _, _, _, flags, _ = RECORD.unpack_from(block, offset)
-        if flags & COOKIE_FLAG or (copy := read_copy(self._slab, handle)) is None:
+        if (copy := read_copy(self._slab, handle)) is None:
+            self._record_file(handle)
+            return
+        if flags & COOKIE_FLAG:
             return
         title = self._edge.sites.find_title(split_key(copy.key).authority)
         if title in self._watched and len(copy.key) <= URL_LENGTH_MAX:
@@ -101,13 +115,19 @@ class Observer:
             variant = _describe_variant(copy.meta) if copy.kind == PAGE else b""
             self._report(title, View(copy.key, client, weight, is_crawler, variant))
 
+    def _record_file(self, handle: int) -> None:
+        if key := find_file_key(self._slab, handle):
+            title = self._edge.sites.find_title(split_key(primary_of(key)).authority)
+            if title in self._watched and len(key) <= URL_LENGTH_MAX:
+                self._files.add(title, key)
+
     def _record_hint(self, query: Query) -> None:
         authority = query.request.authority
         titles = {self._edge.sites.find_title(authority)}
         for domain in _list_domains(authority.decode("latin-1").partition(":")[0]):
             titles.update(self._by_domain.get(domain, ()))
         for title in titles & self._watched.keys():
-            self._report(title, Hint())
+            self._relay.report_hint(title)
 
     def _record_opened(self, query: Query) -> None:
         key = query.request.key

@@ -14,12 +14,15 @@ from math import inf
 from typing import Final
 
 from neuro.engine.cache.change_rates import RECENT
-from neuro.features.freshness.probes import RECHECK_S
+from neuro.util.bounded_table import BoundedTable
 
-ERRORS_MAX: Final = 2
-"""Consecutive server errors that start a pause. One may concern only its page."""
+FAILED_URLS_MIN: Final = 2
+"""Different URLs that must fail in a row before a pause. One may concern only its page."""
+LONE_FAILURES_MAX: Final = 256
+"""The URLs that are remembered to fail while others work."""
+PAUSE_S_MIN: Final = 10.0
 PAUSE_S_MAX: Final = 300.0
-"""A pause starts at `RECHECK_S`, and doubles up to this while the request after it fails too."""
+"""A pause doubles up to this while the requests after it fail too."""
 RETRY_AFTER_S_MAX: Final = 3_600
 PARALLEL_S: Final = 2.0
 PARALLEL_MAX: Final = 48
@@ -31,6 +34,11 @@ _OTHER_CLIENT_ERRORS: Final = (
     HTTPStatus.GONE,
     HTTPStatus.TOO_MANY_REQUESTS,
 )
+
+
+def is_failure(status: int) -> bool:
+    """Whether a status is a server error, or stands for no response."""
+    return not status or status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def is_refusal(status: int) -> bool:
@@ -48,7 +56,8 @@ class OriginLoad:
         """The status that has started the last pause, until a request succeeds. 0: no response."""
         self._failed_s = -inf
         self._pause_s = 0.0
-        self._error_count = 0
+        self._failed_keys: set[bytes] = set()  # Since the last success.
+        self._lone_failures: BoundedTable[bytes, None] = BoundedTable(LONE_FAILURES_MAX)
         self._latency_s = PARALLEL_S / 2  # The limit starts low, and rises with each fast response.
 
     @property
@@ -65,20 +74,30 @@ class OriginLoad:
         """Record a prefetch's time to first byte."""
         self._latency_s += (latency_s - self._latency_s) / RECENT
 
-    def record_response(self, status: int, retry_after_s: int, now_s: float) -> None:
+    def record_response(self, key: bytes, status: int, retry_after_s: int, now_s: float) -> None:
         """Start a pause if the origin is in trouble. `status` is 0 if there was no response."""
-        if is_refusal(status):
-            return
-        is_busy = status in BUSY_STATUSES
-        if not is_busy and status < HTTPStatus.INTERNAL_SERVER_ERROR:
-            self._error_count = 0
-            if now_s >= self.paused_until_s:  # Otherwise, the request was sent before the pause.
-                self._pause_s = 0.0
-                self.failed_status = None
-            return
-        self._error_count += 1
-        if is_busy or self._error_count >= ERRORS_MAX:
+        if status == HTTPStatus.TOO_MANY_REQUESTS:
             self._pause(status, retry_after_s, now_s)
+        elif is_failure(status):
+            self._record_failure(key, status, retry_after_s, now_s)
+        elif not is_refusal(status):
+            self._record_success(key, now_s)
+
+    def _record_failure(self, key: bytes, status: int, retry_after_s: int, now_s: float) -> None:
+        if key not in self._lone_failures:
+            self._failed_keys.add(key)
+        if len(self._failed_keys) >= FAILED_URLS_MIN and now_s >= self.paused_until_s:
+            # Two pages may be in maintenance, so the first pause is short.
+            self._pause(status, retry_after_s if self._pause_s else 0, now_s)
+
+    def _record_success(self, key: bytes, now_s: float) -> None:
+        for failed in self._failed_keys:
+            self._lone_failures[failed] = None
+        self._failed_keys.clear()
+        self._lone_failures.pop(key, None)
+        if now_s >= self.paused_until_s:  # Otherwise, the request was sent before the pause.
+            self._pause_s = 0.0
+            self.failed_status = None
 
     def record_ban(self, status: int, retry_after_s: int, now_s: float) -> None:
         """Start a pause, because the origin has refused several pages in a row."""
@@ -86,7 +105,7 @@ class OriginLoad:
 
     def _pause(self, status: int, retry_after_s: int, now_s: float) -> None:
         if now_s >= self.paused_until_s:
-            self._pause_s = min(PAUSE_S_MAX, max(RECHECK_S, 2 * self._pause_s))
+            self._pause_s = min(PAUSE_S_MAX, max(PAUSE_S_MIN, 2 * self._pause_s))
         pause_s = max(self._pause_s, min(retry_after_s, RETRY_AFTER_S_MAX))
         self.paused_until_s = max(self.paused_until_s, now_s + pause_s)
         self.failed_status = status
@@ -94,4 +113,4 @@ class OriginLoad:
 
     def record_hint(self) -> None:
         """Shorten the pause, because an editor may have ended the origin's maintenance mode."""
-        self.paused_until_s = min(self.paused_until_s, self._failed_s + RECHECK_S)
+        self.paused_until_s = min(self.paused_until_s, self._failed_s + PAUSE_S_MIN)

@@ -30,6 +30,7 @@ from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
 from neuro.features.freshness.volatile_regions import (
     VolatileRegions,
+    is_small,
     put_newest,
 )
 from neuro.util.service import Service, run_tasks
@@ -47,8 +48,11 @@ PAGES_MAX: Final = 8_192
 """Entries of a table that keeps something about pages until their next fetch (500 bytes each)."""
 NAMES_MAX: Final = 8
 """Ignored regions of one page that `ctl explain` shows."""
+PAIR_GAP_S_MIN: Final = 1.0
 PAIR_GAP_S_MAX: Final = 5.0
-"""Time from the end of one rendering to the request for the second."""
+"""The range of the time from the end of one rendering to the request for the second. Two that are
+closer can agree on a time in seconds.
+"""
 _NAME: Final = re.compile(rf"[!-~]{{0,{NAME_LENGTH_MAX}}}")
 _US_PER_S: Final = 1_000_000
 
@@ -61,6 +65,9 @@ class PageTraits(NamedTuple):
     """Whether its scripts or stylesheets have other URLs, apart from those that always differ."""
     has_varying_urls: bool | None = None
     """Whether a URL differs at each rendering, and may thus expire. None without a comparison."""
+    is_recurring: bool = False
+    """Whether only numbers have changed, in small regions whose numbers have changed before."""
+    has_ignored_difference: bool = False
 
 
 OnCompared = Callable[[FetchReport, PageTraits], None]
@@ -88,6 +95,8 @@ class _LastComparison(NamedTuple):
     hidden_regions: tuple[int, ...] = ()
     url_regions: tuple[int, ...] = ()
     ignored_names: tuple[str, ...] = ()
+    numeric_regions: tuple[int, ...] = ()
+    """The regions in which only numbers have differed, at this or an earlier comparison."""
 
 
 class _FirstRendering(NamedTuple):
@@ -188,6 +197,9 @@ class PageComparer(Service):
         first = self._first_renderings.pop(report.previous_handle, None)
         if first is not None and not _is_second_rendering(first.report, report):
             first = None
+        if first is not None and _find_gap_s(first.report, report) < PAIR_GAP_S_MIN:
+            put_newest(self._first_renderings, report.handle, first, PAGES_MAX)
+            first = None
         if comparison is None:
             self._conclude_without_comparison(fetch)
             return
@@ -222,7 +234,12 @@ class PageComparer(Service):
             each.has_varying_url and (each in ignored or each.region in site.url_regions)
             for each in comparison.differences
         )
-        fetch.on_compared(report, PageTraits(needs_second, has_new_assets, has_varying_urls))
+        is_recurring = _is_recurring(changes, comparison, last)
+        has_ignored = not is_changed and bool(comparison.page_bytes)
+        traits = PageTraits(
+            needs_second, has_new_assets, has_varying_urls, is_recurring, has_ignored
+        )
+        fetch.on_compared(report, traits)
 
     def _conclude_without_comparison(self, fetch: Fetch) -> None:
         """Request a second rendering of a site's first page, so that its regions are known."""
@@ -258,15 +275,19 @@ class PageComparer(Service):
 
     def _remember(self, key: bytes, comparison: Comparison, ignored: list[Difference]) -> None:
         differences = comparison.differences
+        previous = self._pages.get(hash(key))
         if differences:
+            numeric = [each.region for each in differences if each.is_numeric]
+            numeric += () if previous is None else previous.numeric_regions
             last = _LastComparison(
                 hidden_regions=tuple(each.region for each in differences if each.is_hidden),
                 url_regions=tuple(each.region for each in differences if each.has_varying_url),
                 ignored_names=tuple(each.name for each in ignored[:NAMES_MAX]),
+                numeric_regions=tuple(dict.fromkeys(numeric))[:DIFFERENCES_MAX],
             )
             put_newest(self._pages, hash(key), last, PAGES_MAX)
-        elif (previous := self._pages.get(hash(key))) is not None:
-            self._pages[hash(key)] = _LastComparison(ignored_names=previous.ignored_names)
+        elif previous is not None:
+            self._pages[hash(key)] = previous._replace(hidden_regions=(), url_regions=())
 
     def _open_site(self, title: str) -> VolatileRegions:
         return self._sites.setdefault(title, VolatileRegions())
@@ -283,16 +304,23 @@ def decode_comparison(value: Any) -> Comparison:
 
 def _decode_difference(row: Any) -> Difference:
     match row:
-        case [int(), str(name), bool(), int(), int(), int(), bool(), bool(), bool()]:
-            if _NAME.fullmatch(name):
+        case [int(), str(name), bool(), int(), int(), int(), *flags]:
+            are_flags = all(type(each) is bool for each in flags)
+            if len(row) == len(Difference._fields) and are_flags and _NAME.fullmatch(name):
                 return Difference(*row)
     raise ValueError("malformed result")
+
+
+def _is_recurring(changes: list[Difference], comparison: Comparison, last: _LastComparison) -> bool:
+    if not changes or comparison.is_restructured or not is_small(changes, comparison):
+        return False
+    return all(each.is_numeric and each.region in last.numeric_regions for each in changes)
 
 
 def _has_new_asset(change: Difference, site: VolatileRegions, last: _LastComparison) -> bool:
     if change.has_other_asset_name:
         return True
-    # Two immediate renderings can agree on a version that is the time in seconds.
+    # A version can follow a clock that ticks more slowly than two renderings.
     always_differs = change.region in site.url_regions or change.region in last.url_regions
     return change.has_other_asset_url and not always_differs
 
@@ -302,8 +330,11 @@ def _may_render_again(fetch: Fetch) -> bool:
 
 
 def _is_second_rendering(first: FetchReport, second: FetchReport) -> bool:
-    gap_s = _find_start_s(second) - first.ended_us / _US_PER_S
-    return _is_rendering(second) and gap_s <= PAIR_GAP_S_MAX
+    return _is_rendering(second) and _find_gap_s(first, second) <= PAIR_GAP_S_MAX
+
+
+def _find_gap_s(first: FetchReport, second: FetchReport) -> float:
+    return _find_start_s(second) - first.ended_us / _US_PER_S
 
 
 def _read_coding(header_lines: bytes) -> bytes | None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
+from neuro.features.freshness.budget import COST_S_MIN
 from neuro.features.freshness.queue import Reason
 
 if TYPE_CHECKING:
@@ -27,9 +28,16 @@ NODE_PAGES_MAX: Final = 100_000
 LISTED_MAX: Final = 20_000
 """If a sitemap is larger, only the pages that are viewed or named are kept."""
 UNLISTED_MAX: Final = 2_000
-INTERVAL_S_MIN: Final = 600.0
-"""The least time between routine checks of a page, and between searches for a missing file."""
-INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
+"""The pages of a site that are kept because several clients have requested them."""
+SINGLE_VIEWS_MAX: Final = 2_000
+"""The pages of a site that are remembered although only one client has requested them."""
+CHECK_INTERVAL_S_MIN: Final = 600.0
+"""The least time between routine checks of a page."""
+CHECK_INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
+DEMAND_PERIOD_S_MIN: Final = 600.0
+"""The least time over which views are averaged, so that a first one does not seem frequent."""
+MEAN_CHECKS: Final = 32
+"""Checks over which their cost is averaged."""
 CHECK_PRICE: Final = 0.005
 """The outdated views that a routine check must be expected to avoid."""
 CRAWLER_DEMAND: Final = 0.1
@@ -56,16 +64,27 @@ class Page:
     """Its views, halved every `HALF_LIFE_S`."""
     state: State = State.UNKNOWN
     checked_s: float = -inf
-    """When the last successful request for it started."""
+    """When its last successful check started."""
+    fetched_s: float = -inf
+    """The same for any request, including those of clients."""
+    digest: int = 0
+    """The checksum of its body at the last check, or 0."""
+    has_lost_copy: bool = False
+    """Whether a client has since stored other bytes, without a comparison."""
+    differed_s: float = -inf
+    changed_s: float = -inf
+    """When it has last differed by more than noise."""
     outdated_s: float = -inf
-    """When it was last known to be outdated."""
+    """Its copies from before this time may be outdated."""
     retry_s: float = -inf
     """The earliest time of a check, if it has no copy or its last check has failed."""
     due_s: float = inf
     retry_delay_s: float = 0.0
     """The delay after its last check, if that has stored nothing."""
     changes_in_a_row: int = 0
-    had_new_assets: bool = False
+    is_failing: bool = False
+    has_obstacle: bool = False
+    """Whether the application's headers keep it out of the cache."""
     has_varying_urls: bool | None = None
     ttl_s: float = 0.0
     kind: int = PAGE
@@ -92,6 +111,11 @@ class Page:
         """Its order in the queue. Among pages without demand, short URLs such as `/` go first."""
         return len(self.key) / URL_LENGTH_MAX * CRAWLER_DEMAND - self.demand
 
+    def delay_retry(self, delay_s: float, now_s: float) -> None:
+        """Set the time of the next check, after one that has stored nothing."""
+        self.retry_delay_s = min(CHECK_INTERVAL_S_MAX, delay_s)
+        self.retry_s = now_s + self.retry_delay_s
+
 
 @dataclass(slots=True)
 class _SingleView:
@@ -113,8 +137,14 @@ class Pages:
     """The table of one site's pages."""
 
     def __init__(
-        self, front_key: bytes, rates: ChangeRates, allowance: PageAllowance, now_s: float
+        self,
+        front_key: bytes,
+        rates: ChangeRates,
+        allowance: PageAllowance,
+        gap_s: float,
+        now_s: float,
     ) -> None:
+        """Create an empty table. `gap_s` is the least time between two checks."""
         self.by_key: dict[bytes, Page] = {}
         self.entries: Collection[bytes] = ()
         """The keys in the sitemap."""
@@ -123,6 +153,14 @@ class Pages:
         self.has_removed_many = False
         """Whether the queue may have many requests for removed pages. The plan resets this."""
         self.front_key = front_key
+        self.have_varying_bytes = False
+        """Whether a page has differed only in a region that comparisons ignore."""
+        self.expired_s = -inf
+        """When the TTL of the pages with a single view was last ended."""
+        self.cost_s = COST_S_MIN
+        """The average origin time for a page that sweeps check."""
+        self._cost_count = 0
+        self._gap_s = gap_s
         self._rates = rates
         self._allowance = allowance
         self._redirects: dict[bytes, bytes] = {}
@@ -150,6 +188,8 @@ class Pages:
             return None
         page = self.by_key[key] = Page(key)
         self._allowance.free_count -= 1
+        if key in self._single_views:
+            page.outdated_s = self.expired_s
         self._remove_single_view(key)
         self.schedule(page, now_s)
         return page
@@ -212,6 +252,7 @@ class Pages:
             self._halve_demand()
         if key not in self.by_key and not self.is_listed(key):
             view = self._open_single_view(key)
+            view.is_expired = False  # The report of a new copy may have been lost.
             if is_crawler or view.client in (0, client):
                 view.client = view.client if is_crawler else client
                 return None
@@ -227,12 +268,9 @@ class Pages:
         """Whether a page was cached for a client, although it may not be requested."""
         return key in self._single_views
 
-    def is_single_view_expired(self, key: bytes) -> bool:
-        """Whether `expire_single_views` has returned a key since it was last fetched."""
-        return key in self._single_views and self._single_views[key].is_expired
-
-    def expire_single_views(self) -> list[bytes]:
+    def expire_single_views(self, now_s: float) -> list[bytes]:
         """Return the cached pages that may not be requested, each one once for each copy."""
+        self.expired_s = now_s
         keys = [key for key, view in self._single_views.items() if not view.is_expired]
         for key in keys:
             self._single_views[key].is_expired = True
@@ -247,18 +285,22 @@ class Pages:
             if not self.is_listed(page.key):
                 self.remove(page)
 
-    def may_be_invented(self, page: Page) -> bool:
-        """Whether a page is missing from a sitemap that the site has."""
-        return bool(self.entries) and not self.is_listed(page.key)
+    def list_swept(self) -> list[Page]:
+        """Return the pages that sweeps check, the most demanded first.
 
-    def list_by_demand(self) -> list[Page]:
-        """Return the pages that may have a copy, the most demanded first."""
-        pages = [page for page in self.by_key.values() if page.state != State.MISSING]
+        A page without a copy at its owner may have one on another node.
+        """
+        pages = (page for page in self.by_key.values() if self.is_evidence(page))
+        return sorted((page for page in pages if not page.has_obstacle), key=lambda p: p.rank)
+
+    def list_unswept(self) -> list[Page]:
+        """Return the pages that clients may have invented, the most demanded first."""
+        pages = (page for page in self.by_key.values() if not self.is_evidence(page))
         return sorted(pages, key=lambda page: page.rank)
 
     def list_by_last_check(self) -> list[Page]:
         """Return the pages that may have a copy and count as evidence, the last checked first."""
-        pages = [page for page in self.list_by_demand() if self.is_evidence(page)]
+        pages = [page for page in self.list_swept() if page.state != State.MISSING]
         return sorted(pages, key=lambda page: page.checked_s, reverse=True)
 
     def _open_single_view(self, key: bytes) -> _SingleView:
@@ -267,7 +309,7 @@ class Pages:
         if (view := self._single_views.get(key)) is None:
             view = self._single_views[key] = _SingleView()
             self._allowance.free_single_views -= 1
-            if len(self._single_views) > UNLISTED_MAX or self._allowance.free_single_views < 0:
+            if len(self._single_views) > SINGLE_VIEWS_MAX or self._allowance.free_single_views < 0:
                 self._remove_single_view(next(iter(self._single_views)))
         return view
 
@@ -306,6 +348,41 @@ class Pages:
         )
         return min(usable, key=lambda page: page.rank, default=front)
 
+    def choose_obstructed(self) -> Page | None:
+        """Return the least recently checked of the pages with the most common obstacle."""
+        pages = [page for page in self.by_key.values() if page.has_obstacle]
+        counts = Counter(page.problem for page in pages)
+        return min(pages, key=lambda page: (-counts[page.problem], page.checked_s), default=None)
+
+    def retry_obstacle(self, problem: str, now_s: float) -> None:
+        """Make the pages with an obstacle due, because one of them has become cacheable."""
+        for page in self.by_key.values():
+            if page.has_obstacle and page.problem == problem:
+                page.has_obstacle = False
+                page.retry_s = now_s
+                self.schedule(page, now_s)
+
+    @property
+    def swept_count(self) -> int:
+        """About the number of pages that sweeps check."""
+        return min(len(self.by_key), len(self.entries) or len(self.by_key))
+
+    @property
+    def turn_s(self) -> float:
+        """The usual time from one check of a sweep to the next."""
+        return max(self.cost_s, self._gap_s)
+
+    @property
+    def sweep_s(self) -> float:
+        """The time that a complete sweep takes."""
+        return self.swept_count * self.turn_s
+
+    def record_cost(self, page: Page, cost_s: float) -> None:
+        """Record the origin time of a successful check."""
+        if self.is_evidence(page):
+            self._cost_count = min(MEAN_CHECKS, self._cost_count + 1)
+            self.cost_s += (max(COST_S_MIN, cost_s) - self.cost_s) / self._cost_count
+
     def set_varying_urls(self, page: Page, *, has_varying_urls: bool | None) -> None:
         """Record whether a page has a URL that differs at each rendering, and so may expire."""
         self._varying_counts[page.has_varying_urls] -= 1
@@ -332,7 +409,7 @@ class Pages:
 
     def schedule(self, page: Page, now_s: float) -> None:
         """Compute when a page is due, after its state has changed."""
-        self._schedule_at(page, self._find_due_s(page, now_s))
+        self._schedule_at(page, self.find_due_s(page, now_s))
 
     def pop_due(self, now_s: float) -> tuple[Page, Reason] | None:
         """Return a page that needs a check apart from sweeps, if there is one."""
@@ -342,12 +419,12 @@ class Pages:
             if page is None or page.due_s != due_s:
                 continue
             page.due_s = inf
-            if (due_s := self._find_due_s(page, now_s)) > now_s:
+            if (due_s := self.find_due_s(page, now_s)) > now_s:
                 self._schedule_at(page, due_s)
-            elif self._needs_copy(page) or now_s >= page.checked_s + INTERVAL_S_MAX:
+            elif self._needs_copy(page) or now_s >= page.fetched_s + CHECK_INTERVAL_S_MAX:
                 return page, Reason.REQUIRED
             else:  # The budget may never allow a routine check.
-                self._schedule_at(page, page.checked_s + INTERVAL_S_MAX)
+                self._schedule_at(page, page.fetched_s + CHECK_INTERVAL_S_MAX)
                 return page, Reason.ROUTINE
         return None
 
@@ -357,10 +434,11 @@ class Pages:
             page.due_s = due_s
             heapq.heappush(self._schedule, (due_s, page.key))
 
-    def _find_due_s(self, page: Page, now_s: float) -> float:
+    def find_due_s(self, page: Page, now_s: float) -> float:
+        """Return the time of a page's next check apart from probes and sweeps."""
         if self._needs_copy(page):
             return max(page.retry_s, now_s)
-        return page.checked_s + self._find_interval_s(page, now_s)
+        return page.fetched_s + self._find_interval_s(page, now_s)
 
     @staticmethod
     def _needs_copy(page: Page) -> bool:
@@ -369,10 +447,10 @@ class Pages:
     def _find_interval_s(self, page: Page, now_s: float) -> float:
         """Return the interval that minimizes outdated views plus the price of the checks."""
         if not page.demand:
-            return INTERVAL_S_MAX
+            return CHECK_INTERVAL_S_MAX
         change_rate = self._rates.estimate_rate(
             CachedCopy.from_key(page.key, page.kind, 0, page.ttl_s)
         )
-        view_rate = page.demand / max(INTERVAL_S_MIN, now_s - self._counted_since_s)
+        view_rate = page.demand / max(DEMAND_PERIOD_S_MIN, now_s - self._counted_since_s)
         interval_s = sqrt(2 * CHECK_PRICE / (change_rate * view_rate))
-        return min(INTERVAL_S_MAX, max(INTERVAL_S_MIN, page.ttl_s, interval_s))
+        return min(CHECK_INTERVAL_S_MAX, max(CHECK_INTERVAL_S_MIN, page.ttl_s, interval_s))

@@ -7,6 +7,7 @@ what `pop_check` returns, charges the budget, and calls again at `find_due_s`.
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter, deque
 from dataclasses import dataclass
 from functools import partial
@@ -15,43 +16,69 @@ from math import inf
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
-from neuro.features.freshness.messages import Decision, Outcome
-from neuro.features.freshness.pages import INTERVAL_S_MAX, INTERVAL_S_MIN, UNLISTED_MAX, State
-from neuro.features.freshness.probes import MISSED_MAX, RECHECK_S, Probes
-from neuro.features.freshness.queue import HINT_RESERVE, OPTIONAL_RESERVE, RESERVES, Reason, Request
-from neuro.features.freshness.sweeps import (
-    GAP_S_MAX,
-    GAP_S_MIN,
-    LATE_S,
-    SPENT_SHARE,
-    UNCHANGED_MAX,
-    Sweeps,
-)
+from neuro.features.freshness.accounts import Accounts, Cause
+from neuro.features.freshness.budget import COST_S_MIN
+from neuro.features.freshness.messages import Action, Decision, Order, Outcome
+from neuro.features.freshness.pages import CHECK_INTERVAL_S_MAX, State
+from neuro.features.freshness.probes import Probes
+from neuro.features.freshness.queue import OPTIONAL_RESERVE, RESERVES, Reason, Request
+from neuro.features.freshness.sweeps import SETTLE_S, SHORT_SWEEP_S, Sweeps
+from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
 
     from neuro.features.freshness.messages import ExpiredCopy, Fetched, Opened, View
     from neuro.features.freshness.pages import Page, Pages
     from neuro.features.freshness.queue import RequestQueue
+    from neuro.features.freshness.sweeps import Sweep
 
-HINT_S: Final = 120.0
+OPENED_S: Final = 120.0
 """How long after a hint the pages that logged-in users open are checked."""
+EDITORS_MAX: Final = 2_000
+"""The clients whose opened pages are counted, so that each gets its turn."""
+CLIENT_TURNS: Final = 6
+"""While other checks wait, those that clients can cause get one of this many turns."""
+HINT_PROBES_PER_SWEEP: Final = 3
+VIEWED_INTERVAL_S: Final = 10.0
+"""The least time between two checks of a page for its visitors."""
+NAMED_MAX: Final = 30
+"""The pages of one change of the sitemap that go before all sweeps. If more have a new `lastmod`,
+and they are most of the site, a build has dated them all.
+"""
+WARMED_UNLISTED_MAX: Final = 30
+"""The unlisted pages that are fetched again after a sweep has ended their TTL."""
 WAITING_MAX: Final = 2
-"""Visitors that may wait for outdated pages at once, each for at most `RECHECK_S`."""
-RETRY_S: Final = 1.0
-"""The time from a purge or a failure to the next check. It doubles with each failure."""
+"""Visitors that may wait for outdated pages at once."""
+WAIT_S_MAX: Final = 10.0
+"""The time after which a visitor no longer counts as waiting."""
+SECOND_RENDERING_S: Final = 1.0
+"""The wait before a page is rendered again, so that a time in seconds differs."""
+REPEATED_CHANGE_S: Final = 120.0
+"""A page that differs from a check this recent may be changing by itself."""
+FAILURE_RETRY_S: Final = 1.0
+"""The time from a failure to the page's next check. It doubles with each failure."""
+PURGE_RETRY_S: Final = 1.0
+"""The time from a purge to the page's next check. Applications send several for one edit."""
+UNUSABLE_RETRY_S: Final = 600.0
+"""The first delay for a page that has never been usable. It doubles too."""
+FULL_CACHE_RETRY_S: Final = 600.0
+OBSTACLE_RETRY_S: Final = 80.0
+"""The interval at which one uncacheable page is tried. With a short sweep, this makes 2 minutes."""
+CHANGE_PAUSE_S: Final = 15.0
+"""The time without a difference after which the next one is reported as another change."""
 CHANGES_MAX: Final = 10
+DUE_BATCH_MAX: Final = 2_000
+"""The pages that are queued in one step, which must not block the event loop."""
 PROBE_KEY: Final = b""
 """The key of the request that stands for a whole probe."""
 CHECKS: Final = tuple(RESERVES)
 _BY_URGENCY: Final = sorted(CHECKS)
 _FOR_CLIENTS: Final = (Reason.OPENED, Reason.VIEWED)
 _CLIENTS_LAST: Final = sorted(_BY_URGENCY, key=lambda reason: reason in _FOR_CLIENTS)
+_OPTIONAL: Final = (Reason.VIEWED, Reason.UNLISTED, Reason.ROUTINE)
 _LARGE_SITE_RESERVES: Final = RESERVES | {Reason.REQUIRED: OPTIONAL_RESERVE}
-"""If the income cannot keep all pages cached, doing so must leave the hints' share."""
-_CONSTANT_HINT_RESERVES: Final = RESERVES | {Reason.ROUTINE: HINT_RESERVE * (1 - SPENT_SHARE)}
-"""Constant write traffic says little, so its sweeps must not displace the routine checks."""
+"""If the income cannot keep all pages cached, doing so must leave the sweeps' share."""
 
 Evidence = Literal["page", "assets", "sitemap"]
 
@@ -69,6 +96,8 @@ class Listing(Protocol):
     def modified(self) -> Sequence[bytes]: ...
     @property
     def has_changed(self) -> bool: ...
+    @property
+    def is_rebuilt(self) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -83,82 +112,83 @@ class Change:
     updated_s: float = -inf
 
 
-def _may_be_other_variant(page: Page, fetched: Fetched) -> bool:
-    """Whether a client's fetch of a cached page may be for a newer variant than the others."""
-    if fetched.outcome == Outcome.UNCHANGED:
-        return page.is_outdated
-    return fetched.outcome == Outcome.STORED
-
-
 class SitePlan:
     """The state of the five rules for one site."""
 
-    def __init__(self, pages: Pages, queue: RequestQueue, now_s: float) -> None:
+    def __init__(
+        self,
+        pages: Pages,
+        queue: RequestQueue,
+        now_s: float,
+        on_started: Callable[[Change | Sweep], None] = lambda _: None,
+    ) -> None:
+        """Create the plan. `on_started` receives each new change and sweep."""
         self.pages = pages
         self.queue = queue
+        self.accounts = Accounts(queue.budget)
         self.probes = Probes(pages, queue.budget)
-        self.sweeps = Sweeps(pages, queue.budget)
+        self.sweeps = Sweeps(pages, self.accounts)
         self.changes: deque[Change] = deque(maxlen=CHANGES_MAX)
         self.change_count = 0
-        self.expired_keys: list[bytes] = []
-        """The pages whose TTL must end now, on all nodes. The caller empties this list."""
+        self.orders: list[Order] = []
+        """What all nodes of the region must do with their copies. The caller empties this list."""
         self.full_until_s = -inf
         """The time until which no page is added to the full cache."""
         self.needs_complete_sitemap = True
         """Whether the next probe should read all files of the sitemap. The caller resets it."""
+        self._on_started = on_started
         self._unwatched_until_s = now_s
-        self._hint_s = -inf
-        self._hints_since_s = -inf
-        self._evidence_s = -inf
+        self._gap_ended_s = -inf
+        self._obstacle_due_s = inf
+        self._unconfirmed_sweep: Sweep | None = None
+        self._validators = ValidatorHistory()
         self._opened_counts = Counter[int]()
-        self._late_checks: deque[tuple[float, bytes]] = deque()
+        self._delayed: list[tuple[float, Request]] = []
         self._waiting: deque[tuple[float, bytes]] = deque(maxlen=WAITING_MAX)
-        self._last_reason = Reason.PROBE
+        self._turns_since_client = CLIENT_TURNS
         pages.open(pages.front_key, now_s)
 
     # ---------------------------------------------------------- rule 2: hint
 
     def record_hint(self, now_s: float) -> None:
         """Record that the site may have been edited."""
-        follows_pause = now_s - self._hint_s > HINT_S
-        if follows_pause:
+        if now_s - self.sweeps.get_sign_s(Cause.SAVE) > OPENED_S:
             self._opened_counts.clear()
-            self._hints_since_s = now_s
-        self._hint_s = now_s
-        if follows_pause or self.sweeps.gap_s <= LATE_S:
-            self.needs_complete_sitemap = True
-        self.sweeps.record_hint(now_s, follows_pause=follows_pause)
+        self.sweeps.record_sign(Cause.SAVE, now_s)
+
+    def record_gap(self, now_s: float) -> None:
+        """Record that hints may have been lost, or that a node may have missed its orders."""
+        self._gap_ended_s = now_s
+        self.sweeps.record_sign(Cause.PAGE, now_s)
 
     def record_opened(self, opened: Opened, now_s: float) -> None:
         """Check a page that a logged-in user has opened. Editors open what they have saved."""
         key = opened.key
         is_public = self.pages.is_listed(key) or self.pages.has_single_view(key)
-        if now_s - self._hint_s > HINT_S or not (is_public or key in self.pages.by_key):
+        if not (is_public or key in self.pages.by_key):
+            return
+        if now_s - self.sweeps.get_sign_s(Cause.SAVE) > OPENED_S:
             return
         if self.pages.open(key, now_s) is None:
             return
-        if len(self._opened_counts) >= UNLISTED_MAX:
+        if len(self._opened_counts) >= EDITORS_MAX:
             self._opened_counts.clear()
         self._opened_counts[opened.client] += 1
         self.queue.add(Request(Reason.OPENED, self._opened_counts[opened.client], key, now_s))
 
     def record_view(self, view: View, now_s: float) -> None:
-        """Count a view, and check its page if the copy is older than a hint or a change."""
+        """Count a view, and check its page if a long sweep may reach it late or never."""
         page = self.pages.record_view(
             view.key, view.client, view.weight, now_s, is_crawler=view.is_crawler
         )
         if page is None or page.state != State.CACHED or view.is_crawler:
             return
-        if page.checked_s < self._evidence_s:
-            self._queue(page, Reason.SWEEP, self._evidence_s)
-        elif page.checked_s < min(self._hint_s + LATE_S, now_s - RECHECK_S):
+        if self.pages.sweep_s <= SHORT_SWEEP_S or page.fetched_s > now_s - VIEWED_INTERVAL_S:
+            return
+        if self.changes and page.fetched_s < self.changes[-1].found_s:
+            self._queue(page, Reason.SWEEP, self.changes[-1].found_s)
+        elif page.fetched_s < self.sweeps.change_sign_s + SETTLE_S:
             self._queue(page, Reason.VIEWED, now_s)
-
-    def _record_old_copy(self, born_s: float, now_s: float) -> None:
-        """Count the start as a hint, if the cache has pages from a time without a watcher."""
-        if born_s < self._unwatched_until_s:
-            self._unwatched_until_s = -inf
-            self.record_hint(now_s)
 
     # ------------------------------------------------------ rule 3: evidence
 
@@ -166,123 +196,161 @@ class SitePlan:
         """Follow the sitemap, and check the pages whose entries differ, in steps."""
         if listing.pages is not self.pages.entries:
             yield from self.pages.set_entries(listing.pages, now_s)
-        if not listing.has_changed:
+        if not (listing.has_changed or listing.is_rebuilt):
             return
-        # Many builds give every page a new `lastmod`, which says nothing about a single one.
-        is_site_wide = len(listing.modified) > max(UNCHANGED_MAX, len(listing.pages) / 2)
+        is_site_wide = len(listing.modified) > max(NAMED_MAX, len(listing.pages) / 2)
+        self.sweeps.record_sign(Cause.SITEMAP, now_s, is_site_wide=is_site_wide)
         keys = [*listing.removed, *listing.added]
         if not is_site_wide:
             keys += listing.modified
-        self._open_change("sitemap", keys[0] if keys else b"", now_s)
-        self._record_evidence("sitemap", now_s, is_site_wide=is_site_wide)
+        if listing.has_changed:
+            self._open_change("sitemap", keys[0] if keys else b"", now_s)
         named: list[Page] = []
-        for key in map(self.pages.follow_redirect, keys):
-            is_new = self.pages.is_listed(key) and len(named) < UNCHANGED_MAX
+        for key in dict.fromkeys([*keys, *map(self.pages.follow_redirect, keys)]):
+            is_new = self.pages.is_listed(key) and len(named) < NAMED_MAX
             if (is_new or key in self.pages.by_key) and (page := self.pages.open(key, now_s)):
                 named.append(page)
             yield
         named.sort(key=lambda page: page.rank)
         for count, page in enumerate(named):
             self._mark_outdated(page, now_s)
-            self._queue(page, Reason.NAMED if count < UNCHANGED_MAX else Reason.SWEEP, now_s)
+            self._queue(page, Reason.NAMED if count < NAMED_MAX else Reason.SWEEP, now_s)
+            if count < NAMED_MAX:  # A sitemap can show an edit before the page does.
+                self._queue_later(page, Reason.NAMED, now_s + SETTLE_S)
             yield
 
-    def record_fetch(
-        self, fetched: Fetched, started_s: float, now_s: float, reason: Reason | None = None
+    def record_check(
+        self, request: Request, fetched: Fetched, started_s: float, cost_s: float, now_s: float
     ) -> bool:
-        """Update a page's state with the result of a check or of a client's fetch.
+        """Update a page's state with the result of a check.
 
         Args:
             started_s: When the origin request started. For `Outcome.FOUND`, which has no request,
                 this is when the cached copy was fetched.
-            reason: Why the check was sent, or None for a client's fetch.
+            cost_s: The origin time that the budget was charged.
 
         Returns:
-            Whether the copies on other nodes must be purged.
+            Whether the page has changed, so that all regions must purge it.
         """
+        if cost_s and (request.cause is not None or request.reason in _OPTIONAL):
+            self.accounts.charge(request.cause, max(COST_S_MIN, cost_s))
+        if (page := self._find_fetched_page(fetched, started_s, now_s)) is None:
+            return False
+        is_changed = False
+        if fetched.outcome not in (Outcome.FAILED, Outcome.FOUND):
+            self.pages.record_cost(page, cost_s)
+            is_changed = self._compare_check(page, fetched, now_s)
+            if request.key == PROBE_KEY:
+                self._compare_validators(page, fetched, now_s)
+            # Only the same bytes show that the other nodes' copies are as good as before.
+            is_proved = fetched.digest == page.digest and page.checked_s >= self._gap_ended_s
+            if not (is_proved and fetched.digest) or fetched.outcome == Outcome.CHANGED:
+                self._replace(fetched)
+            page.digest = fetched.digest
+            page.has_lost_copy = False
+        if fetched.outcome != Outcome.FAILED:
+            page.checked_s = max(page.checked_s, started_s)
+        self._record_state(page, fetched, started_s, now_s)
+        return is_changed
+
+    def record_client_fetch(self, fetched: Fetched, started_s: float, now_s: float) -> bool:
+        """Like `record_check`, for a fetch that a client has caused.
+
+        It does not count as a check. It may have got another variant, another server's release, or
+        a 304 that hides a change.
+        """
+        if (page := self._find_fetched_page(fetched, started_s, now_s)) is None:
+            return False
+        is_changed = False
+        match fetched.outcome:
+            case Outcome.FAILED:
+                return False
+            case Outcome.UNUSABLE:  # A check must confirm that.
+                self._mark_outdated(page, now_s)
+                self._queue(page, Reason.NAMED, now_s)
+                return False
+            case Outcome.CHANGED:
+                is_changed = self._record_difference(page, fetched, now_s)
+                self._replace(fetched)
+            case Outcome.UNCHANGED:
+                page.changes_in_a_row = 0
+            case Outcome.STORED if page.digest not in (0, fetched.digest):
+                page.has_lost_copy = True
+                self._queue(page, Reason.VIEWED, now_s)
+        self._record_state(page, fetched, started_s, now_s)
+        return is_changed
+
+    def record_foreign_change(self, page: Page, now_s: float) -> None:
+        """Record that another region has purged a changed page, which leaves nothing to compare."""
+        self.sweeps.record_difference(page, Cause.PAGE, now_s)
+
+    def _find_fetched_page(self, fetched: Fetched, started_s: float, now_s: float) -> Page | None:
         page = self.pages.by_key.get(fetched.key)
         if page is None:
             if fetched.outcome != Outcome.FAILED:
                 self.pages.record_single_fetch(fetched.key)
-            return False
-        self._end_waits(page.key)
-        was_cached = page.state == State.CACHED
-        if was_cached and reason is None and _may_be_other_variant(page, fetched):
-            return False  # It says nothing about the variant that is checked.
-        if fetched.previous_born_s:
-            previous_age_s = fetched.born_s - fetched.previous_born_s
-            self._record_old_copy(started_s - previous_age_s, now_s)
-        must_replace = self._must_replace(page, fetched, reason)
+            return None
+        for waiting in [each for each in self._waiting if each[1] == page.key]:
+            self._waiting.remove(waiting)
+        previous_age_s = fetched.born_s - fetched.previous_born_s
+        # Birth times are whole seconds.
+        if fetched.previous_born_s and started_s - previous_age_s + 1 < self._unwatched_until_s:
+            self._unwatched_until_s = -inf
+            self.record_gap(now_s)
+        return page
+
+    def _compare_check(self, page: Page, fetched: Fetched, now_s: float) -> bool:
+        """Record what a check has shown, and return whether it proves a change."""
+        has_other_bytes = page.digest not in (0, fetched.digest)
         match fetched.outcome:
-            case Outcome.UNCHANGED:
-                self._record_unchanged(page, reason)
-                if page.is_outdated and reason == Reason.NAMED:
-                    # A sitemap can show an edit before the page does.
-                    self._late_checks.append((now_s + LATE_S, page.key))
             case Outcome.CHANGED:
-                self._record_changed(page, fetched, now_s)
-            case Outcome.UNUSABLE if was_cached or fetched.previous_born_s:
-                # A cached page that is gone, moved or private has changed too.
-                self._record_changed(page, fetched, now_s)
-        self._record_state(page, fetched, started_s, now_s)
-        return must_replace
+                return self._record_difference(page, fetched, now_s)
+            case Outcome.UNUSABLE if page.state == State.CACHED or fetched.previous_born_s:
+                return self._record_difference(page, fetched, now_s)
+            case Outcome.STORED if has_other_bytes:
+                self._record_lost_difference(page, fetched, now_s)
+            case Outcome.UNCHANGED if has_other_bytes and page.has_lost_copy:
+                self._record_lost_difference(page, fetched, now_s)
+            case Outcome.UNCHANGED:
+                page.changes_in_a_row = 0
+                if fetched.has_ignored_difference:
+                    self.pages.have_varying_bytes = True
+        return False
 
-    def _end_waits(self, key: bytes) -> None:
-        """Stop counting the visitors that have waited for a page toward `WAITING_MAX`."""
-        for since_s, awaited_key in list(self._waiting):
-            if awaited_key == key:
-                self._waiting.remove((since_s, awaited_key))
+    def _record_lost_difference(self, page: Page, fetched: Fetched, now_s: float) -> None:
+        """Record other bytes than at the last check, whose copy was evicted or purged."""
+        suspected = fetched._replace(is_recurring=self.pages.have_varying_bytes)
+        self._record_difference(page, suspected, now_s)
 
-    def _must_replace(self, page: Page, fetched: Fetched, reason: Reason | None) -> bool:
-        """Whether other nodes may have an outdated copy of a page that has just been fetched."""
-        if fetched.outcome in (Outcome.FAILED, Outcome.FOUND):
-            return False
-        if page.is_outdated and reason is not None:
-            return True  # Even if this copy is unchanged, another one may be older.
-        if fetched.outcome == Outcome.CHANGED:
-            # Several changes of the whole site in a row make every page seem unstable.
-            predates_change = bool(self.changes) and page.checked_s < self.changes[-1].updated_s
-            return page.is_stable or predates_change or reason in (Reason.OPENED, Reason.PROBE)
-        # The owner had nothing to compare, or has nothing now.
-        lacks_copy = fetched.outcome in (Outcome.STORED, Outcome.UNUSABLE)
-        was_cached = page.state == State.CACHED or bool(fetched.previous_born_s)
-        return reason is not None and lacks_copy and (was_cached or reason == Reason.OPENED)
+    def _compare_validators(self, page: Page, fetched: Fetched, now_s: float) -> None:
+        """Start a sweep if the probed page has the same bytes with other validators."""
+        if fetched.digest != page.digest:
+            self._validators = ValidatorHistory()
+        if self._validators.record(fetched.validators):
+            self.sweeps.record_sign(Cause.SITEMAP, now_s)
 
-    def _record_unchanged(self, page: Page, reason: Reason | None) -> None:
-        page.changes_in_a_row = 0
-        # A sweep can follow a probe within the same second, which `?ver=TIME` does not show.
-        if reason != Reason.SWEEP:
-            page.had_new_assets = False
-        self.sweeps.record_result(page, is_changed=False)
-
-    def _record_changed(self, page: Page, fetched: Fetched, now_s: float) -> None:
-        is_deployment = fetched.has_new_assets and not page.had_new_assets
-        page.had_new_assets = fetched.has_new_assets
-        page.changes_in_a_row += 1
-        self.sweeps.record_result(page, is_changed=True)
+    def _record_difference(self, page: Page, fetched: Fetched, now_s: float) -> bool:
+        """Record that a page differs, and return whether that is more than noise."""
+        if page.checked_s > min(self.sweeps.change_sign_s, now_s - REPEATED_CHANGE_S):
+            page.changes_in_a_row += 1
+        is_change = page.is_stable and not fetched.is_recurring
+        page.differed_s = now_s
+        if is_change:
+            page.changed_s = now_s
         if not self.pages.is_evidence(page):
-            return
-        is_front = page.key == self.pages.follow_redirect(self.pages.front_key)
-        evidence: Evidence = "assets" if is_deployment and is_front else "page"
-        if evidence == "page" and not page.is_stable:
-            return
+            return is_change
+        self.sweeps.record_difference(page, Cause.PAGE if is_change else Cause.RECURRING, now_s)
+        if not is_change:
+            return False
+        is_deployment = fetched.has_new_assets and page is self.pages.front
+        evidence: Evidence = "assets" if is_deployment else "page"
         self._open_change(evidence, page.key, now_s, unchanged_s=page.checked_s).page_count += 1
-        if evidence == "assets":
-            self._record_evidence(evidence, now_s, is_site_wide=True)
+        if is_deployment:
+            self.sweeps.record_sign(Cause.PAGE, now_s, is_site_wide=True)
             for other in self.pages.by_key.values():
                 if other is not page:
                     self._mark_outdated(other, now_s)
-        elif page.checked_s >= self.sweeps.started_s:  # Otherwise, the last sweep explains it.
-            self._record_evidence(evidence, now_s, is_site_wide=False)
-        self.sweeps.record_change()
-
-    def _record_evidence(self, evidence: Evidence, now_s: float, *, is_site_wide: bool) -> None:
-        self._evidence_s = now_s
-        self.expired_keys += self.pages.expire_single_views()
-        self.sweeps.record_evidence(now_s, is_site_wide=is_site_wide)
-        self.sweeps.record_change()
-        if evidence != "sitemap":
-            self.needs_complete_sitemap = True
+        return True
 
     def _open_change(
         self, evidence: Evidence, key: bytes, now_s: float, *, unchanged_s: float = -inf
@@ -292,57 +360,77 @@ class SitePlan:
         `unchanged_s` is the last time at which the origin is known to have sent the old version.
         """
         last = self.changes[-1] if self.changes else None
-        if last is None or unchanged_s > last.found_s or now_s - last.updated_s > GAP_S_MIN:
+        if last is None or unchanged_s > last.found_s or now_s - last.updated_s > CHANGE_PAUSE_S:
             self.changes.append(Change(now_s, evidence, key))
             self.change_count += 1
-            self.expired_keys += self.pages.expire_single_views()
+            self._on_started(self.changes[-1])
         self.changes[-1].updated_s = now_s
         return self.changes[-1]
 
+    # ------------------------------------------------------------ the copies
+
+    def _replace(self, fetched: Fetched) -> None:
+        keeper = 0 if fetched.outcome == Outcome.NOT_STORED else fetched.node
+        self.orders.append(Order(Action.REPLACE_PAGE, fetched.key, keeper, fetched.digest))
+
     def _mark_outdated(self, page: Page, now_s: float) -> None:
         page.outdated_s = now_s
-        if page.state != State.MISSING and now_s < page.checked_s + page.ttl_s:
-            self.expired_keys.append(page.key)
+        if page.state != State.CACHED or now_s < page.fetched_s + page.ttl_s:
+            self.orders.append(Order(Action.EXPIRE_PAGE, page.key))
 
-    # ------------------------------------------------------- a page's copy
+    def _expire_unswept(self, now_s: float) -> None:
+        """End the TTL of everything that sweeps do not check. Clients choose its cost."""
+        self.orders.append(Order(Action.EXPIRE_FILES))
+        for key in self.pages.expire_single_views(now_s):
+            self.orders.append(Order(Action.EXPIRE_PAGE, key))
+        for count, page in enumerate(self.pages.list_unswept()):
+            self._mark_outdated(page, now_s)
+            if count < WARMED_UNLISTED_MAX:
+                self._queue(page, Reason.UNLISTED, now_s)
 
     def _record_state(self, page: Page, fetched: Fetched, started_s: float, now_s: float) -> None:
+        if page.has_obstacle and fetched.ttl_s:
+            self.pages.retry_obstacle(page.problem, now_s)
         page.problem = fetched.problem
-        # Only a retry doubles the delay. The probe may request a missing front page more often.
+        page.has_obstacle = fetched.is_uncacheable
+        page.is_failing = fetched.outcome == Outcome.FAILED
+        # Only a retry doubles the delay. Probes and sweeps may request the page more often.
         next_delay_s = page.retry_delay_s * (2 if now_s >= page.retry_s else 1)
-        page.retry_delay_s = 0.0
-        if fetched.outcome == Outcome.FAILED:
-            page.retry_delay_s = min(INTERVAL_S_MAX, max(RETRY_S, next_delay_s))
-            page.retry_s = now_s + page.retry_delay_s
-        elif fetched.outcome == Outcome.CACHE_FULL:
-            page.state = State.MISSING
-            page.retry_s = self.full_until_s = now_s + INTERVAL_S_MIN
-        elif fetched.outcome == Outcome.UNUSABLE:
-            # A page that was there a moment ago may be missing only during a deployment.
-            was_expected = page.state == State.CACHED or page.is_outdated
-            delay_s = next_delay_s or (LATE_S if was_expected else INTERVAL_S_MIN)
-            page.retry_delay_s = min(INTERVAL_S_MAX, delay_s)
-            self._record_unusable(page, fetched, now_s)
-        else:
-            self._record_copy(page, fetched, started_s)
+        match fetched.outcome:
+            case Outcome.FAILED | Outcome.NOT_STORED:
+                page.delay_retry(max(FAILURE_RETRY_S, next_delay_s), now_s)
+            case Outcome.CACHE_FULL:
+                page.state = State.MISSING
+                page.retry_delay_s = 0.0
+                page.retry_s = self.full_until_s = now_s + FULL_CACHE_RETRY_S
+            case Outcome.UNUSABLE:
+                # A page that was there a moment ago may be missing only during a deployment.
+                was_expected = page.state == State.CACHED or page.outdated_s > page.fetched_s
+                first_delay_s = SETTLE_S if was_expected else UNUSABLE_RETRY_S
+                page.delay_retry(next_delay_s or first_delay_s, now_s)
+                self._record_unusable(page, fetched, now_s)
+            case _:
+                self._record_copy(page, fetched, started_s, now_s)
         self.pages.schedule(page, now_s)
 
     def _record_unusable(self, page: Page, fetched: Fetched, now_s: float) -> None:
         page.state = State.MISSING
-        page.checked_s = now_s
-        page.retry_s = now_s + page.retry_delay_s
+        page.fetched_s = now_s
         if not self.pages.is_listed(page.key):
             self.pages.remove(page)
             return
+        if page.has_obstacle:
+            self._obstacle_due_s = min(self._obstacle_due_s, now_s + OBSTACLE_RETRY_S)
         self.pages.set_redirect(page.key, fetched.redirect)
         if fetched.redirect:
             self.pages.open(fetched.redirect, now_s)
 
-    def _record_copy(self, page: Page, fetched: Fetched, started_s: float) -> None:
+    def _record_copy(self, page: Page, fetched: Fetched, started_s: float, now_s: float) -> None:
         self.probes.record_copy()
         page.state = State.CACHED
-        page.checked_s = max(page.checked_s, started_s)
+        page.fetched_s = max(page.fetched_s, started_s)
         page.retry_s = -inf
+        page.retry_delay_s = 0.0
         page.ttl_s = fetched.ttl_s
         page.kind = fetched.kind
         page.tags = fetched.tags
@@ -350,19 +438,13 @@ class SitePlan:
         if fetched.has_varying_urls is not None:
             self.pages.set_varying_urls(page, has_varying_urls=fetched.has_varying_urls)
         if fetched.needs_second_rendering:
-            self._queue(page, Reason.PROBE, inf)
-
-    def record_gone(self, key: bytes, now_s: float) -> None:
-        """Record that a client's revalidation has found a page gone. A check must confirm that."""
-        if (page := self.pages.by_key.get(key)) is not None:
-            self._mark_outdated(page, now_s)
-            self._queue(page, Reason.NAMED, now_s)
+            self._queue_later(page, Reason.PROBE, now_s + SECOND_RENDERING_S)
 
     def record_missing(self, page: Page, now_s: float) -> None:
         """Fetch a page again unless it has a copy, which a purge may have removed."""
         if page.state == State.CACHED:
             page.state = State.MISSING
-            page.retry_s = now_s + RETRY_S  # Applications send several purges for one edit.
+            page.retry_s = now_s + PURGE_RETRY_S
             self.pages.schedule(page, now_s)
 
     # --------------------------------------------------------- rule 5: serve
@@ -373,9 +455,11 @@ class SitePlan:
             return self._decide_unchecked(copy, now_s)
         if copy.age_s > PAGE_AGE_S_MAX or self.pages.has_varying_urls(page):
             return Decision.WAIT
-        if page.is_outdated:
-            waiting_count = sum(1 for since_s, _ in self._waiting if now_s - since_s < RECHECK_S)
-            return Decision.WAIT if waiting_count < WAITING_MAX else Decision.SERVE_OUTDATED
+        is_swept = self.pages.is_evidence(page)
+        if now_s - copy.age_s < page.outdated_s and (is_swept or not copy.is_for_crawler):
+            waiting_count = sum(1 for since_s, _ in self._waiting if now_s - since_s < WAIT_S_MAX)
+            is_crowded = waiting_count >= WAITING_MAX and is_swept and page.is_outdated
+            return Decision.SERVE_OUTDATED if is_crowded else Decision.WAIT
         if not self.probes.is_recent(now_s) or (copy.has_origin_ttl and not page.is_stable):
             return Decision.BUDGET
         return Decision.SERVE
@@ -389,17 +473,18 @@ class SitePlan:
         is_ttl_binding = copy.has_origin_ttl or self.pages.have_mostly_varying_urls
         if copy.is_for_crawler and self.probes.is_recent(now_s) and not is_ttl_binding:
             return Decision.SERVE
-        return Decision.WAIT if self.pages.is_single_view_expired(copy.key) else Decision.BUDGET
+        is_suspect = now_s - copy.age_s < self.pages.expired_s
+        return Decision.WAIT if is_suspect else Decision.BUDGET
 
     def record_decision(self, key: bytes, decision: Decision, now_s: float) -> None:
         """Record that a client is getting the result of `decide`."""
         page = self.pages.by_key.get(key)
-        if page is None or not page.is_outdated:
+        if page is None or not page.is_outdated or not self.pages.is_evidence(page):
             return
         if decision == Decision.WAIT:
             self._waiting.append((now_s, key))
         else:
-            self._queue(page, Reason.SWEEP, page.outdated_s)
+            self._queue(page, Reason.NAMED, page.outdated_s)
 
     # ------------------------------------------------------------ the queue
 
@@ -408,29 +493,48 @@ class SitePlan:
         self.queue.budget.refill(now_s)
         self._queue_due(now_s)
         while True:
-            if not self.queue.count(Reason.SWEEP) and (swept := self.sweeps.pop_page()):
-                self._queue(swept[0], Reason.SWEEP, swept[1])
-            # The checks that clients can cause get at most every second turn.
-            reasons = _CLIENTS_LAST if self._last_reason in _FOR_CLIENTS else _BY_URGENCY
-            request = self.queue.pop(reasons)
+            if not self.queue.count(Reason.SWEEP):
+                self._queue_swept(now_s)
+            is_clients_turn = self._turns_since_client + 1 >= CLIENT_TURNS
+            request = self.queue.pop(_BY_URGENCY if is_clients_turn else _CLIENTS_LAST)
             if request is None:
                 return None
-            if self._is_needed(request):
-                if not self._must_postpone(request, now_s):
-                    self._last_reason = request.reason
-                    return request
+            if not self._is_needed(request):
+                continue
+            if self._must_postpone(request, now_s):
                 self._postpone(self.pages.by_key[request.key], now_s)
+                continue
+            self._turns_since_client += 1
+            if request.reason in _FOR_CLIENTS:
+                self._turns_since_client = 0
+            return request
 
     def find_due_s(self, now_s: float) -> float:
         """Return when to call `pop_check` again after it has returned None, if nothing happens."""
-        late_s = self._late_checks[0][0] if self._late_checks else inf
-        due_s = min(self._probe_due_s, self._sweep_due_s, self.pages.due_s, late_s)
-        # Other checks that wait for the budget are tried again after the next probe.
-        return min(due_s, now_s + RECHECK_S) if self.queue.count(Reason.PROBE) else due_s
+        delayed_s = self._delayed[0][0] if self._delayed else inf
+        due_s = min(
+            self._probe_due_s, self._sweep_due_s, self.pages.due_s, self._obstacle_due_s, delayed_s
+        )
+        if self.queue.count(Reason.PROBE):  # Other checks wait for the budget until the next probe.
+            return min(due_s, now_s + self.probes.interval_s)
+        return due_s
+
+    def find_check_s(self, page: Page, now_s: float) -> float:
+        """Return the time of a page's next check, unless a new sign comes first."""
+        if any(self.queue.has(reason, page.key) for reason in CHECKS) or self.sweeps.includes(page):
+            return now_s
+        due_s = self.pages.find_due_s(page, now_s)
+        if page is self.pages.choose_probed():
+            due_s = min(due_s, self._probe_due_s)
+        return due_s
 
     @property
     def _probe_due_s(self) -> float:
-        return self.probes.find_due_s(self._hint_s, self.sweeps.gap_s / MISSED_MAX)
+        hint_s = self.sweeps.get_sign_s(Cause.SAVE)
+        if self.accounts.find_level_s(Cause.SAVE) <= 0:
+            hint_s = -inf
+        gap_s = self.sweeps.get_gap_s(Cause.SAVE) / HINT_PROBES_PER_SWEEP
+        return self.probes.find_due_s(hint_s, gap_s)
 
     @property
     def _sweep_due_s(self) -> float:
@@ -442,37 +546,71 @@ class SitePlan:
             self.pages.has_removed_many = False
             self.queue.retain(CHECKS, lambda key: key == PROBE_KEY or key in self.pages.by_key)
         if self._probe_due_s <= now_s:
-            self.probes.begin(now_s)
-            self.queue.add(Request(Reason.PROBE, -inf, PROBE_KEY))
-            # The probe takes another page, but the front page's own edits must appear too.
-            if (front := self.pages.front) is not None and not front.is_stable:
-                self._queue(front, Reason.PROBE, now_s - LATE_S)
-        if self._sweep_due_s <= now_s:
-            self.sweeps.start(now_s)
-        while self._late_checks and self._late_checks[0][0] <= now_s:
-            due_s, key = self._late_checks.popleft()
-            self.queue.add(Request(Reason.NAMED, 0, key, due_s))
-        for due in islice(iter(partial(self.pages.pop_due, now_s), None), UNLISTED_MAX):
-            self._queue(*due, now_s)
-        self.queue.reserves = self._choose_reserves(now_s)
+            self._queue_probe(now_s)
+        while self._sweep_due_s <= now_s:
+            self._start_sweep(now_s)
+        if self._obstacle_due_s <= now_s:
+            self._queue_obstacle(now_s)
+        while self._delayed and self._delayed[0][0] <= now_s:
+            self.queue.add(heapq.heappop(self._delayed)[1])
+        if self.pages.due_s <= now_s:
+            for due in islice(iter(partial(self.pages.pop_due, now_s), None), DUE_BATCH_MAX):
+                self._queue(*due, now_s)
 
-    def _choose_reserves(self, now_s: float) -> dict[Reason, float]:
-        budget = self.queue.budget
-        if len(self.pages.by_key) * budget.mean_s > budget.share * INTERVAL_S_MAX / 2:
-            return _LARGE_SITE_RESERVES
-        is_hinted = now_s - self._hint_s <= HINT_S
-        if is_hinted and now_s - self._hints_since_s > GAP_S_MAX:
-            return _CONSTANT_HINT_RESERVES
-        return RESERVES
+    def _queue_probe(self, now_s: float) -> None:
+        self.probes.begin(now_s)
+        self.queue.add(Request(Reason.PROBE, -inf, PROBE_KEY))
+        # The probe takes another page, but the front page's own edits must appear too.
+        if (front := self.pages.front) is not None and not front.is_stable:
+            self._queue(front, Reason.PROBE, now_s)
+        self.accounts.settle()
+        upkeep_s = len(self.pages.by_key) * self.pages.cost_s
+        is_large = upkeep_s > self.queue.budget.share * CHECK_INTERVAL_S_MAX / 2
+        self.queue.reserves = _LARGE_SITE_RESERVES if is_large else RESERVES
+
+    def _start_sweep(self, now_s: float) -> None:
+        sweep = self.sweeps.start(now_s)
+        self._on_started(sweep)
+        if sweep.cause == Cause.RECURRING:
+            self._unconfirmed_sweep = sweep
+            return
+        self._expire_unswept(now_s)
+        if sweep.cause != Cause.SITEMAP and not sweep.is_repeat:
+            self.needs_complete_sitemap = True
+        if self._obstacle_due_s < inf:
+            self._obstacle_due_s = now_s
+
+    def _queue_swept(self, now_s: float) -> None:
+        if (swept := self.sweeps.pop_page()) is not None:
+            page, sweep = swept
+            self.queue.add(
+                Request(Reason.SWEEP, page.rank, page.key, sweep.since_s, cause=sweep.cause)
+            )
+        if self._unconfirmed_sweep is not None and self._unconfirmed_sweep.has_found:
+            self._unconfirmed_sweep = None
+            self._expire_unswept(now_s)
+
+    def _queue_obstacle(self, now_s: float) -> None:
+        """Try one of the pages that the application keeps out of the cache."""
+        self._obstacle_due_s = inf
+        if (page := self.pages.choose_obstructed()) is not None:
+            self._obstacle_due_s = now_s + OBSTACLE_RETRY_S
+            self._queue(page, Reason.REQUIRED, now_s)
 
     def _queue(self, page: Page, reason: Reason, since_s: float) -> None:
         self.queue.add(Request(reason, page.rank, page.key, since_s))
 
+    def _queue_later(self, page: Page, reason: Reason, due_s: float) -> None:
+        heapq.heappush(self._delayed, (due_s, Request(reason, page.rank, page.key, due_s)))
+
     def _is_needed(self, request: Request) -> bool:
         if request.key == PROBE_KEY:
             return True
-        page = self.pages.by_key.get(request.key)
-        return page is not None and page.checked_s < request.since_s
+        if (page := self.pages.by_key.get(request.key)) is None:
+            return False
+        if request.reason in (Reason.REQUIRED, Reason.ROUTINE, Reason.UNLISTED):
+            return page.fetched_s < request.since_s
+        return page.checked_s < request.since_s
 
     def _must_postpone(self, request: Request, now_s: float) -> bool:
         """Whether a request would only add a page to the full cache."""

@@ -1,4 +1,4 @@
-"""Rule 1: when a site's sitemap and front page are revalidated. No I/O and no clock."""
+"""Rule 1: when a site's sitemap and front page are fetched. No I/O and no clock."""
 
 from __future__ import annotations
 
@@ -6,31 +6,35 @@ from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from neuro.features.freshness.budget import SAVED_S
 from neuro.features.freshness.pages import State
-from neuro.features.freshness.queue import HINT_RESERVE
+from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from neuro.features.freshness.budget import OriginBudget
     from neuro.features.freshness.pages import Pages
 
-RECHECK_S: Final = 10.0
-"""The least time between two routine requests for one page, by probes or for its visitors."""
-INTERVAL_S_MAX: Final = 50.0
-"""This leaves 10 s of the promised minute for the checks that follow a probe."""
+PROBE_INTERVAL_S_MIN: Final = 10.0
+PROBE_INTERVAL_S_MAX: Final = 50.0
+"""This leaves 10 s of the promised minute for replacing the pages, and for a slow response."""
 IDLE_INTERVAL_S: Final = 600.0
 """The interval while no page has a copy. In such an application, each request may start a
 session.
 """
-INCOME_SHARE: Final = 0.25
-"""The share of the budget's income that decides the interval. A slow origin's probes may take twice
-as much, and beyond that they exceed `INTERVAL_S_MAX`.
+USUAL_SHARE: Final = 0.25
+"""The share of the budget's income for probes that come sooner than the minute requires."""
+INCOME_SHARE_MAX: Final = 0.5
+"""The share that probes may take in the long run."""
+SAVINGS_SHARE: Final = 0.1
+"""The share of the budget's capacity that a slow origin's probes may spend beyond that. Once it is
+spent, they are too far apart for the minute.
 """
 AFTER_HINT_S: Final = (0, 5, 15, 60)
 """The delays of the probes after a hint, because an edit can take effect late."""
 MISSED_MAX: Final = 3
-"""Consecutive probes that must be missed before the last one is no longer recent, or slow before
-the interval grows. A single one may meet a cold origin.
-"""
+"""Consecutive probes that must be missed before the last one is no longer recent."""
+COSTS_MAX: Final = 3
+"""Consecutive probes that must be slow before the interval grows. One may meet a cold origin."""
 
 
 class Probes:
@@ -41,26 +45,22 @@ class Probes:
         self._budget = budget
         self.started_s = -inf
         self.succeeded_s = -inf
+        self.has_failed = False
+        """Whether the last probe has got no usable response."""
+        self.has_savings = True
+        self.interval_s = PROBE_INTERVAL_S_MIN
+        """The time between regular probes."""
+        self.duration_s = 0.0
+        """The time that the last regular probe took."""
         self._is_running = False
         self._is_idle = False
-        self._costs_s = deque([0.0], maxlen=MISSED_MAX)
-
-    @property
-    def interval_s(self) -> float:
-        """The time between regular probes."""
-        affordable_s = min(self._costs_s) / (INCOME_SHARE * self._budget.share)
-        return max(RECHECK_S, min(self._useful_s, affordable_s), affordable_s / 2)
-
-    @property
-    def _useful_s(self) -> float:
-        """The longest interval after which a sweep of a small site still ends within a minute."""
-        sweep_s = len(self._pages.by_key) * self._budget.turn_s
-        return INTERVAL_S_MAX - sweep_s if sweep_s < INTERVAL_S_MAX else INTERVAL_S_MAX
+        self._costs_s = deque([0.0], maxlen=COSTS_MAX)
+        self._income = TokenBucket(INCOME_SHARE_MAX * budget.share)
 
     @property
     def time_s_max(self) -> float:
-        """The origin time that a regular probe can afford."""
-        return INCOME_SHARE * self._budget.share * INTERVAL_S_MAX
+        """The origin time that a regular probe can afford without savings."""
+        return USUAL_SHARE * self._budget.share * PROBE_INTERVAL_S_MAX
 
     @property
     def is_first_running(self) -> bool:
@@ -69,7 +69,7 @@ class Probes:
 
     def is_recent(self, now_s: float) -> bool:
         """Whether a change of the front page or the sitemap would have been found by now."""
-        return now_s - self.succeeded_s <= MISSED_MAX * max(INTERVAL_S_MAX, self.interval_s)
+        return now_s - self.succeeded_s <= MISSED_MAX * max(PROBE_INTERVAL_S_MAX, self.interval_s)
 
     def find_due_s(self, hint_s: float, gap_s: float) -> float:
         """Return the time of the next probe.
@@ -83,9 +83,9 @@ class Probes:
         due_s = self.started_s + self.interval_s
         if self._is_idle:
             due_s = max(due_s, self.started_s + IDLE_INTERVAL_S)
-        times = [hint_s + delay_s for delay_s in AFTER_HINT_S if hint_s + delay_s > self.started_s]
-        if times and self._budget.fill >= HINT_RESERVE:
-            return min(due_s, max(times[0], self.started_s + gap_s))
+        for delay_s in AFTER_HINT_S:
+            if hint_s + delay_s > self.started_s:
+                return min(due_s, max(hint_s + delay_s, self.started_s + gap_s))
         return due_s
 
     def record_copy(self) -> None:
@@ -100,9 +100,24 @@ class Probes:
     def end(self, now_s: float, cost_s: float | None, *, has_succeeded: bool) -> None:
         """Record a probe's result. `cost_s` is None if it has read more than a regular one."""
         self._is_running = False
+        self.has_failed = not has_succeeded
         pages = self._pages.by_key.values()
         self._is_idle = has_succeeded and all(page.state == State.MISSING for page in pages)
-        if cost_s is not None:
-            self._costs_s.append(cost_s)
         if has_succeeded:
             self.succeeded_s = now_s
+        if has_succeeded and cost_s is not None:
+            self._costs_s.append(cost_s)
+            self._income.charge(cost_s, now_s)
+            self.duration_s = now_s - self.started_s
+        debt_s = self._income.compute_debt_s(now_s)
+        self.has_savings = INCOME_SHARE_MAX * debt_s < SAVINGS_SHARE * SAVED_S
+        self.interval_s = self._choose_interval_s()
+
+    def _choose_interval_s(self) -> float:
+        paying_s = min(self._costs_s) / self._budget.share  # The whole income pays for one in this.
+        # After the longest useful interval, a probe and a sweep still end within the minute.
+        useful_s = PROBE_INTERVAL_S_MAX - self.duration_s
+        if self._pages.sweep_s < useful_s:
+            useful_s -= self._pages.sweep_s
+        interval_s = max(PROBE_INTERVAL_S_MIN, min(useful_s, paying_s / USUAL_SHARE))
+        return interval_s if self.has_savings else max(interval_s, paying_s / INCOME_SHARE_MAX)

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from neuro.engine.background_fetches import FetchResult
+    from neuro.features.freshness.accounts import Cause
     from neuro.features.freshness.budget import OriginBudget
 
 
@@ -30,10 +31,12 @@ class Reason(IntEnum):
     OPENED = auto()
     """A logged-in user has opened the page after a hint."""
     VIEWED = auto()
-    """A visitor has got a copy that is older than a hint."""
+    """A visitor has got a copy that may be outdated."""
     SWEEP = auto()
     REQUIRED = auto()
     """The page has no copy, or one that will soon be too old to be served."""
+    UNLISTED = auto()
+    """A sweep has ended the TTL of a page that the site does not list."""
     ROUTINE = auto()
     """The page's own interval has passed."""
     WARM = auto()
@@ -42,18 +45,21 @@ class Reason(IntEnum):
     """A client will probably request an object that is missing or about to expire."""
 
 
-HINT_RESERVE: Final = 0.5
-"""The share of the budget below which a hint causes no probe and starts no sweep."""
 PROBE_RESERVE: Final = 0.02
-SWEEP_RESERVE: Final = 0.15
+"""The share of the budget that only probes may spend."""
+EDITOR_RESERVE: Final = 0.15
+"""Anyone can forge a session, so opened pages leave this share to the sitemap's changes."""
+PREFETCH_RESERVE: Final = 0.5
 OPTIONAL_RESERVE: Final = 0.6
+"""The share that is kept for sweeps. A day's changes rarely need more."""
 RESERVES: Final = {
     Reason.PROBE: 0.0,
     Reason.NAMED: PROBE_RESERVE,
     Reason.REQUIRED: PROBE_RESERVE,
-    Reason.OPENED: SWEEP_RESERVE,
-    Reason.SWEEP: SWEEP_RESERVE,
+    Reason.OPENED: EDITOR_RESERVE,
+    Reason.SWEEP: PROBE_RESERVE,  # The accounts of sweeps have their own limits.
     Reason.VIEWED: OPTIONAL_RESERVE,
+    Reason.UNLISTED: OPTIONAL_RESERVE,
     Reason.ROUTINE: OPTIONAL_RESERVE,
 }
 """The share of the budget that the checks for each reason leave unspent."""
@@ -81,6 +87,8 @@ class Request:
     key: bytes = field(compare=False)
     since_s: float = field(default=inf, compare=False)
     """A check is unnecessary once its page has been fetched at or after this time."""
+    cause: Cause | None = field(default=None, compare=False)
+    """The account that pays for the check of a sweep."""
     deadline_s: float = field(default=inf, compare=False)
     """The time after which a job is not worth starting."""
     origin: str = field(default="", compare=False)
@@ -94,7 +102,7 @@ class RequestQueue:
 
     def __init__(self, budget: OriginBudget) -> None:
         self.budget = budget
-        budget.prefetch_reserve = HINT_RESERVE
+        budget.prefetch_reserve = PREFETCH_RESERVE
         self.reserves = RESERVES
         self._heaps: dict[Reason, list[Request]] = {}
         self._requests: dict[tuple[Reason, bytes], Request] = {}

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
@@ -23,7 +24,7 @@ from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache.key import primary_of
 from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.features.freshness.budget import OriginBudget
-from neuro.features.freshness.origin_load import BUSY_STATUSES, OriginLoad
+from neuro.features.freshness.origin_load import BUSY_STATUSES, OriginLoad, is_failure
 from neuro.features.freshness.pace import Pace
 from neuro.features.freshness.queue import JOBS, Reason, Request, RequestQueue
 from neuro.util.key_parts import split_key
@@ -42,12 +43,16 @@ if TYPE_CHECKING:
     from neuro.features.freshness.messages import Exchange
     from neuro.features.freshness.queue import Job
 
+_log = logging.getLogger("neuro.edge")
+
 WAITING_MAX: Final = 1_024
 """The jobs that one site may queue for each reason."""
 RETRY_S: Final = 0.25
 """The interval at which a request that must wait is tried again."""
 PAUSED_RETRY_S: Final = 1.0
 """The same for a check whose origin is paused. A hint may end the pause early."""
+OVERDUE_S: Final = 5.0
+"""The time after which a check that hangs lets the next one start."""
 PROBE_TURNS: Final = 4
 """The turns from one probe to the next at an origin. A probe usually takes 2 of them."""
 
@@ -56,6 +61,7 @@ PROBE_TURNS: Final = 4
 class Origin:
     """The state that all sites with one origin share."""
 
+    name: str
     load: OriginLoad = field(default_factory=OriginLoad)
     checks: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(get_time_scale()))
     """Allows one check at a time, unless a benchmark replays a log faster."""
@@ -78,6 +84,27 @@ class Origin:
     def is_full(self) -> bool:
         """Whether another job must wait for one to end."""
         return self.job_count >= self.load.parallel_max
+
+    def record_response(self, key: bytes, status: int, retry_after_s: int) -> None:
+        """Record a response, which may start a pause."""
+        was_paused = self.paused_for_s > 0
+        self.load.record_response(key, status, retry_after_s, monotonic())
+        if self.paused_for_s and not was_paused:
+            self._log_pause()
+
+    def record_ban(self, status: int, retry_after_s: int) -> None:
+        """Start a pause, because the origin has refused several pages in a row."""
+        self.load.record_ban(status, retry_after_s, monotonic())
+        self._log_pause()
+
+    def _log_pause(self) -> None:
+        status = self.load.failed_status
+        fields = {
+            "origin": self.name,
+            "reason": f"status {status}" if status else "no response",
+            "pause_s": round(self.paused_for_s),
+        }
+        _log.warning("background requests paused", extra=fields)
 
     def find_job_wait_s(self, reason: Reason) -> float:
         """Return the time for which the pace holds back a job, or 0."""
@@ -183,7 +210,7 @@ class Sender(Service):
 
     def _open_named(self, name: str) -> Origin:
         if name not in self._origins:
-            self._origins[name] = Origin()
+            self._origins[name] = Origin(name)
         return self._origins[name]
 
     # ---------------------------------------------------------------- checks
@@ -195,19 +222,25 @@ class Sender(Service):
         The caller ends its turn with `record_exchange`.
         """
         origin = self.open_origin(site, key)
-        async with origin.checks:
-            origin.waiting_check_count += 1
-            try:
-                while wait_s := self._find_check_wait_s(site, key):
-                    if self.is_limited:
-                        self._jobs_yield_until_s = monotonic() + 2 * RETRY_S
-                    await asyncio.sleep(wait_s)
-            finally:
-                origin.waiting_check_count -= 1
+        with contextlib.ExitStack() as turn:
+            await origin.checks.acquire()
+            turn.callback(origin.checks.release)
+            await self._wait_for_pace(origin, site, key)
             origin.pace.record_start(find_gap_s(site, key), monotonic())
             origin.was_check_last = True
             self._request_limit.charge(1)
+            turn.callback(asyncio.get_running_loop().call_later(OVERDUE_S, turn.close).cancel)
             yield
+
+    async def _wait_for_pace(self, origin: Origin, site: Site, key: bytes) -> None:
+        origin.waiting_check_count += 1
+        try:
+            while wait_s := self._find_check_wait_s(site, key):
+                if self.is_limited:
+                    self._jobs_yield_until_s = monotonic() + 2 * RETRY_S
+                await asyncio.sleep(wait_s)
+        finally:
+            origin.waiting_check_count -= 1
 
     def _find_check_wait_s(self, site: Site, key: bytes) -> float:
         """Return the time after which a check should try again, or 0 if it may start."""
@@ -223,8 +256,13 @@ class Sender(Service):
             start_s += find_gap_s(site, key)
         return max(0.0, start_s - monotonic())
 
-    def record_exchange(self, site: Site, exchange: Exchange, key: bytes = b"") -> None:
-        """Charge a check to its site and to the node, and pause its origin if necessary."""
+    def record_exchange(
+        self, site: Site, exchange: Exchange, key: bytes = b"", *, is_listed: bool = True
+    ) -> None:
+        """Charge a check to its site and to the node, and pause its origin if necessary.
+
+        Clients choose the URLs that are not listed, so their failures do not count.
+        """
         origin, now_s = self.open_origin(site, key), monotonic()
         if not exchange.duration_s:
             origin.pace.cancel_start(now_s)
@@ -232,7 +270,8 @@ class Sender(Service):
         self.open_queue(site).budget.charge(exchange.duration_s)
         self._byte_limit.charge(exchange.size_bytes)
         origin.pace.record_end(key, exchange.duration_s, find_gap_s(site, key), now_s)
-        origin.load.record_response(exchange.status, exchange.retry_after_s, now_s)
+        if is_listed or exchange.status not in BUSY_STATUSES and not is_failure(exchange.status):
+            origin.record_response(key, exchange.status, exchange.retry_after_s)
 
     def reserve_probe(self, site: Site) -> float:
         """Return how long a probe must wait, so that many sites leave turns for their sweeps."""
@@ -244,7 +283,8 @@ class Sender(Service):
     def record_remote_check(self, key: bytes, exchange: Exchange) -> None:
         """Pause an origin here too, if a check for another node's watcher has found it busy."""
         if (site := self._find_site(key)) is not None:
-            _record_status(self.open_origin(site, key), exchange.status, exchange.retry_after_s)
+            origin = self.open_origin(site, key)
+            _record_status(origin, key, exchange.status, exchange.retry_after_s)
 
     # ------------------------------------------------------------------ jobs
 
@@ -353,7 +393,7 @@ class Sender(Service):
         with self._cpu:
             if result.outcome != FetchOutcome.SKIPPED:
                 self._byte_limit.charge(result.body_bytes)
-                _record_status(origin, result.status, result.retry_after_s)
+                _record_status(origin, request.key, result.status, result.retry_after_s)
             if result.status:
                 origin.load.record_latency(result.first_byte_s)
             request.job.end(result, duration_s)
@@ -395,10 +435,10 @@ class Sender(Service):
         return {title: queue.budget.prefetch_fill for title, queue in self._queues.items()}
 
 
-def _record_status(origin: Origin, status: int, retry_after_s: int) -> None:
+def _record_status(origin: Origin, key: bytes, status: int, retry_after_s: int) -> None:
     """Record a response, unless it is a server error that a URL of a client may have caused."""
     if status in BUSY_STATUSES or status < HTTPStatus.INTERNAL_SERVER_ERROR:
-        origin.load.record_response(status, retry_after_s, monotonic())
+        origin.record_response(key, status, retry_after_s)
 
 
 def find_gap_s(site: Site, key: bytes = b"") -> float:

@@ -56,13 +56,11 @@ class StaleServer(BackgroundTasks):
 
     def covers(self, key: bytes, at_s: float) -> bool:
         """Whether an object would be served after its TTL. Another node's answer is assumed."""
-        if self.budget is None:
-            return False
         decision = Decision.BUDGET
         if (found := self._find_watched(key, at_s, is_for_crawler=False)) is not None:
             decision = self._watchers.predict_decision(*found)
         if decision == Decision.BUDGET:
-            return self.budget.covers(key, at_s)
+            return self.budget is not None and self.budget.covers(key, at_s)
         return decision == Decision.SERVE
 
     def _decide(self, query: Query) -> None:
@@ -94,11 +92,18 @@ class StaleServer(BackgroundTasks):
         self, key: bytes, at_s: float, *, is_for_crawler: bool
     ) -> tuple[str, ExpiredCopy] | None:
         """Return the site and the description of a page about which a watcher may decide."""
-        if not self._watchers.sites or self.budget is None:
+        if not self._watchers.sites:
             return None
         if (copy := find_copy(self._edge.store.slab, key)) is None:
             return None
         title = self._edge.sites.find_title(split_key(copy.key).authority)
-        if title not in self._watchers.sites or not self.budget.allows_stale(key):
+        if title not in self._watchers.sites or not self._allows_stale(title, key):
             return None
         return title, ExpiredCopy(copy.key, at_s - copy.born_s, copy.has_origin_ttl, is_for_crawler)
+
+    def _allows_stale(self, title: str, key: bytes) -> bool:
+        """Whether the site's rules allow it. Only a budget matches their paths."""
+        if self.budget is not None:
+            return self.budget.allows_stale(key)
+        rules = self._watchers.sites[title].rules.config.stale
+        return bool(rules) and all(rule.outdated_max for rule in rules)

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 from itertools import islice
-from math import inf
+from math import ceil, inf
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from neuro.edge.parsing.sitemap_listing import SKIPPED_MAX
 from neuro.engine.cache.key import url_of
+from neuro.features.freshness.accounts import Cause
 from neuro.features.freshness.pages import State
 from neuro.features.freshness.plan import CHECKS
+from neuro.features.freshness.sweeps import SETTLE_S, SHORT_SWEEP_S
 
 if TYPE_CHECKING:
-    from neuro.features.freshness.status import CheckState, SiteChecks, SkippedPage
+    from neuro.features.freshness.status import CheckState, PageCheck, SiteChecks, SkippedPage
     from neuro.features.freshness.watcher import SiteWatcher
+
+PROMISED_S: Final = 60
+REPLACEMENT_S: Final = 5.0
+"""An allowance for the probes amid a sweep, and for the messages to other nodes."""
+_CHANGE_CAUSES: Final = (Cause.SAVE, Cause.SITEMAP, Cause.PAGE)
 
 
 def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
@@ -34,10 +41,13 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
     ignored_count = sitemap.skipped_count if sitemap else 0
     known_count = max(len(pages), len(plan.pages.entries)) - redirect_count + ignored_count
     probed_s = plan.probes.succeeded_s
+    delay_s, delay_reason = _estimate_delay(watcher)
     return {
         "site": watcher.site.rules.title,
         "watchers": [node],
         "state": _find_state(watcher),
+        "delay_s": delay_s,
+        "delay_reason": delay_reason,
         "pages": known_count,
         "cached": sum(page.state == State.CACHED for page in pages),
         "due": sum(map(plan.queue.count, CHECKS)) + plan.sweeps.remaining_count,
@@ -64,13 +74,69 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
     }
 
 
+def describe_check(watcher: SiteWatcher, key: bytes, node: int, wall_s: float) -> PageCheck:
+    """Return when a page was checked and when it is due. `wall_s` is the Unix time."""
+    plan, now_s = watcher.plan, monotonic()
+    page = plan.pages.by_key.get(key)
+    checked_s, due_s = -inf, inf
+    if page is not None:
+        checked_s = page.checked_s
+        due_s = max(now_s, plan.find_check_s(page, now_s))
+    return {
+        "watcher": node,
+        "is_checked": page is not None,
+        "checked_at": None if checked_s == -inf else round(checked_s - now_s + wall_s, 1),
+        "due_at": None if due_s == inf else round(due_s - now_s + wall_s, 1),
+        "problem": "" if page is None else page.problem,
+    }
+
+
+def _estimate_delay(watcher: SiteWatcher) -> tuple[float | None, str]:
+    """Return the time in which a change would reach all pages, and why that exceeds a minute."""
+    if obstacle := _find_obstacle(watcher):
+        return None, obstacle
+    probes, sweeps, sweep_s = watcher.plan.probes, watcher.plan.sweeps, watcher.plan.pages.sweep_s
+    probe_s = probes.interval_s + probes.duration_s
+    gap_s = max(map(sweeps.get_gap_s, _CHANGE_CAUSES))
+    # A longer sweep may have to share its turns with the next one.
+    shared_s = max(0.0, sweep_s - SHORT_SWEEP_S)
+    delay_s = ceil(max(probe_s, gap_s, SETTLE_S) + sweep_s + shared_s + REPLACEMENT_S)
+    if delay_s <= PROMISED_S:
+        return delay_s, ""
+    if gap_s > max(probe_s, SETTLE_S):
+        return delay_s, "sweeps are rarer amid constant writes that change nothing"
+    if sweep_s > SHORT_SWEEP_S:
+        return delay_s, f"a sweep of all pages takes {sweep_s:,.0f} s"
+    return delay_s, "the origin is too slow for more frequent probes"
+
+
+def _find_obstacle(watcher: SiteWatcher) -> str:
+    """Return why some changes would not be found in any fixed time, or else nothing."""
+    plan, sitemap = watcher.plan, watcher.sitemap
+    state = _find_state(watcher)
+    if state == "paused" or plan.probes.has_failed:
+        return "the origin fails or refuses the checks"
+    if sitemap is None:
+        return "the site has not been probed yet"
+    if state == "out_of_budget":
+        return "the budget of origin time is spent"
+    if not all(map(plan.sweeps.is_affordable, _CHANGE_CAUSES)):
+        return "the budget allows sweeps of only the most visited and the changed pages"
+    if sitemap.has_unread_dates:
+        return "the files of the sitemap are too slow or too many to be read at each probe"
+    if state == "cache_full" and plan.pages.front is None:
+        return "the cache is too full to keep the front page for comparisons"
+    return ""
+
+
 def _find_state(watcher: SiteWatcher) -> CheckState:
     queue = watcher.queue
     if watcher.origin.load.failed_status is not None:
         return "paused"
     if monotonic() < watcher.plan.full_until_s:
         return "cache_full"
-    if watcher.is_limited or any(
+    is_spent = any(watcher.plan.accounts.find_level_s(each) <= 0 for each in _CHANGE_CAUSES)
+    if is_spent or watcher.is_limited or any(
         queue.count(reason) and not queue.may_pay(reason) for reason in CHECKS
     ):
         return "out_of_budget"

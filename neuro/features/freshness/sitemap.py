@@ -2,10 +2,11 @@
 
 Every probe is one read:
 
-1. Every `INTERVAL_S_MIN`, search for the sitemaps: `checks.sitemap`, those in robots.txt, or
+1. Every `SEARCH_INTERVAL_S`, search for the sitemaps: `checks.sitemap`, those in robots.txt, or
    sitemap.xml. That may be in the directory of the front page or of the visitors' pages.
 2. Request the first sitemap, and the files that are new or whose lastmod in an index has changed.
-3. Request other files in rotation, for as long as the caller allows.
+3. Request the files whose entries have dates, and then other files in rotation, for
+   as long as the caller allows.
 4. Without a sitemap, request the feed that the front page names instead.
 
 Only a file whose bytes have changed is parsed and compared. A file that fails keeps its entries.
@@ -45,7 +46,7 @@ from neuro.features.freshness.listed_pages import (
     PageDecoder,
     adopt_base,
 )
-from neuro.features.freshness.pages import INTERVAL_S_MIN, UNSTABLE_CHANGES
+from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -55,6 +56,17 @@ if TYPE_CHECKING:
 
 __all__ = ["Download", "Sitemap", "SitemapReader", "State"]
 
+SEARCH_INTERVAL_S: Final = 600.0
+REGENERATED_READS: Final = 3
+"""Consecutive reads with a new lastmod from which it is taken to be the time of the request."""
+DATED_S_MAX: Final = 6.0
+"""Origin time after which a read leaves the other files with dates to the next one."""
+FEW_FILES_MAX: Final = 10
+"""The files that one step of a read requests. Only an index with more is trusted to date them."""
+VALIDATED_BYTES_MIN: Final = 64 << 10
+"""A smaller file is requested without its `ETag`, which may stay the same after a change."""
+FAILURE_TIME_SHARE: Final = 0.1
+"""The share of the time that requests for a file that hangs may take."""
 COMPLETE_S_MAX: Final = 3.0
 """Origin time after which a complete read leaves the rest of the rotation to later reads."""
 READ_S_MAX: Final = 60.0
@@ -83,6 +95,12 @@ class Sitemap:
     """The pages with another lastmod, except those that get a new one at every read."""
     has_changed: bool = False
     """Whether one of these lists has a page, or any entry of the feed differs."""
+    is_rebuilt: bool = False
+    """Whether the first sitemap or the feed has new validators."""
+    has_unread_dates: bool = False
+    """Whether the time has not sufficed for all files with dates."""
+    foreign_base: bytes = b""
+    """The scheme and authority of the first entry on another host, if no page is listed."""
     skipped: list[tuple[str, str]] = field(default_factory=list)
     """The first entries that are not used, each with the reason."""
     skipped_count: int = 0
@@ -97,6 +115,9 @@ class _File:
     is_due: bool = True
     """Whether it is new, or its lastmod has changed since it was requested."""
     requested_s: float = 0.0
+    retry_s: float = 0.0
+    has_dates: bool = False
+    validators: ValidatorHistory = field(default_factory=ValidatorHistory)
     lastmod_hash: int = 0
     has_lastmod_changed: bool = False
     """Whether the last read of its index has changed `lastmod_hash`."""
@@ -169,6 +190,8 @@ class SitemapReader:
         self._table_blocks: list[bytes] = []  # The source of `_pages`.
         self._changes = EntryChanges()
         self._is_first_read = True
+        self._dated_s_max = 0.0
+        self._has_unread_dates = False
 
     def record_directory(self, path: bytes) -> None:
         """Record the directory that most visitors use. Without a sitemap, it is searched next."""
@@ -176,16 +199,20 @@ class SitemapReader:
             self._next_search_s = 0.0
         self._visited_directory = path
 
-    async def read(self, *, is_complete: bool, time_s_max: float) -> Sitemap:
+    async def read(
+        self, *, is_complete: bool, time_s_max: float, reads_all_dates: bool = False
+    ) -> Sitemap:
         """Request the files that may have changed, and return the pages.
 
         Args:
             is_complete: Whether to request all files without a usable lastmod, and to search for
                 a missing sitemap now.
             time_s_max: The origin time after which the rotation ends, unless `is_complete`.
+            reads_all_dates: Whether the files with dates may take longer than that.
         """
         if not self._front_page.host:
             return Sitemap("unavailable", "The site has no valid host name.")
+        self._dated_s_max = self._loader.origin_s + (DATED_S_MAX if reads_all_dates else 0)
         failure = None
         try:
             await self._request_files(is_complete=is_complete, time_s_max=time_s_max)
@@ -210,7 +237,7 @@ class SitemapReader:
         if self._list_roots() or self._configured:
             self._set_feed(None)
         if is_search:
-            self._next_search_s = monotonic() + INTERVAL_S_MIN
+            self._next_search_s = monotonic() + SEARCH_INTERVAL_S
         if self._feed is not None and not self._feed.is_absent:
             await self._read_file(self._feed)
 
@@ -318,28 +345,49 @@ class SitemapReader:
                 break
             requested.add(file)
             await self._read_file(file)
-        for file in self._list_rotation(requested):
+        dated = self._list_dated(requested)
+        read = await self._read_files(dated, max(origin_s_max, self._dated_s_max))
+        self._has_unread_dates = len(read) < len(dated)
+        await self._read_files(self._list_rotation({*requested, *dated}), origin_s_max)
+
+    async def _read_files(self, files: list[_File], origin_s_max: float) -> list[_File]:
+        """Read the first file, and others until the origin time is reached. Returns those."""
+        deadline_s = monotonic() + READ_S_MAX
+        for count, file in enumerate(files[:FEW_FILES_MAX], 1):
             if self._files.get(file.url) is file:  # An index may have dropped it meanwhile.
                 await self._read_file(file)
-            if self._loader.origin_s >= origin_s_max or monotonic() > started_s + READ_S_MAX:
-                break
+            if self._loader.origin_s >= origin_s_max or monotonic() > deadline_s:
+                return files[:count]
+        return files[:FEW_FILES_MAX]
+
+    def _list_unrequested(self, requested: set[_File]) -> list[_File]:
+        """Return the other files that may be requested now, the oldest request first."""
+        files = (file for file in self._files.values() if file not in requested)
+        ready = (file for file in files if not file.is_absent and file.retry_s <= monotonic())
+        return sorted(ready, key=lambda file: file.requested_s)
+
+    def _list_dated(self, requested: set[_File]) -> list[_File]:
+        """Return the files that can show an edit which their index does not show."""
+        are_few = len(self._files) <= FEW_FILES_MAX
+        files = self._list_unrequested(requested)
+        return [file for file in files if file.has_dates and (are_few or file.needs_polling)]
 
     def _list_rotation(self, requested: set[_File]) -> list[_File]:
-        """Return the files that need polling and one other, the oldest request first."""
-        files = [file for file in self._files.values() if file not in requested]
-        files.sort(key=lambda file: file.requested_s)
+        """Return the files that need polling, and one other."""
+        files = self._list_unrequested(requested)
         # A removal often does not advance the lastmod in an index.
-        other = next((each for each in files if not (each.needs_polling or each.is_absent)), None)
+        other = next((file for file in files if not file.needs_polling), None)
         return [file for file in files if file.needs_polling or file is other]
 
     async def _read_file(self, file: _File) -> None:
+        """Request a file. Its failure delays no other, because a failing origin is paused."""
+        origin_s = self._loader.origin_s
         try:
             await self._update_file(file)
         except FileUnusable as error:
-            if error.ends_read:
-                raise
             file.problem = error.problem
             file.location = None
+            file.retry_s = monotonic() + (self._loader.origin_s - origin_s) / FAILURE_TIME_SHARE
         file.is_due = False
         file.requested_s = monotonic()
         for url, lastmod_hash in file.children.items():
@@ -358,7 +406,10 @@ class SitemapReader:
             await self._replace_entries(file, entries, self._list_children(content.url, entries))
         if content is not None:
             file.location = content.url
-            file.etag = content.etag
+            file.etag = content.etag if len(content.body) >= VALIDATED_BYTES_MIN else None
+            is_first = file.is_feed or file.url in self._roots[:1]
+            if is_first and file.validators.record(hash((content.etag, content.last_modified))):
+                self._changes.is_rebuilt = True
         file.digest = digest
         file.problem = None
 
@@ -375,6 +426,8 @@ class SitemapReader:
             if url in self._files and not entries.is_truncated:
                 await self._compare_entries(self._files[url], FileEntries())
         file.entries = entries
+        first_pages = chain.from_iterable(map(self._decoder.decode, entries.blocks[:1]))
+        file.has_dates = any(page.lastmod_hash for page in first_pages)
         file.children = children
         self._link_files()
 
@@ -399,11 +452,11 @@ class SitemapReader:
         """Report new lastmods. One that changes at every read is reported when it stops."""
         previous = file.modified_keys
         file.modified_keys = counts = {key: previous.get(key, 0) + 1 for key in keys}
-        self._changes.modified += [key for key in keys if counts[key] < UNSTABLE_CHANGES]
+        self._changes.modified += [key for key in keys if counts[key] < REGENERATED_READS]
         self._changes.modified += [
             key
             for key, count in previous.items()
-            if count >= UNSTABLE_CHANGES and key not in counts
+            if count >= REGENERATED_READS and key not in counts
         ]
 
     def _link_files(self) -> None:
@@ -456,6 +509,7 @@ class SitemapReader:
         modified = [key for key in changes.list_modified() if key in pages]
         self._changes = EntryChanges()
         listings.append(self._robots_entries)
+        foreign_bases = (each.foreign_base for each in listings)
         state, detail = failure or self._describe(listings)
         if pages or state != "unavailable":
             self._is_first_read = False
@@ -469,6 +523,9 @@ class SitemapReader:
             removed,
             modified,
             has_changed=bool(added or removed or modified) or changes.has_feed_changed,
+            is_rebuilt=changes.is_rebuilt,
+            has_unread_dates=self._has_unread_dates,
+            foreign_base=b"" if pages else next(filter(None, foreign_bases), b""),
             skipped=list(islice(chain(*(each.skipped for each in listings)), SKIPPED_MAX)),
             skipped_count=sum(each.skipped_count for each in listings),
         )
@@ -528,7 +585,7 @@ def _explain_unused(listings: list[FileEntries]) -> Problem | None:
     """Return why files that yield no page are of no use, or None if they have no entries."""
     for listing in listings:
         if base := listing.foreign_base.decode():
-            action = "Correct the site's URL in the application."
+            action = "If that is the site's public URL, add its host to the site's `hosts`."
             return Problem(
                 "foreign", f"The sitemap is for {base}, which is not this site. {action}"
             )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 from typing import Annotated, Literal, get_args
 
 from typing_extensions import TypedDict
@@ -52,6 +53,12 @@ class SiteChecks(TypedDict):
             read=lambda checks: {checks["state"]: 1},
         ),
     ]
+    delay_s: Annotated[
+        float | None,
+        "Time in which a saved or visible change would now reach all pages; null without a limit",
+        Gauge("site_checks_delay_seconds"),
+    ]
+    delay_reason: Annotated[str, "Why that is more than a minute; otherwise empty"]
     pages: Annotated[
         int,
         "Known pages: those that the site lists, and those that several clients have requested",
@@ -91,6 +98,16 @@ class SiteChecks(TypedDict):
     ]
     sitemap_detail: Annotated[str, "Explanation of the sitemap's state"]
     sitemap_pages: Annotated[int, "Pages that the sitemap lists"]
+
+
+class PageCheck(TypedDict):
+    """The background checks of one URL, as the watcher of the node's region knows them."""
+
+    watcher: Annotated[int, "The node that watches the site"]
+    is_checked: Annotated[bool, "False if the URL is not listed, and has had at most one client"]
+    checked_at: Annotated[float | None, "Unix time of the last check"]
+    due_at: Annotated[float | None, "Unix time of the next check, unless a change comes first"]
+    problem: Annotated[str, "Why the last check has stored nothing; otherwise empty"]
 
 
 class SitePageViews(TypedDict):
@@ -162,6 +179,9 @@ def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
     total["sitemap"] = worse["sitemap"]
     total["sitemap_detail"] = worse["sitemap_detail"]
     total["state"] = second["state"] if first["state"] == "running" else first["state"]
+    slower = max(both, key=lambda each: inf if each["delay_s"] is None else each["delay_s"])
+    total["delay_s"] = slower["delay_s"]
+    total["delay_reason"] = slower["delay_reason"]
     total["probed_at"] = min(first["probed_at"] or 0, second["probed_at"] or 0) or None
     total["changes"] = max(both, key=lambda each: each["change_count"])["changes"]
     total["change_count"] = max(first["change_count"], second["change_count"])

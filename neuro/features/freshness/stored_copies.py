@@ -7,16 +7,19 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
+from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.change_rates import DATA, PAGE, classify, read_content_type
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
 from neuro.engine.cache.key import primary_of, variant_key, with_implicit_vary
+from neuro.engine.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from neuro.native import Object, Slab
 
+_SECONDS_MAX: Final = 2**31 - 1
 _TEXT_TYPES: Final = (b"json", b"xml", b"text/")
 _ORIGIN_TTLS: Final = ("s-maxage", "max-age", "expires")
 _RULE_HEADER: Final = "neurocache-control"
@@ -32,6 +35,8 @@ class Copy(NamedTuple):
     ttl_s: int
     kind: int
     meta: EntryMeta
+    validators: int
+    """A checksum of `ETag` and `Last-Modified`."""
     is_validated_by_date: bool
 
     @property
@@ -57,6 +62,27 @@ def find_copy(slab: Slab, key: bytes) -> Copy | None:
         return None if pinned is None else _describe(pinned)
 
 
+def read_digest(slab: Slab, handle: int) -> int:
+    """Return a checksum of a cached body, or 0 if that cannot be read at once."""
+    if (pinned := slab.pin(handle)) is None:
+        return 0
+    try:
+        return _compute_digest(pinned)
+    finally:
+        pinned.release()
+
+
+def find_file_key(slab: Slab, handle: int) -> bytes:
+    """Return the key of a cached response that `expire_file` applies to, or else nothing."""
+    if not handle or (pinned := slab.pin(handle)) is None:
+        return b""
+    try:
+        is_whole = pinned.status == HTTPStatus.OK and not pinned.flags & (NO_DIRECT_HIT | VARIANTS)
+        return pinned.key if is_whole and b"immutable" not in pinned.headers else b""
+    finally:
+        pinned.release()
+
+
 def hash_tags(tags: Iterable[bytes]) -> list[bytes]:
     """Return 4 bytes for each cache tag. A collision only causes a lookup."""
     return [crc32(tag).to_bytes(4) for tag in tags]
@@ -76,12 +102,39 @@ def remove_other_variants(slab: Slab, handle: int) -> None:
             slab.delete(key)
 
 
+def remove_other_copies(slab: Slab, primary: bytes, digest: int) -> None:
+    """Remove all responses for a URL, except those whose body has a checksum."""
+    for key in [with_implicit_vary(primary), *_list_variants(slab, primary), primary]:
+        with _acquire(slab, key) as pinned:
+            is_response = pinned is not None and not pinned.flags & VARIANTS
+            is_same = pinned is not None and digest and _compute_digest(pinned) == digest
+        if is_response and not is_same:
+            slab.delete(key)
+
+
+def expire_file(slab: Slab, key: bytes) -> bool:
+    """Require a revalidation before a response is served again. Returns whether it is cached."""
+    with _acquire(slab, key) as pinned:
+        if pinned is not None and (ttl_s := pinned.expires - pinned.born) > 0:
+            # A response without a TTL is not served stale, except in place of an error.
+            error_s = min(_SECONDS_MAX, ttl_s + pinned.stale_if_error_s)
+            pinned.refresh(pinned.born, pinned.born, 0, error_s)
+        return pinned is not None
+
+
 def expire_copies(slab: Slab, primary: bytes, now_s: int) -> None:
     """End the TTL of a page's variants. Unlike after a soft purge, they may be served stale."""
     for key in [primary, *_list_variants(slab, primary)]:
         with _acquire(slab, key) as pinned:
             if pinned is not None and pinned.expires > now_s and _describe(pinned) is not None:
                 pinned.refresh(min(pinned.born, now_s - 1), now_s, 0, pinned.stale_if_error_s)
+
+
+def _compute_digest(pinned: Object) -> int:
+    size_bytes = pinned.body_length
+    if size_bytes is None or size_bytes > PAGE_BYTES_MAX or not is_resident(pinned, 0, size_bytes):
+        return 0
+    return crc32(pinned.read(), pinned.status) or 1
 
 
 def _describe(pinned: Object) -> Copy | None:
@@ -102,6 +155,7 @@ def _describe(pinned: Object) -> Copy | None:
         ttl_s=pinned.expires - pinned.born,
         kind=kind,
         meta=meta,
+        validators=crc32(b"%d %b" % (pinned.last_modified or 0, pinned.etag or b"")),
         is_validated_by_date=bool(pinned.last_modified) and not pinned.etag,
     )
 

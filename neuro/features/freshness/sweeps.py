@@ -1,167 +1,253 @@
-"""Rule 4: checks of a site's pages in order of demand. No I/O and no clock."""
+"""Rule 4: checks of a site's pages in order of demand. No I/O and no clock.
+
+Each sign of a change causes two sweeps: one at once, and one when the origin has had time to
+settle. A difference that these do not explain is a new sign, so a change has ended only when a
+later sweep has found nothing.
+"""
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from enum import Enum, auto
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from neuro.features.freshness.queue import HINT_RESERVE
+from neuro.features.freshness.accounts import Cause
+from neuro.features.freshness.pages import State
 
 if TYPE_CHECKING:
-    from neuro.features.freshness.budget import OriginBudget
+    from neuro.features.freshness.accounts import Accounts
     from neuro.features.freshness.pages import Page, Pages
 
+SETTLE_S: Final = 30.0
+"""How long after a sign the origin may still be changing, as with a job queue or an upload."""
+SHORT_SWEEP_S: Final = 20.0
+"""What `SETTLE_S` leaves of the promised minute, with 10 s to spare. A sweep that takes at most
+this long is always complete, and no later one interrupts it.
+"""
 UNCHANGED_MAX: Final = 30
 """Unchanged pages in a row that end a sweep, unless it is complete."""
-SPENT_SHARE: Final = 0.15
-"""The share of the remaining budget that one sweep may spend."""
-COMPLETE_SWEEPS_MIN: Final = 5
-"""A sweep for a hint is complete if the hints' half of the budget could pay for this many."""
+SAMPLED_MAX: Final = 4
+"""The same after a recurring difference, which matters only if all pages have it."""
+COMPLETE_SWEEPS_MIN: Final = 4
+"""A longer sweep is complete if its account could pay for this many."""
+SPENT_SHARE: Final = 0.3
+"""The share of its account that a longer sweep may spend. The rest is for the most visited pages
+after the next change.
+"""
 GAP_S_MIN: Final = 15.0
+"""The least time between two sweeps for one cause."""
+SERIES_PAUSE_S: Final = 120.0
+"""The time without a sign that ends a series of signs."""
+CONSTANT_S: Final = 300.0
+"""The length from which a series is constant traffic. Each sweep then doubles the gap, unless it
+finds a change.
+"""
 GAP_S_MAX: Final = 600.0
-"""The range of the time between sweeps for hints. It doubles, and a change resets it."""
-LATE_S: Final = 30.0
-"""How late a save may take effect. The checks before that time are repeated."""
-SUSPENDED_MAX: Final = 2
-"""Earlier sweeps that continue after a new one has ended."""
+RECURRING_GAP_S_MAX: Final = 3_600.0
+
+
+class _Phase(Enum):
+    """The sweep that the last sign still needs."""
+
+    FIRST = auto()
+    REPEAT = auto()
+    NONE = auto()
 
 
 @dataclass(slots=True)
-class Sweep:
-    """One pass over the pages whose copies are older than `since_s`."""
+class _Signs:
+    """The recent signs of one cause."""
 
+    phase: _Phase = _Phase.NONE
+    first_s: float = -inf
+    """The start of their series."""
+    last_s: float = -inf
+    key: bytes = b""
+    """The page that has given the last one, if any."""
+    is_site_wide: bool = False
+    swept_s: float = -inf
+    gap_s: float = GAP_S_MIN
+
+    @property
+    def due_s(self) -> float:
+        if self.phase == _Phase.NONE:
+            return inf
+        settled_s = self.last_s + SETTLE_S if self.phase == _Phase.REPEAT else self.last_s
+        return max(settled_s, self.swept_s + self.gap_s)
+
+
+@dataclass(slots=True, eq=False)
+class Sweep:
+    """One pass over the pages that have not been checked since `since_s`."""
+
+    cause: Cause
     since_s: float
     pages: deque[Page]
-    is_complete: bool
-    """Whether it continues however many pages are unchanged."""
+    unchanged_max: float
+    is_repeat: bool
     has_found: bool = False
-    unchanged_count: int = 0
+    _unchanged_count: int = 0
+    _requested: Page | None = None
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether it continues however many pages are unchanged."""
+        return self.unchanged_max == inf
+
+    def pop_page(self) -> Page | None:
+        """Return the next page to check. The check of any other sweep counts for this one too."""
+        while self.pages and self._unchanged_count < self.unchanged_max:
+            page = self.pages[0]
+            if page.checked_s >= self.since_s:
+                self._count(page)
+            elif page is not self._requested and not page.is_failing:  # It has its own retries.
+                self._requested = page
+                return page
+            self.pages.popleft()
+        return None
+
+    def _count(self, page: Page) -> None:
+        changed_s = page.differed_s if self.cause == Cause.RECURRING else page.changed_s
+        if changed_s >= self.since_s:
+            self.has_found = True
+            self._unchanged_count = 0
+        else:
+            self._unchanged_count += 1
 
 
 class Sweeps:
     """The sweeps of one site: those in progress, and the time of the next one."""
 
-    def __init__(self, pages: Pages, budget: OriginBudget) -> None:
+    def __init__(self, pages: Pages, accounts: Accounts) -> None:
+        self.due_s = inf
+        """The time at which the next sweep starts."""
         self._pages = pages
-        self._budget = budget
-        self.started_s = -inf
-        self.gap_s = GAP_S_MIN
-        self._hint_s = -inf
-        self._hint_sweep_s = -inf
-        self._is_hinted = False
-        self._repeat_s = inf
-        self._evidence_s = inf
-        self._wants_complete = False
-        self._running: list[Sweep] = []  # The last one goes first.
-        self._checking: dict[Page, Sweep] = {}
+        self._accounts = accounts
+        self._signs = {cause: _Signs() for cause in Cause}
+        self._running: list[Sweep] = []  # The oldest one is first.
+        self._has_served_oldest = False
 
     @property
     def remaining_count(self) -> int:
-        """The most pages that the sweeps in progress may still check."""
+        """The most pages that are still to be checked for the signs so far, without repeats."""
+        if any(signs.phase == _Phase.FIRST for signs in self._signs.values()):
+            return self._pages.swept_count
         return max((len(sweep.pages) for sweep in self._running), default=0)
 
     @property
-    def due_s(self) -> float:
-        """The time at which the next sweep starts."""
-        return min(self._evidence_s, self._hint_due_s)
+    def change_sign_s(self) -> float:
+        """The time of the last sign, apart from recurring differences."""
+        return max(each.last_s for cause, each in self._signs.items() if cause != Cause.RECURRING)
 
-    @property
-    def _hint_due_s(self) -> float:
-        if self._budget.fill < HINT_RESERVE:
-            return inf
-        if self._is_hinted:
-            return min(self._repeat_s, self._hint_sweep_s + self.gap_s)
-        return self._repeat_s
+    def includes(self, page: Page) -> bool:
+        """Whether a sweep in progress may still check a page."""
+        return any(page.checked_s < each.since_s and page in each.pages for each in self._running)
 
-    def record_hint(self, now_s: float, *, follows_pause: bool) -> None:
-        """Request a sweep. `follows_pause` is true if there was no other hint for a while."""
-        if follows_pause:
-            self.gap_s = GAP_S_MIN
-        self._hint_s = now_s
-        self._is_hinted = True
+    def get_sign_s(self, cause: Cause) -> float:
+        """Return the time of a cause's last sign."""
+        return self._signs[cause].last_s
 
-    def record_evidence(self, now_s: float, *, is_site_wide: bool) -> None:
-        """Request a sweep, because the site has changed."""
-        self._evidence_s = max(now_s, self.started_s + GAP_S_MIN)
+    def get_gap_s(self, cause: Cause) -> float:
+        """Return the present time between two sweeps for a cause."""
+        return self._signs[cause].gap_s
+
+    # ----------------------------------------------------------------- signs
+
+    def record_sign(
+        self, cause: Cause, now_s: float, *, key: bytes = b"", is_site_wide: bool = False
+    ) -> None:
+        """Request the sweeps for a possible change."""
+        signs = self._signs[cause]
+        if now_s - signs.last_s > SERIES_PAUSE_S:
+            signs.first_s = now_s
+            signs.gap_s = GAP_S_MIN
         if is_site_wide:
-            self._evidence_s = now_s
-            self._wants_complete = True
+            signs.is_site_wide = True
+            signs.gap_s = GAP_S_MIN
+        signs.phase = _Phase.FIRST
+        signs.last_s = now_s
+        signs.key = key
+        self._schedule()
 
-    def record_change(self) -> None:
-        """Record that a stable page has changed, so that hints are worth following."""
-        self.gap_s = GAP_S_MIN
+    def record_difference(self, page: Page, cause: Cause, now_s: float) -> None:
+        """Record that a page differs from its last check. That is a sign unless one explains it."""
+        if cause != Cause.RECURRING:
+            for each in (Cause.SAVE, Cause.SITEMAP, Cause.PAGE):
+                self._signs[each].gap_s = GAP_S_MIN
+            self._schedule()
+        causes = [cause] if cause == Cause.RECURRING else [Cause.SAVE, Cause.SITEMAP, Cause.PAGE]
+        if not any(self._explains(each, page, now_s) for each in causes):
+            self.record_sign(cause, now_s, key=page.key)
 
-    def start(self, now_s: float) -> None:
+    def _explains(self, cause: Cause, page: Page, now_s: float) -> bool:
+        """Whether a sign has come since a page's last check, and is still being followed up."""
+        signs = self._signs[cause]
+        if signs.last_s <= page.checked_s or self._accounts.find_level_s(cause) <= 0:
+            return False
+        is_running = any(sweep.cause == cause for sweep in self._running)
+        return is_running or signs.due_s <= now_s + SETTLE_S
+
+    def _schedule(self) -> None:
+        self.due_s = min(signs.due_s for signs in self._signs.values())
+
+    # ---------------------------------------------------------------- sweeps
+
+    def start(self, now_s: float) -> Sweep:
         """Start the sweep that is due."""
-        pages = self._list_pages()
-        budget = self._budget
-        is_complete = self._wants_complete
-        if self._hint_due_s <= now_s:
-            self._schedule_after_hint(now_s)
-            spare_s = budget.level_s - HINT_RESERVE * budget.capacity_s
-            if COMPLETE_SWEEPS_MIN * len(pages) * budget.mean_s <= spare_s:
-                is_complete = True
-        count_max = int(SPENT_SHARE * budget.level_s / budget.mean_s)
-        self._add(Sweep(now_s, deque(pages[: max(0, count_max)]), is_complete))
-        self.started_s = now_s
-        self._evidence_s = inf
-        self._wants_complete = False
+        cause = min(self._signs, key=lambda each: self._signs[each].due_s)
+        signs = self._signs[cause]
+        sweep = self._plan(cause, now_s)
+        self._add(sweep)
+        signs.phase = _Phase.NONE if sweep.is_repeat else _Phase.REPEAT
+        signs.is_site_wide = False
+        signs.swept_s = now_s
+        if signs.last_s - signs.first_s > CONSTANT_S:
+            gap_s_max = RECURRING_GAP_S_MAX if cause == Cause.RECURRING else GAP_S_MAX
+            signs.gap_s = min(gap_s_max, 2 * signs.gap_s)
+        self._schedule()
+        return sweep
 
-    def _list_pages(self) -> list[Page]:
-        """Return the pages in order of demand, but only a few unlisted ones before the others."""
-        pages = self._pages.list_by_demand()
-        unlisted = [page for page in pages if self._pages.may_be_invented(page)]
-        last = dict.fromkeys(unlisted[UNCHANGED_MAX:])
-        return [page for page in pages if page not in last] + list(last)
+    def is_affordable(self, cause: Cause) -> bool:
+        """Whether a sweep for a cause would be complete, whatever it finds."""
+        cost_s = self._pages.swept_count * self._pages.cost_s
+        is_short = self._pages.sweep_s <= SHORT_SWEEP_S
+        return is_short or COMPLETE_SWEEPS_MIN * cost_s <= self._accounts.find_level_s(cause)
+
+    def _plan(self, cause: Cause, now_s: float) -> Sweep:
+        signs = self._signs[cause]
+        pages = self._pages.list_swept()
+        unchanged_max = inf
+        if not self.is_affordable(cause):
+            spent_s = SPENT_SHARE * max(0.0, self._accounts.find_level_s(cause))
+            del pages[max(UNCHANGED_MAX, int(spent_s / self._pages.cost_s)) :]
+            unchanged_max = inf if signs.is_site_wide else UNCHANGED_MAX
+        if cause == Cause.RECURRING:
+            pages = [page for page in pages if page.state == State.CACHED and page.key != signs.key]
+            unchanged_max = SAMPLED_MAX
+        return Sweep(cause, now_s, deque(pages), unchanged_max, signs.phase == _Phase.REPEAT)
 
     def _add(self, sweep: Sweep) -> None:
-        """Put a new sweep before the others, except one that is nearly done.
+        """Add a sweep. It takes over from the others of its cause, except the oldest one."""
+        for replaced in [each for each in self._running if each.cause == sweep.cause][1:]:
+            self._running.remove(replaced)
+            if replaced.has_found or replaced.is_complete:
+                sweep.unchanged_max = inf
+        self._running.append(sweep)
 
-        If each sweep began again with the first page, a slow origin's last pages would never be
-        reached. The new one skips the pages that the other checks meanwhile.
+    def pop_page(self) -> tuple[Page, Sweep] | None:
+        """Return the next page to check, unless the accounts of all sweeps are spent.
+
+        The newest sweep has the most visited pages. The oldest one gets every second turn, so that
+        a series of changes cannot keep the last pages from being checked.
         """
-        unfinished = [each for each in self._running if each.has_found or each.is_complete]
-        first = []
-        if unfinished and len(unfinished[-1].pages) * self._budget.turn_s <= LATE_S:
-            first.append(unfinished.pop())
-        if sweep.is_complete:
-            unfinished = [each for each in unfinished if each.has_found]
-        self._running = [*unfinished[-SUSPENDED_MAX:], sweep, *first]
-
-    def _schedule_after_hint(self, now_s: float) -> None:
-        if self._is_hinted and self._hint_sweep_s + self.gap_s <= now_s:
-            if self._hint_sweep_s + GAP_S_MAX > self._hint_s:
-                self.gap_s = min(GAP_S_MAX, 2 * self.gap_s)
-            self._hint_sweep_s = now_s
-            self._is_hinted = False
-            is_early = now_s < self._hint_s + LATE_S and self.gap_s < GAP_S_MAX
-            self._repeat_s = self._hint_s + LATE_S if is_early else inf
-        else:
-            self._repeat_s = inf
-
-    def pop_page(self) -> tuple[Page, float] | None:
-        """Return the next page to check, and the time after which a fetch makes that needless."""
-        while self._running:
-            sweep = self._running[-1]
-            is_quiet = sweep.unchanged_count >= UNCHANGED_MAX and not sweep.is_complete
-            if is_quiet or not sweep.pages:
-                self._running.pop()
-                continue
-            page = sweep.pages.popleft()
-            if page.checked_s < sweep.since_s:
-                self._checking[page] = sweep
-                return page, sweep.since_s
-        self._checking.clear()
+        while paid := [s for s in self._running if self._accounts.find_level_s(s.cause) > 0]:
+            is_nearly_done = len(paid[0].pages) * self._pages.turn_s <= SHORT_SWEEP_S
+            is_oldest = is_nearly_done or not self._has_served_oldest
+            sweep = paid[0] if is_oldest else paid[-1]
+            if (page := sweep.pop_page()) is not None:
+                self._has_served_oldest = is_oldest
+                return page, sweep
+            self._running.remove(sweep)
         return None
-
-    def record_result(self, page: Page, *, is_changed: bool) -> None:
-        """Count the comparison of a page, if a sweep has requested it."""
-        if (sweep := self._checking.pop(page, None)) is None:
-            return
-        if is_changed:
-            sweep.has_found = True
-            sweep.unchanged_count = 0
-        elif not self._pages.may_be_invented(page):
-            sweep.unchanged_count += 1

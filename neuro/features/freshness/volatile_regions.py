@@ -3,7 +3,7 @@
 Comments and hidden fields are volatile if they differ at two revalidations of a page in a row. Any
 region is volatile if it differs between two immediate renderings, which only sites with checks
 request. An edit could fall between those two, so a region is tested again at its first use, and
-then daily. It is forgotten if it fails that test.
+then daily. It is forgotten if it fails that test. A phrase such as "5 minutes ago" needs no test.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class VolatileRegions:
     def list_ignored(self, comparison: Comparison, *, includes_visible: bool) -> list[Difference]:
         """Return the differences that are not a change."""
         known = [each for each in comparison.differences if self._covers(each)]
-        if includes_visible and _is_small(known, comparison):
+        if includes_visible and is_small(known, comparison):
             return known
         return [each for each in known if each.is_hidden]
 
@@ -59,7 +59,7 @@ class VolatileRegions:
             if not each.is_hidden and self._covers(each) and self._is_due(each.region, now_s):
                 return True
         unknown = [each for each in comparison.differences if not self._covers(each)]
-        return bool(unknown) and _is_small(unknown, comparison) and not comparison.is_restructured
+        return bool(unknown) and is_small(unknown, comparison) and not comparison.is_restructured
 
     def admit_second_rendering(self, now_s: float) -> bool:
         """Count a second rendering, unless the site has reached its limit."""
@@ -80,9 +80,9 @@ class VolatileRegions:
 
     def learn_pair(self, comparison: Comparison, now_s: float) -> None:
         """Learn from two immediate renderings."""
-        is_small = _is_small(comparison.differences, comparison) and not comparison.is_restructured
+        is_minor = is_small(comparison.differences, comparison) and not comparison.is_restructured
         for each in comparison.differences:
-            if is_small or each.is_hidden:
+            if is_minor or each.is_hidden:
                 self._add(each, now_s)
             if each.has_varying_url:
                 put_newest(self.url_regions, each.region, None, DIFFERENCES_MAX)
@@ -98,6 +98,8 @@ class VolatileRegions:
         return any(not each.is_confirmed for each in failed)
 
     def _covers(self, difference: Difference) -> bool:
+        if difference.is_relative_time:
+            return True
         known = self._regions.get(difference.region)
         return known is not None and difference.changed_count <= known.changed_count_max
 
@@ -124,6 +126,7 @@ def put_newest(table: dict[_Key, _Value], key: _Key, value: _Value, count_max: i
         del table[next(iter(table))]
 
 
-def _is_small(differences: list[Difference], comparison: Comparison) -> bool:
+def is_small(differences: list[Difference], comparison: Comparison) -> bool:
+    """Whether some differences are a small enough part of their page to be noise."""
     size_bytes = sum(each.size_bytes for each in differences if not each.is_hidden)
     return size_bytes <= VISIBLE_SHARE_MAX * comparison.page_bytes

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import logging
 import re
 from dataclasses import dataclass, field
 from functools import partial
-from http import HTTPStatus
 from itertools import islice
 from math import inf
 from time import monotonic
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.background_fetches import FetchOutcome
+from neuro.engine.cache.key import url_of
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.features.freshness.audience import BaseUrl, Majority
 from neuro.features.freshness.checker import describe_exchange
@@ -25,24 +26,23 @@ from neuro.features.freshness.messages import (
     Check,
     Exchange,
     Fetched,
+    Gap,
     Hint,
     Opened,
     Outcome,
     Step,
     View,
 )
-from neuro.features.freshness.origin_load import BUSY_STATUSES, is_refusal
+from neuro.features.freshness.origin_load import is_refusal
 from neuro.features.freshness.pages import (
-    INTERVAL_S_MIN,
-    UNLISTED_MAX,
     Page,
     PageAllowance,
     Pages,
 )
-from neuro.features.freshness.plan import CHECKS, PROBE_KEY, SitePlan
-from neuro.features.freshness.queue import Reason
+from neuro.features.freshness.plan import CHECKS, PROBE_KEY, Change, SitePlan
+from neuro.features.freshness.queue import Reason, Request
 from neuro.features.freshness.saved_sites import SavedSite
-from neuro.features.freshness.sender import find_gap_s
+from neuro.features.freshness.sender import OVERDUE_S, find_gap_s
 from neuro.features.freshness.sitemap import SitemapReader
 from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale
@@ -63,7 +63,16 @@ if TYPE_CHECKING:
     from neuro.features.freshness.relay import Relay
     from neuro.features.freshness.sender import Sender
     from neuro.features.freshness.sitemap import Sitemap
+    from neuro.features.freshness.sweeps import Sweep
 
+_log = logging.getLogger("neuro.edge")
+
+SAVED_PAGES_MAX: Final = 2_000
+"""The most visited pages of a site, whose demand survives a restart."""
+OVERDUE_MAX: Final = 2
+"""The checks of a site that may hang while the others continue."""
+ACTIVE_S: Final = 600.0
+"""The time after a visitor for which a site counts as active."""
 ACTIVE_PROBES_PER_S: Final = 20
 IDLE_PROBES_PER_S: Final = 4
 """A node's limits for the sites with and without recent visitors."""
@@ -73,6 +82,7 @@ CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
 """The wait before a refusal is confirmed. It exceeds the time that a rate limit has needed to admit
 the control request, so that such a limit does not remove a page.
 """
+_PROBE: Final = Request(Reason.PROBE, -inf, PROBE_KEY)
 _FIRST_DIRECTORY: Final = re.compile(rb"/[\w.-]+/")
 
 
@@ -87,7 +97,7 @@ class WatcherParts:
     relay: Relay
     rates: ChangeRates
     record_result: Callable[[Fetched, bool], None]
-    """Receives each result, and whether the copies on other nodes must be purged."""
+    """Receives each result, and whether all regions must purge the page."""
     allowance: PageAllowance = field(default_factory=PageAllowance)
     active_probes: TokenBucket = field(default_factory=lambda: TokenBucket(ACTIVE_PROBES_PER_S))
     idle_probes: TokenBucket = field(default_factory=lambda: TokenBucket(IDLE_PROBES_PER_S))
@@ -110,10 +120,12 @@ class SiteWatcher:
         self._active_s = -inf
         self._activity = Changes()
         self._download_s = 0.0
+        self._overdue_slots: set[int] = set()
+        self._checking: dict[bytes, list[Request]] = {}
+        """The pages whose checks are in flight, with the requests that wait for their end."""
         budget = self.queue.budget
         budget.refill(monotonic())
         budget.set_share(site.rules.config.checks.origin_percent / 100)
-        budget.gap_s = find_gap_s(site)
         budget.level_s = saved.fill * budget.capacity_s
         self._start_plan()
         for key, demand in saved.demand.items():
@@ -134,7 +146,7 @@ class SiteWatcher:
     def export(self) -> SavedSite:
         """Return what the next watcher of this site should know."""
         viewed = (page for page in self.plan.pages.by_key.values() if page.demand)
-        pages = heapq.nlargest(UNLISTED_MAX, viewed, key=lambda page: page.demand)
+        pages = heapq.nlargest(SAVED_PAGES_MAX, viewed, key=lambda page: page.demand)
         demand = {page.key: page.demand for page in pages}
         fill = max(0.0, self.queue.budget.fill)
         return SavedSite(fill, self._base.value, self._variant.value, demand)
@@ -152,10 +164,12 @@ class SiteWatcher:
                 self.plan.record_opened(event, now_s)
             case View():
                 self._record_view(event, now_s)
-            case Fetched(outcome=Outcome.UNUSABLE):
-                self.plan.record_gone(event.key, now_s)
+            case Gap():
+                self.plan.record_gap(now_s)
             case Fetched():
-                self._record_result(event, self._to_monotonic_s(event.born_s), None)
+                started_s = self._to_monotonic_s(event.born_s)
+                is_changed = self.plan.record_client_fetch(event, started_s, now_s)
+                self._parts.record_result(event, is_changed)
         self._active_s = now_s
         self._activity.notify()
         self.wake()
@@ -185,9 +199,18 @@ class SiteWatcher:
             return True
         return not find_secret(key, self._parts.edge.settings.excluded_urls)
 
-    def _record_result(self, fetched: Fetched, started_s: float, reason: Reason | None) -> None:
-        must_replace = self.plan.record_fetch(fetched, started_s, monotonic(), reason)
-        self._parts.record_result(fetched, must_replace)
+    def _log_start(self, started: Change | Sweep) -> None:
+        fields: dict[str, object] = {"site": self.site.rules.title}
+        if isinstance(started, Change):
+            fields["evidence"] = started.evidence
+            fields["url"] = url_of(started.key).decode("latin-1")
+            _log.info("site change found", extra=fields)
+        else:
+            fields["cause"] = started.cause.value
+            fields["pages"] = len(started.pages)
+            fields["is_complete"] = started.is_complete
+            fields["is_repeat"] = started.is_repeat
+            _log.info("sweep started", extra=fields)
 
     def _to_monotonic_s(self, unix_s: float) -> float:
         return monotonic() - max(0.0, self._parts.edge.clock.wall_ms() / 1_000 - unix_s)
@@ -210,8 +233,8 @@ class SiteWatcher:
         parts, now_s = self._parts, monotonic()
         self._planned_base = base = self._base.value
         self._reader = SitemapReader(self.site, base, parts.parser, self._download)
-        pages = Pages(base + b"/", parts.rates, parts.allowance, now_s)
-        self.plan = SitePlan(pages, self.queue, now_s)
+        pages = Pages(base + b"/", parts.rates, parts.allowance, find_gap_s(self.site), now_s)
+        self.plan = SitePlan(pages, self.queue, now_s, self._log_start)
         self.sitemap = None
 
     def _stop_plan(self) -> list[asyncio.Task[None]]:
@@ -219,6 +242,7 @@ class SiteWatcher:
             self._timer.cancel()
         tasks = [task for task in self._tasks.values() if task.cancel()]
         self._tasks.clear()
+        self._checking = {}
         self.plan.pages.close()
         self.queue.retain(CHECKS, lambda _: False)
         return tasks
@@ -227,53 +251,78 @@ class SiteWatcher:
         """Start the work that is due."""
         if not self._planned_base:
             return
-        self._start("checks 0", self._send_checks)
-        self._start_expiry()
+        self._resume()
+        self._send_orders()
 
-    def _start_expiry(self) -> None:
-        if self.plan.expired_keys:
-            self._start("expiry", self._expire_pages)
+    def _start_slot(self, slot: int) -> None:
+        """Start a task that sends checks. A second one runs while a check of the first hangs."""
+        self._start(f"checks {slot}", partial(self._send_checks, slot))
 
     def _start(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         task = self._tasks.get(name)
         if task is None or task.done():
             self._tasks[name] = keep_running(work, f"site watcher: {name}")
 
-    async def _expire_pages(self) -> None:
-        while keys := self.plan.expired_keys:
-            self.plan.expired_keys = []
-            await self._parts.relay.expire(keys)
+    def _send_orders(self) -> None:
+        if orders := self.plan.orders:
+            self.plan.orders = []
+            self._parts.relay.order(self.site.rules.title, orders)
 
     # ---------------------------------------------------------------- checks
 
-    async def _send_checks(self, slot: int = 0) -> None:
-        plan = self.plan
+    async def _send_checks(self, slot: int) -> None:
+        plan, checking = self.plan, self._checking
         while (request := plan.pop_check(monotonic())) is not None:
-            self._start_expiry()
+            self._send_orders()
             if slot + 1 < get_time_scale():  # A benchmark replays a log faster.
-                self._start(f"checks {slot + 1}", partial(self._send_checks, slot + 1))
+                self._start_slot(slot + 1)
             if request.key == PROBE_KEY:
                 self._start("probe", self._probe)
+            elif request.key in checking:
+                checking[request.key].append(request)
             else:
-                await self._check(plan.pages.by_key[request.key], request.reason)
+                await self._check_in_slot(request, slot)
             await asyncio.sleep(0)
-        self._start_expiry()
+        self._send_orders()
         if self._timer is not None:
             self._timer.cancel()
         if (delay_s := plan.find_due_s(monotonic()) - monotonic()) < inf:
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self.wake)
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._resume)
 
-    async def _check(self, page: Page, reason: Reason) -> tuple[Outcome, float]:
+    def _resume(self) -> None:
+        """Start the work that is due, in the first slot whose check does not hang."""
+        slots = (slot for slot in range(OVERDUE_MAX + 1) if slot not in self._overdue_slots)
+        self._start_slot(next(slots, 0))
+
+    def _record_overdue(self, slot: int) -> None:
+        self._overdue_slots.add(slot)
+        self._resume()
+
+    async def _check_in_slot(self, request: Request, slot: int) -> None:
+        checking = self._checking
+        checking[request.key] = []
+        timer = asyncio.get_running_loop().call_later(OVERDUE_S, self._record_overdue, slot)
+        try:
+            await self._check(self.plan.pages.by_key[request.key], request)
+        finally:
+            timer.cancel()
+            self._overdue_slots.discard(slot)
+            waiting = checking.pop(request.key)
+        page = self.plan.pages.by_key.get(request.key)
+        if page is not None and not page.is_failing:
+            for each in waiting:
+                self.queue.add(each)
+
+    async def _check(self, page: Page, request: Request) -> tuple[Outcome, float]:
         """Check a page, and return the outcome and the origin time."""
         origin = self._parts.sender.open_origin(self.site, page.key)
         if origin is not self.origin and origin.paused_for_s:  # Waiting would stop the probes.
             paused = Fetched(page.key, Outcome.FAILED, problem="the origin of its route is paused")
-            self._record_result(paused, monotonic(), reason)
+            self._record_check(request, paused, monotonic(), 0.0)
             return paused.outcome, 0.0
         peers = self._parts.edge.peers
         owner = None if peers is None else peers.find_site_owner(page.key)
-        is_required = reason == Reason.REQUIRED
-        fetched, exchange, started_s = await self._send(owner, page, Step.FIRST, is_required)
+        fetched, exchange, started_s = await self._send(owner, page, Step.FIRST, request.reason)
         origin_s = exchange.duration_s
         needs_confirmation = exchange.is_empty
         if is_refusal(exchange.status):
@@ -283,11 +332,18 @@ class SiteWatcher:
             origin_s += exchange.duration_s
         if fetched.outcome == Outcome.FOUND:
             started_s = self._to_monotonic_s(fetched.born_s)
-        self._record_result(fetched._replace(key=page.key), started_s, reason)
+        self._record_check(request, fetched._replace(key=page.key), started_s, origin_s)
         return fetched.outcome, origin_s
 
+    def _record_check(
+        self, request: Request, fetched: Fetched, started_s: float, origin_s: float
+    ) -> None:
+        is_changed = self.plan.record_check(request, fetched, started_s, origin_s, monotonic())
+        self._parts.record_result(fetched, is_changed)
+        self._send_orders()
+
     async def _send(
-        self, owner: int | None, page: Page, step: Step, is_required: bool = False
+        self, owner: int | None, page: Page, step: Step, reason: Reason | None = None
     ) -> tuple[Fetched, Exchange, float]:
         """Let a node send one request in the origin's next turn. Also returns the time of that."""
         parts = self._parts
@@ -296,16 +352,15 @@ class SiteWatcher:
                 key=page.key,
                 variant=self._variant.value,
                 is_listed=self.plan.pages.is_listed(page.key),
-                only_if_missing=is_required and page.lacks_known_copy,
-                is_outdated=page.is_outdated,
+                only_if_missing=reason == Reason.REQUIRED and page.lacks_known_copy,
+                is_outdated=page.is_outdated and self.plan.pages.is_evidence(page),
                 step=step,
+                # With a nonce, each probe would remove the other variants of the front page.
+                digest=0 if reason == Reason.PROBE else page.digest,
             )
             started_s = monotonic()
             fetched, exchange = await parts.relay.check(owner, check)
-            if exchange.status in BUSY_STATUSES and not check.is_listed:
-                # Clients have chosen this URL, so it must not pause the whole site by itself.
-                exchange = exchange._replace(status=HTTPStatus.BAD_GATEWAY, retry_after_s=0)
-            parts.sender.record_exchange(self.site, exchange, page.key)
+            parts.sender.record_exchange(self.site, exchange, page.key, is_listed=check.is_listed)
         return fetched, exchange, started_s
 
     async def _is_refusal_specific(
@@ -323,7 +378,7 @@ class SiteWatcher:
             if not is_refusal(exchange.status):
                 await asyncio.sleep(CONFIRMATION_TURNS * find_gap_s(self.site, refused.key))
                 return True
-        origin.load.record_ban(refusal.status, refusal.retry_after_s, monotonic())
+        origin.record_ban(refusal.status, refusal.retry_after_s)
         return False
 
     def _choose_controls(self, refused: Fetched) -> list[Page]:
@@ -353,7 +408,9 @@ class SiteWatcher:
         self._download_s = 0.0
         self._reader.record_directory(self._directory.value)
         sitemap = await self._reader.read(
-            is_complete=is_complete, time_s_max=plan.probes.time_s_max
+            is_complete=is_complete,
+            time_s_max=plan.probes.time_s_max,
+            reads_all_dates=plan.probes.has_savings,
         )
         if self._follow_listed_base(sitemap):
             return
@@ -363,7 +420,7 @@ class SiteWatcher:
         self.wake()
         has_succeeded, cost_s = sitemap.state != "unavailable", self._download_s
         if (page := plan.pages.choose_probed()) is not None:
-            outcome, duration_s = await self._check(page, Reason.PROBE)
+            outcome, duration_s = await self._check(page, _PROBE)
             has_succeeded = outcome != Outcome.FAILED
             cost_s += duration_s
         plan.probes.end(monotonic(), None if is_complete else cost_s, has_succeeded=has_succeeded)
@@ -374,14 +431,14 @@ class SiteWatcher:
         self.plan.needs_complete_sitemap = True
         if (page := self.plan.pages.choose_probed()) is None:
             return True  # Only the sitemap can show that.
-        await self._check(page, Reason.PROBE)
+        await self._check(page, _PROBE)
         return not self.origin.load.is_banned
 
     async def _wait_for_probe_limit(self) -> None:
         """Wait for the limits on probes. A visitor ends the long wait of an idle site."""
         await asyncio.sleep(self._parts.sender.reserve_probe(self.site))
         is_first = self.sitemap is None
-        if not is_first and monotonic() - self._active_s > INTERVAL_S_MIN:
+        if not is_first and monotonic() - self._active_s > ACTIVE_S:
             delay_s = _reserve(self._parts.idle_probes)
             if not delay_s or not await self._activity.sleep(delay_s):
                 return
@@ -395,6 +452,8 @@ class SiteWatcher:
             begin with the old base.
         """
         listed = sitemap.listed_base
+        if not listed and self._serves(sitemap.foreign_base):
+            listed = sitemap.foreign_base
         if not listed or not self._parts.fetcher.may_download(listed + b"/robots.txt"):
             return False
         self._base.record_listed(self._normalize_base(listed))
@@ -404,6 +463,12 @@ class SiteWatcher:
         self._start_plan()
         self.wake()
         return True
+
+    def _serves(self, base: bytes) -> bool:
+        """Whether a site that names no host serves a base URL, as in a trial on `localhost`."""
+        if not base or self._find_configured_base():
+            return False
+        return self._parts.edge.sites.find_title(split_key(base).authority) == self.site.rules.title
 
     async def _download(self, url: bytes, headers: Headers) -> FetchResult | None:
         sender = self._parts.sender

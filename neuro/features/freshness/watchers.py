@@ -14,14 +14,17 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
-from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, make_replacement_actor
-from neuro.features.freshness.checker import WAIT_S, Checker
-from neuro.features.freshness.messages import Decision, Hint, Outcome
+from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_keeper
+from neuro.features.freshness.checker import Checker
+from neuro.features.freshness.messages import Action, Decision, Gap, Hint, Outcome
 from neuro.features.freshness.observer import Observer
 from neuro.features.freshness.relay import Relay
 from neuro.features.freshness.saved_sites import SavedSite, load_sites, save_sites
-from neuro.features.freshness.stored_copies import expire_copies, hash_tags
+from neuro.features.freshness.served_files import ServedFiles
+from neuro.features.freshness.site_report import describe_check
+from neuro.features.freshness.stored_copies import expire_copies, hash_tags, remove_other_copies
 from neuro.features.freshness.watcher import SiteWatcher, WatcherParts
+from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import finish_in_thread, run_in_slices, wait_until
@@ -36,11 +39,14 @@ if TYPE_CHECKING:
     from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.cache.purge_rule import Purge, Selector
     from neuro.features.freshness.fetch_results import FetchedObject
-    from neuro.features.freshness.messages import Check, Event, Exchange, ExpiredCopy, Fetched
+    from neuro.features.freshness.messages import Check, Event, Exchange, ExpiredCopy, Fetched, Order
+    from neuro.features.freshness.status import PageCheck
     from neuro.features.freshness.page_comparer import PageComparer
     from neuro.features.freshness.sender import Sender
 
 SAVE_S: Final = 300.0
+PEERS_WAIT_S: Final = scale_deadline(10.0)
+"""How long a node that has started waits for its peers before it watches all sites itself."""
 
 
 class PurgeListener(Protocol):
@@ -77,8 +83,9 @@ class Watchers(Service):
         self.sites: dict[str, Site] = {}
         """All sites with checks, by name."""
         self.by_site: dict[str, SiteWatcher] = {}
-        self.relay = Relay(edge.peers, self)
-        self.observer = Observer(edge, node, self.sites, self.relay.report)
+        self.relay = Relay(edge.peers, self, node)
+        self._files = ServedFiles(edge.store.slab)
+        self.observer = Observer(edge, node, self.sites, self.relay, self._files)
         self._edge = edge
         self._node = node
         self._purges = purges
@@ -114,6 +121,7 @@ class Watchers(Service):
         titles = self._edge.sites.titles
         self._saved = {title: each for title, each in self._saved.items() if title in titles}
         self._nodes = {title: node for title, node in self._nodes.items() if title in self.sites}
+        self._files.retain_sites(self.sites)
         self._needs_assignment.set()
 
     def _index_sites(self, sites: Sequence[Site]) -> None:
@@ -140,33 +148,47 @@ class Watchers(Service):
         await edge.is_serving.wait()
         if peers is not None:
             peers.route_listeners.append(self._needs_assignment.set)
-            await wait_until(lambda: peers.is_alone() or peers.list_members(), WAIT_S)
+            await wait_until(lambda: peers.is_alone() or peers.list_members(), PEERS_WAIT_S)
         store = edge.store
         has_old_copies = (
             store.restore_status().is_scanning or store.slab.eviction()["object_count"] > 0
         )
+        members = self._list_members()
         while True:
             self._needs_assignment.clear()
-            await run_in_slices(self._assign(may_have_lost_hints=has_old_copies))
+            previous, members = members, self._list_members()
+            await run_in_slices(self._assign(has_gap=has_old_copies or members != previous))
             has_old_copies = False
             await self._needs_assignment.wait()
 
-    def _assign(self, *, may_have_lost_hints: bool) -> Iterator[None]:
+    def _list_members(self) -> set[int]:
+        return set() if self._edge.peers is None else set(self._edge.peers.list_members())
+
+    def _assign(self, *, has_gap: bool) -> Iterator[None]:
+        """Start and stop the watchers. `has_gap` is true if any site's messages may be lost."""
         yield from self._open_sites()
         for title in [*self.sites]:
             if (site := self.sites.get(title)) is None:
                 continue
-            node = self._nodes[title] = self._choose_watcher(site)
-            if title in self.by_site and self.by_site[title].site is not site:
+            node = self._choose_watcher(site)
+            has_moved = self._nodes.get(title, node) != node
+            self._nodes[title] = node
+            if title in self.by_site and (node is not None or self.by_site[title].site is not site):
                 self._stop(title)
             if node is None and title not in self.by_site:
                 saved = self._saved.pop(title, SavedSite())
                 self.by_site[title] = SiteWatcher(site, self._parts, saved)
-            elif node is not None and (title in self.by_site or may_have_lost_hints):
-                # After a start or a partition, the watcher has missed this node's hints.
-                self._stop(title)
-                self.relay.report(title, Hint())
+            if has_gap or has_moved:
+                self.relay.report(title, Gap(self._node))
             yield
+
+    def list_region(self, title: str) -> Sequence[int]:
+        """Return the nodes among which this one chooses a site's watcher."""
+        site, peers = self.sites.get(title), self._edge.peers
+        if site is None or peers is None:
+            return [self._node]
+        is_cluster_wide = site.rules.config.peer_scope == "cluster"
+        return peers.list_owners([site.origins.own.settings], is_cluster_wide=is_cluster_wide)
 
     def _choose_watcher(self, site: Site) -> int | None:
         if (peers := self._edge.peers) is None:
@@ -207,10 +229,23 @@ class Watchers(Service):
             return Decision.SERVE
         return watcher.plan.decide(copy, monotonic())
 
-    def expire(self, keys: Sequence[bytes]) -> None:
-        """End the TTL of this node's copies of some pages."""
-        for key in keys:
-            expire_copies(self._edge.store.slab, key, self._edge.clock.wall_s())
+    def describe_as_watcher(self, title: str, key: bytes) -> PageCheck | None:
+        """Return when a page was checked and is due, if its site is watched here."""
+        if (watcher := self.by_site.get(title)) is None:
+            return None
+        return describe_check(watcher, key, self._node, self._edge.clock.wall_ms() / 1_000)
+
+    def execute(self, title: str, order: Order) -> Iterator[None]:
+        """Apply an order to this node's copies, in steps."""
+        slab = self._edge.store.slab
+        match order.action:
+            case Action.EXPIRE_PAGE:
+                expire_copies(slab, order.key, self._edge.clock.wall_s())
+            case Action.EXPIRE_FILES:
+                yield from self._files.expire(title)
+            case Action.REPLACE_PAGE:
+                remove_other_copies(slab, order.key, order.digest)
+        yield
 
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
         """Execute a check on this node."""
@@ -226,8 +261,8 @@ class Watchers(Service):
         self._checker.record_fetch(fetched)
         self.observer.record_fetch(fetched)
 
-    def _record_result(self, fetched: Fetched, must_replace: bool) -> None:
-        if must_replace:
+    def _record_result(self, fetched: Fetched, is_changed: bool) -> None:
+        if is_changed:
             self._purges.replace_copies(fetched.key, fetched.node)
         is_compared = fetched.outcome in (Outcome.CHANGED, Outcome.UNCHANGED)
         if is_compared and fetched.node != self._node:  # This node's fetches are counted already.
@@ -235,8 +270,8 @@ class Watchers(Service):
             previous = CachedCopy.from_key(
                 fetched.key, fetched.kind, born_s, born_s + fetched.ttl_s
             )
-            is_changed = fetched.outcome == Outcome.CHANGED
-            self._parts.rates.record(previous, fetched.born_s, is_changed=is_changed)
+            has_differed = fetched.outcome == Outcome.CHANGED
+            self._parts.rates.record(previous, fetched.born_s, is_changed=has_differed)
 
     # ---------------------------------------------------------------- purges
 
@@ -259,17 +294,14 @@ class Watchers(Service):
 
     def _record_purged_url(self, selector: Selector, actor: str) -> None:
         title = self._edge.sites.find_title(split_key(selector.text).authority)
-        if (watcher := self.by_site.get(title)) is not None:
-            for page in filter(None, map(watcher.plan.pages.by_key.get, selector.urls())):
-                if not self._has_spared_owner(page.key, actor):
-                    watcher.plan.record_missing(page, monotonic())
-            watcher.wake()
-
-    def _has_spared_owner(self, key: bytes, actor: str) -> bool:
-        """Whether a purge follows a check in this region. Other regions need the page again."""
-        peers = self._edge.peers
-        owner = None if peers is None else peers.find_site_owner(key)
-        return actor == make_replacement_actor(owner or self._node)
+        keeper = find_keeper(actor)
+        if (watcher := self.by_site.get(title)) is None or keeper in self.list_region(title):
+            return
+        for page in filter(None, map(watcher.plan.pages.by_key.get, selector.urls())):
+            watcher.plan.record_missing(page, monotonic())
+            if keeper is not None:
+                watcher.plan.record_foreign_change(page, monotonic())
+        watcher.wake()
 
     def _match_purges(self) -> Iterator[None]:
         """Find the pages that the purges by prefix and by tag have matched, in steps."""
@@ -289,6 +321,7 @@ class Watchers(Service):
 
     async def forget(self, prefixes: tuple[bytes, ...]) -> None:
         """Erase what clients' requests have shown about some URLs, also on the disk."""
+        self._files.forget(prefixes)
         for watcher in self.by_site.values():
             watcher.plan.pages.forget(prefixes)
         for title, saved in self._saved.items():

@@ -90,10 +90,13 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     // Two nodes may be each other's shield.
     const is_direct = miss.input.has_passed_before or snapshot.decision.isForOneUser();
     const shields = if (is_direct) set.findShields() else 0;
+    // During a rolling deployment, a sweep must see one release.
+    const is_pinned = miss.background.isCheck() or miss.background.kind == .download;
     miss.origin.attempts = .{
         .set = set,
+        .is_pinned = is_pinned,
         .avoided = shields | slices.avoidedOrigins(&miss.slices, &miss.cache, set),
-        .full = admission.findFullMembers(set),
+        .full = if (is_pinned) 0 else admission.findFullMembers(set),
         .key = miss.input.primaryKey(),
         .is_retryable = isRetryable(&miss.input, method),
         .is_safe = classification.isSafe(method),
@@ -199,10 +202,10 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var validators = Headers{};
     if (miss.cache.stale) |stale| {
         const meta = try cache_entry.readMetadata(scratch, stale);
-        validators = try listValidators(&miss.input, scratch, stale, &meta);
-        // An origin may date a page by its text alone, so that a 304 would hide a changed menu.
-        const is_checked_page = miss.background.isCheck() and stale.traits.kind.is_page;
-        if (is_checked_page and !validators.has("if-none-match")) validators = .{};
+        // A validator may not cover the whole page, so that a 304 would hide a changed menu.
+        if (!miss.background.isCheck()) {
+            validators = try listValidators(&miss.input, scratch, stale, &meta);
+        }
         miss.cache.is_conditional = validators.lines.len > 0;
         headers = try request_headers.withStoredCoding(scratch, headers, &meta);
     }

@@ -262,6 +262,8 @@ pub const Attempts = struct {
     is_safe: bool = false,
     /// Whether the request came through another CDN node, so that a shield may detect a loop.
     has_passed_nodes: bool,
+    /// Whether to take the first usable member instead of balancing the load.
+    is_pinned: bool = false,
     /// Members to use only if all others have been tried.
     avoided: Mask = 0,
     /// Members with a queue, which are used only if their tier has no other.
@@ -472,7 +474,7 @@ pub const Attempts = struct {
     }
 
     fn balance(self: *const Attempts, candidates: Mask) u6 {
-        if (@popCount(candidates) == 1) return @intCast(@ctz(candidates));
+        if (self.is_pinned or @popCount(candidates) == 1) return @intCast(@ctz(candidates));
         var buffer: [members_max]load_balancer.Candidate = undefined;
         var list = std.ArrayList(load_balancer.Candidate).initBuffer(&buffer);
         for (self.set.members, 0..) |*member, index| {

@@ -1,0 +1,29 @@
+"""Recognizes the rebuild of a static site by the validators of a file. No I/O and no clock."""
+
+from __future__ import annotations
+
+from typing import Final
+
+REBUILDS_MAX: Final = 2
+"""New validators in a row that count as rebuilds. More show that they contain the time."""
+
+
+class ValidatorHistory:
+    """The `ETag` and `Last-Modified` that the probes have got for one URL."""
+
+    def __init__(self) -> None:
+        self._last: int | None = None
+        self._change_count = 0
+
+    def record(self, validators: int) -> bool:
+        """Record a hash of the validators, and return whether it shows a rebuild.
+
+        A longer series of new validators counts once more when it ends.
+        """
+        previous, self._last = self._last, validators
+        if previous is not None and previous != validators:
+            self._change_count += 1
+            return self._change_count <= REBUILDS_MAX
+        has_ended_series = self._change_count > REBUILDS_MAX
+        self._change_count = 0
+        return has_ended_series
