@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from neuro.config.option_declaration import option
-from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, SIZE, ValueType, choice
+from neuro.config.value_types import BOOLEAN, ONE_IN, SIZE, ValueType, choice
 from neuro.errors import UnitError
 
 ORIGIN_COST_PRESETS = {"low": 0.1, "normal": 0.25, "high": 0.5}

@@ -189,7 +189,9 @@ class Checker:
     ) -> Fetched:
         status = result.status
         problem = f"it has status {status}" if status else "the origin has not responded"
-        if result.is_withdrawn:
+        # A 304 that could not update the copy is no change, and the retry fetches the page. Apache
+        # sends one with a strong ETag for a copy that it has served within a second of an edit.
+        if result.is_withdrawn and status != HTTPStatus.NOT_MODIFIED:
             if status == HTTPStatus.OK:
                 problem = _explain_uncacheable(result)
             unusable = self._describe_no_copy(check, Outcome.UNUSABLE, problem, previous)

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count, product
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from neuro.util.units import Address
-from tests.features.freshness.test_site_checks import BROWSER, read_checks
 from tests.support.nginx import run_nginx
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
 from tests.support.ports import reserve_port
@@ -55,6 +55,7 @@ http {{
   server {{ listen 127.0.0.1:{port}; root {folder}/www; limit_req zone=clients BURST; }}
 }}
 """
+BROWSER = {"Host": "site.test", "User-Agent": "Mozilla/5.0", "Accept": "text/html"}
 VIEW_INTERVAL_S = 1.0
 SWEEP_S_MAX = 10 * len(PATHS) / 8
 
@@ -90,6 +91,11 @@ def publish(folder: Path, menu: str) -> None:
     urls = "".join(f"<url><loc>http://site.test{path}</loc></url>" for path in PATHS)
     (folder / "page").write_text(f"<urlset>{urls}</urlset>")
     (folder / "page").replace(folder / "www/sitemap.xml")
+
+
+def read_checks(node: ServedNode) -> Any:
+    sites = node.get_private_json("/api/v1/page-views?site=site.test")["sites"]
+    return sites[0]["checks"] if sites else None
 
 
 def visit_until(node: ServedNode, is_done: Callable[[], bool]) -> None:
@@ -143,7 +149,8 @@ def test_warming_and_a_sweep_cause_no_error(tmp_path: Path, server: Server, refu
         node = stack.enter_context(served(tmp_path, f"--config={config}"))
 
         def has_new_pages() -> bool:
-            return sum(each["pages"] for each in read_checks(node)["changes"]) >= len(PATHS)
+            changes = read_checks(node)["changes"]
+            return bool(sum(each["pages"] for each in changes) >= len(PATHS))
 
         visit_until(node, lambda: (read_checks(node) or {}).get("cached") == len(PATHS))
         publish(folder, "second")

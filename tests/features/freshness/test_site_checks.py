@@ -344,6 +344,23 @@ def test_503_pauses_the_checks_with_an_alert_until_a_hint(tmp_path: Path, blog: 
         wait_until_cached(node, len(PATHS))
 
 
+@pytest.mark.slow
+def test_304_with_another_etag_is_no_change(tmp_path: Path, blog: Blog) -> None:
+    blog.header_lines.append(b'ETag: W/"1"')
+
+    def confirm(request: RecordedRequest) -> None:
+        del blog.responses[request.target]
+        request.respond(b"", b'ETag: "1"', status=b"304 Not Modified")
+
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+        blog.responses[PATHS[0].encode()] = confirm
+        blog.checked.clear()
+        save(node)
+        wait_until_checked(blog)
+        assert not read_checks(node)["changes"]
+
+
 def list_alerts(node: ServedNode) -> str:
     return str(node.get_private_json("/api/v1/status")["alerts"])
 

@@ -1641,7 +1641,7 @@ export interface SiteChecks {
   site: string;
   /** The nodes that watch the origin, one in each region */
   watchers: number[];
-  /** `paused` means that the origin is unreachable, fails, or has sent 429 or 503 */
+  /** `paused` means that the origin is unreachable, fails, is busy, or refuses the checks */
   state: "running" | "paused" | "out_of_budget" | "cache_full";
   /** Known pages: those that the site lists, and those that several clients have requested */
   pages: number;
