@@ -27,7 +27,7 @@ from bench.comparison.site import HOST, pick_page
 from bench.cpu_time import read_process_tree
 from bench.results import print_progress
 from bench.servers import count_origin, read_text
-from neuro.features.freshness.budget import OriginBudget
+from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.util.linux_process import TEMPLATE_NAME, WORKER_NAME
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 from neuro.engine.cache.change_rates import PAGE, ChangeRates
-from neuro.features.freshness.budget import OriginBudget
+from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.learning.actions.admission import Admission, MovingMean, Outcomes
 from neuro.features.learning.actions.expiry import ExpiryPolicy
 from neuro.features.learning.actions.request_history import ObjectState

@@ -15,24 +15,28 @@ from zlib import crc32
 
 from bench.simulation.log_clients import is_probably_listed
 from bench.simulation.simulated_cache import Fetch, SimulatedCache
+from neuro.config.sites.checks import ChecksConfig
 from neuro.engine.cache.change_rates import PAGE, CachedCopy
-from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Outcome, View
-from neuro.features.freshness.pages import INTERVAL_S_MIN, PageAllowance, Pages
-from neuro.features.freshness.plan import PROBE_KEY, SitePlan
-from neuro.features.freshness.queue import Reason, RequestQueue
-from neuro.features.freshness.sitemap import Sitemap
+from neuro.features.freshness.messages import Action, Decision, ExpiredCopy, Fetched, Outcome, View
+from neuro.features.freshness.rules.pages import PageAllowance, Pages
+from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
+from neuro.features.freshness.sending.queue import Reason, RequestQueue
+from neuro.features.freshness.sending.queue import Request as QueuedRequest
+from neuro.features.freshness.sitemaps.sitemap import SEARCH_INTERVAL_S, Sitemap
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from bench.simulation.prediction_annotated_trace import Request, Traffic
     from bench.simulation.simulated_cache import Changes, Stored
-    from neuro.features.freshness.pages import Page
+    from neuro.features.freshness.rules.pages import Page
 
 ORIGIN_SHARE: Final = 0.05
 """The `origin_percent` of the content recipes, as a fraction."""
+GAP_S: Final = 1 / ChecksConfig().requests_per_s_max
 _BASE: Final = b"http://site.test/"
 _HOUR_S: Final = 3_600
+_PROBE: Final = QueuedRequest(Reason.PROBE, 0, PROBE_KEY)
 
 
 class Edit(NamedTuple):
@@ -47,7 +51,7 @@ class Edit(NamedTuple):
 class _Check(Fetch):
     is_background: bool = True
     is_check: bool = True
-    reason: Reason = Reason.PROBE
+    request: QueuedRequest | None = None
 
 
 class CheckedCache(SimulatedCache):
@@ -66,7 +70,7 @@ class CheckedCache(SimulatedCache):
 
         Args:
             has_hourly_text: Whether each page has a text such as "3 hours ago". The node sees it
-                as a change, but a view of the old text does not count as outdated.
+                as a number that changes, and a view of the old text does not count as outdated.
         """
         super().__init__(traffic.objects, lifetimes_s, changes)
         self._now_s = self._resume_s = self._wake_s = now_s = traffic.requests[0].at_s
@@ -89,10 +93,11 @@ class CheckedCache(SimulatedCache):
         self._robots_s = -inf
         self.origin_budget.refill(now_s)
         self.origin_budget.set_share(ORIGIN_SHARE)
-        pages = Pages(_BASE, self.rates, PageAllowance(), now_s)
+        pages = Pages(_BASE, self.rates, PageAllowance(), GAP_S, now_s)
         self.plan = SitePlan(pages, RequestQueue(self.origin_budget), now_s)
         self._hints_s = deque([*sorted(edit.at_s for edit in edits), inf])
         self._waiting_views: dict[int, list[View]] = {}
+        self._ticked: set[int] = set()
         self._is_idle = False
         self._watcher = self._watch()
 
@@ -161,16 +166,21 @@ class CheckedCache(SimulatedCache):
 
     def _complete(self, fetch: Fetch, now_s: float) -> bool:
         number, old = fetch.number, self._stored.get(fetch.number)
+        is_tick = old is not None and not self._has_changed(old, now_s)
         is_changed = super()._complete(fetch, now_s)
         if not self._is_page(number):
             return is_changed
-        duration_s, reason = self._get_latency_s(number), None
-        if isinstance(fetch, _Check):
-            reason = fetch.reason
-            self.origin_budget.charge(duration_s)
+        duration_s = self._get_latency_s(number)
         outcome = Outcome.CHANGED if is_changed else Outcome.UNCHANGED
         fetched = self._describe_copy(number, Outcome.STORED if old is None else outcome, old)
-        self.plan.record_fetch(fetched, now_s - duration_s, now_s, reason)
+        if is_changed and is_tick:
+            fetched = fetched._replace(is_recurring=number in self._ticked)
+            self._ticked.add(number)
+        if isinstance(fetch, _Check) and fetch.request is not None:
+            self.origin_budget.charge(duration_s)
+            self.plan.record_check(fetch.request, fetched, now_s - duration_s, duration_s, now_s)
+        else:
+            self.plan.record_client_fetch(fetched, now_s - duration_s, now_s)
         for view in self._waiting_views.pop(number, ()):
             self.plan.record_view(view, now_s)
         self._notify(now_s)
@@ -213,35 +223,35 @@ class CheckedCache(SimulatedCache):
             elif request.key == PROBE_KEY:
                 yield from self._probe()
             else:
-                yield from self._check(self.plan.pages.by_key[request.key], request.reason)
+                yield from self._check(self.plan.pages.by_key[request.key], request)
 
     def _probe(self) -> Iterator[float]:
         started_s = self._now_s
-        if started_s >= self._robots_s + INTERVAL_S_MIN:
+        if started_s >= self._robots_s + SEARCH_INTERVAL_S:
             self._robots_s = started_s
             yield from self._download()
         yield from self._download()
         deque(self.plan.record_sitemap(self._sitemap, self._now_s), maxlen=0)
         if (page := self.plan.pages.choose_probed()) is not None:
-            yield from self._check(page, Reason.PROBE)
+            yield from self._check(page, _PROBE)
         self.plan.probes.end(self._now_s, self._now_s - started_s, has_succeeded=True)
 
-    def _check(self, page: Page, reason: Reason) -> Iterator[float]:
+    def _check(self, page: Page, request: QueuedRequest) -> Iterator[float]:
         started_s = self._now_s
         if (number := self._numbers.get(page.key)) is None:  # The log has no front page.
             yield from self._download()
             missing = Fetched(page.key, Outcome.UNUSABLE)
-            self.plan.record_fetch(missing, started_s, self._now_s, reason)
+            self.plan.record_check(request, missing, started_s, 0, self._now_s)
             return
         stored = self._stored.get(number)
-        if stored is not None and reason == Reason.REQUIRED and page.lacks_known_copy:
+        if stored is not None and request.reason == Reason.REQUIRED and page.lacks_known_copy:
             found = self._describe_copy(number, Outcome.FOUND, stored)
-            self.plan.record_fetch(found, found.born_s, started_s, reason)
+            self.plan.record_check(request, found, found.born_s, 0, started_s)
             return
         while number in self._fetches:  # A client's fetch may predate an edit.
             yield self._now_s + self._get_latency_s(number)
-        self._fetch(_Check(number, reason=reason), self._now_s)
-        yield self._now_s + self._get_latency_s(number)
+        self._fetch(_Check(number, request=request), self._now_s)
+        yield self._now_s + max(GAP_S, self._get_latency_s(number))
 
     def _download(self) -> Iterator[float]:
         """Request a file that is not cached, and that takes as long as a page."""
@@ -252,7 +262,11 @@ class CheckedCache(SimulatedCache):
         self.origin_budget.charge(duration_s)
 
     def _expire_pages(self, now_s: float) -> None:
-        while self.plan.expired_keys:
-            stored = self._stored.get(self._numbers.get(self.plan.expired_keys.pop(), -1))
+        """Execute the plan's orders. There is one node, and only pages are measured."""
+        while self.plan.orders:
+            order = self.plan.orders.pop()
+            if order.action != Action.EXPIRE_PAGE:
+                continue
+            stored = self._stored.get(self._numbers.get(order.key, -1))
             if stored is not None and stored.cached.expires_s > now_s:
                 stored.cached = stored.cached._replace(expires_s=now_s)

@@ -15,7 +15,7 @@ import time
 from math import inf
 from typing import TYPE_CHECKING
 
-from neuro.features.freshness.sweeps import UNCHANGED_MAX
+from neuro.features.freshness.rules.sweeps import UNCHANGED_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.features.freshness.budget import CLIENT_SHARE, SAVED_S
-from neuro.features.freshness.queue import HINT_RESERVE
-from neuro.features.freshness.saved_sites import SavedSite, save_sites
+from neuro.features.freshness.sending.budget import CLIENT_SHARE, SAVED_S
+from neuro.features.freshness.sending.queue import HINT_RESERVE
+from neuro.features.freshness.watching.saved_sites import SavedSite, save_sites
 from tests.applications import editors
 from tests.applications.deployment import HOST, Deployment, open_deployment
 from tests.applications.editors import WORDPRESS, WORDPRESS_API, Change, log_in_to_wordpress

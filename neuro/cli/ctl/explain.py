@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         StoredObject,
         StoredVariant,
     )
+    from neuro.telemetry.schemas.page_checks import PageCheck
 
 _DECIDING_TABLES: Final = ("bypass", "forward_auth")
 _MORE: Final = (
@@ -123,6 +124,7 @@ def summarize(
         lines += [f"rule: {_describe_rule(rule)}" for rule in site["rules"] if _is_deciding(rule)]
     yield from _section("decision", lines)
     yield from _section("stored", _summarize_stored(response))
+    yield from _section("background checks", _describe_check(response.get("check")))
     yield from _section("advice", _describe_advice(response, has_cluster_config=has_cluster_config))
     yield _MORE
 
@@ -144,6 +146,7 @@ def describe(
     yield from _section("stored", _describe_stored(response))
     yield from _section("stored variants", [*map(_describe_variant, response.get("variants", ()))])
     yield from _section("freshness", _describe_freshness(response.get("freshness")))
+    yield from _section("background checks", _describe_check(response.get("check")))
     if "events" in response:
         yield from _section("state", _describe_state(response))
         events = [_describe_event(event) for event in response["events"]]
@@ -315,6 +318,21 @@ def _describe_freshness(freshness: "Freshness | None") -> list[str]:
         is_timestamp = line["name"] in _TIMESTAMPS or line["name"].endswith("_until")
         shown = "-" if value is None else _format_time(value) if is_timestamp else f"{value} s"
         lines.append(f"{line['name']:<30} {shown:<22} {line['how']}")
+    return lines
+
+
+def _describe_check(check: "PageCheck | None") -> list[str]:
+    if check is None:
+        return []
+    if not check["is_checked"]:
+        return ["none: this is not a page that the site lists, or that several clients have got"]
+    checked_at, due_at = check["checked_at"], check["due_at"]
+    checked = "never" if checked_at is None else _format_time(int(checked_at))
+    lines = [f"last check: {checked}, for the watcher on node {check['watcher']}"]
+    if check["problem"]:
+        lines.append(f"result: {_escape(check['problem'])}")
+    if due_at is not None:
+        lines.append(f"next check: {_format_time(int(due_at))}, or after a save or a change")
     return lines
 
 

@@ -1,4 +1,4 @@
-"""The part of `neurocache ctl predict status` about each site's page views and checks."""
+"""The output of `neurocache ctl site status`: each site's page views and checks."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -48,6 +48,7 @@ def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
     state = checks["state"].replace("_", " ")
     cached = f"{checks['cached']:,} of {_count(checks['pages'], 'page')} cached"
     yield f"    background checks: {state}, {cached}, {_count(checks['due'], 'check')} due"
+    yield f"    {_describe_delay(checks)}"
     if (probed_at := checks["probed_at"]) is None:
         yield "    last probe: none has succeeded"
     else:
@@ -59,6 +60,12 @@ def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
         f"{max(0, checks['budget_s']):,.0f} s left"
     )
     yield f"    sitemap: {checks['sitemap']}. {checks['sitemap_detail']}".rstrip()
+
+
+def _describe_delay(checks: "SiteChecks") -> str:
+    delay_s, reason = checks["delay_s"], checks["delay_reason"]
+    limit = "in no fixed time" if delay_s is None else f"within {delay_s:,.0f} s"
+    return f"a change appears {limit}" + (f": {reason}" if reason else "")
 
 
 def _describe_changes(checks: "SiteChecks", now_s: float) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from neuro.cli import admin_endpoints
-from neuro.cli.ctl import page_view_report, policy_report
+from neuro.cli.ctl import policy_report
 from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
@@ -57,22 +57,17 @@ app = App()
 
 @app.command("status", examples=["ctl predict status", "ctl predict status -o json"])
 def show_status(*, node: Node, output: Output) -> None:
-    """Show page views, prefetch statistics, the learned policies and the staleness budget.
+    """Show prefetch statistics, the learned policies and the staleness budget.
 
     Counts are since the node started. See docs/guides/prefetch/prediction.md and
     docs/guides/prefetch/tuning.md for how to read the output.
     """
     prediction, policy = node.get(admin_endpoints.PREDICTION), node.get(admin_endpoints.POLICY)
-    try:
-        views = node.get(admin_endpoints.PAGE_VIEWS)
-        lines = [*page_view_report.describe(views, time.time())]
-    except AdminRejected as error:  # The other parts need no token.
-        views, lines = None, [f"page views are not available: {error.message}"]
     if output in ("json", "jsonl"):
-        print_json(output, {"prediction": prediction, "policy": policy, "page_views": views})
+        print_json(output, {"prediction": prediction, "policy": policy})
         return
     policies = policy_report.describe(policy, has_cluster_config=uses_cluster_config(node))
-    print(*lines, "", *describe(prediction), "", *policies, sep="\n")
+    print(*describe(prediction), "", *policies, sep="\n")
 
 
 @app.command("next", examples=["ctl predict next http://example.org/"])

@@ -1,6 +1,7 @@
-"""`neurocache ctl site list`, `add` and `remove`, which use the endpoints of the dashboard."""
+"""`neurocache ctl site list`, `status`, `add` and `remove`, which use the endpoints of the dashboard."""
 
 import sys
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -10,10 +11,11 @@ import typer
 
 from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import AdminClient
+from neuro.cli.ctl import page_view_report
 from neuro.cli.ctl.config_revisions import Canary, DryRun, confirm, roll_out, submit, to_seconds
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_warnings
-from neuro.cli.output_formats import print_rows
+from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
 from neuro.features.advice.site_test_output import choose_recipe, format_site_test
 
@@ -45,6 +47,26 @@ def list_sites(
     sites = _fetch_sites(node, contains)
     rows = sites if output in ("json", "jsonl") else map(_format_site, sites)
     print_rows(output, ("name", "hosts", "origins", "recipe"), rows)
+
+
+@app.command("status", examples=["ctl site status", "ctl site status example.org -o json"])
+def show_status(
+    *,
+    name: Annotated[
+        str, typer.Argument(metavar="[NAME]", help="Show only this site.", show_default=False)
+    ] = "",
+    node: Node,
+    output: Output,
+) -> None:
+    """Show each site's page views, its background checks, and how soon a change appears.
+
+    Counts are since the nodes started. See docs/guides/caching/background-checks.md.
+    """
+    report = node.get(admin_endpoints.PAGE_VIEWS.with_query(site=name))
+    if output in ("json", "jsonl"):
+        print_json(output, report)
+    else:
+        print(*page_view_report.describe(report, time.time()), sep="\n")
 
 
 def _format_site(site: "Site") -> dict[str, str]:

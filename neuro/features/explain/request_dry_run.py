@@ -46,6 +46,7 @@ from neuro.telemetry.miss_causes import list_causes, suggest_for_causes
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
+    from neuro.telemetry.schemas.page_checks import PageCheck
     from collections.abc import Iterable, Sequence
 
     from neuro.config import LoadedConfig
@@ -92,6 +93,8 @@ class Staleness(Protocol):
 
     def list_ignored_regions(self, key: bytes) -> list[str]: ...
 
+    async def describe_check(self, key: bytes) -> PageCheck | None: ...
+
 
 class Explainer:
     """Builder of `ctl explain` reports, which show how this node would handle a request."""
@@ -113,7 +116,7 @@ class Explainer:
     async def explain_with_locations(
         self, query: ExplainQuery, loaded: LoadedConfig, *, is_operator: bool
     ) -> Explanation:
-        """Like `explain`, and add the file and line that each matching rule has in `loaded`.
+        """Like `explain`, and add the page's checks and each matching rule's line in `loaded`.
 
         Only an operator gets the values of settings that are not public.
         """
@@ -122,6 +125,9 @@ class Explainer:
         if site is not None and document["site"] and (rules := document["site"]["rules"]):
             locator = loaded.make_rule_locator()
             await asyncio.to_thread(add_locations, rules, site.rules.config, locator)
+        if "key" in document:
+            key = document["key"]["primary"].encode("latin-1")
+            document["check"] = await self._staleness.describe_check(key)
         return document
 
     def explain(self, query: ExplainQuery) -> Explanation:

@@ -6,6 +6,8 @@ from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
+from neuro.telemetry.schemas.page_checks import PageCheck
+
 
 class Reasons(TypedDict):
     """Explanations of the reasons in the access log and in `Cache-Status`."""
@@ -218,6 +220,9 @@ class KeyState(TypedDict):
     purge: NotRequired[ExplainedPurge]
     ignored_regions: NotRequired[
         Annotated[list[str], "Regions of the page whose last differences did not count as a change"]
+    ]
+    check: NotRequired[
+        Annotated[PageCheck | None, "Null without background checks, or if their node is missing"]
     ]
     uncacheable_for_s: NotRequired[
         Annotated[float, "Remaining hit-for-miss time, during which requests are not collapsed"]

@@ -11,7 +11,7 @@ from unittest.mock import patch
 from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.engine.settings import PredictionSettings
-from neuro.features.freshness.sitemap import SitemapReader
+from neuro.features.freshness.sitemaps.sitemap import SitemapReader
 from tests.support.edge import Edge, run_edge, site_rules
 from tests.support.waiting import DEADLINE_S
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from neuro.engine.background_fetches import FetchResult
     from neuro.engine.http.headers import Headers
-    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.comparison.fetch_results import FetchedObject
 
 BASE = b"http://site.test"
 PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")

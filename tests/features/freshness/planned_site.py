@@ -8,11 +8,11 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from neuro.engine.cache.change_rates import PAGE, CachedCopy, ChangeRates
-from neuro.features.freshness.budget import OriginBudget
+from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Opened, Outcome, View
-from neuro.features.freshness.pages import PageAllowance, Pages
-from neuro.features.freshness.plan import PROBE_KEY, SitePlan
-from neuro.features.freshness.queue import Reason, RequestQueue
+from neuro.features.freshness.rules.pages import PageAllowance, Pages
+from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
+from neuro.features.freshness.sending.queue import Reason, RequestQueue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from neuro.features.freshness.audience import BaseUrl, Majority
-from neuro.features.freshness.sweeps import GAP_S_MIN
+from neuro.features.freshness.rules.audience import BaseUrl, Majority
+from neuro.features.freshness.rules.sweeps import GAP_S_MIN
 
 CONFIGURED = b"http://site.test"
 LATER_S = 1e6

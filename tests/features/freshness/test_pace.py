@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from neuro.features.freshness.pace import Pace
+from neuro.features.freshness.sending.pace import Pace
 
 GAP_S = 1 / 8
 

@@ -12,8 +12,8 @@ import pytest
 from neuro.edge.parsing.page_regions import compare_pages
 from neuro.engine.cpu_budget import Level, Load
 from neuro.engine.fetch_report import FetchReport, Finding
-from neuro.features.freshness import page_comparer
-from neuro.features.freshness.page_comparer import Fetch, PageComparer, PageTraits
+from neuro.features.freshness.comparison import page_comparer
+from neuro.features.freshness.comparison.page_comparer import Fetch, PageComparer, PageTraits
 from tests.support.manual_clock import ManualClock
 
 if TYPE_CHECKING:

@@ -8,13 +8,14 @@ from random import Random
 import pytest
 
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
-from neuro.features.freshness import probes, sweeps
-from neuro.features.freshness.budget import SAVED_S
+from neuro.features.freshness.rules import probes
+from neuro.features.freshness.rules import sweeps
+from neuro.features.freshness.sending.budget import SAVED_S
 from neuro.features.freshness.messages import Decision, Fetched, Outcome, View
-from neuro.features.freshness.pages import LISTED_MAX, UNLISTED_MAX
-from neuro.features.freshness.plan import HINT_S, WAITING_MAX
-from neuro.features.freshness.probes import RECHECK_S
-from neuro.features.freshness.queue import HINT_RESERVE, SWEEP_RESERVE, Reason
+from neuro.features.freshness.rules.pages import LISTED_MAX, UNLISTED_MAX
+from neuro.features.freshness.rules.plan import HINT_S, WAITING_MAX
+from neuro.features.freshness.rules.probes import RECHECK_S
+from neuro.features.freshness.sending.queue import HINT_RESERVE, SWEEP_RESERVE, Reason
 from tests.features.freshness.planned_site import BASE, FRONT, SHARE, START_S, TTL_S, PlannedSite
 
 MINUTE_S = 60

@@ -21,7 +21,7 @@ from neuro.features.freshness.messages import (
     Outcome,
     View,
 )
-from neuro.features.freshness.relay import (
+from neuro.features.freshness.watching.relay import (
     BATCH_S,
     CHECK_PAGE,
     DECIDE,

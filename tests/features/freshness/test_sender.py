@@ -19,7 +19,7 @@ from neuro.engine.settings import (
     PredictionSettings,
 )
 from neuro.features.freshness.messages import Exchange
-from neuro.features.freshness.origin_load import PARALLEL_MAX, RETRY_AFTER_S_MAX, OriginLoad
+from neuro.features.freshness.sending.origin_load import PARALLEL_MAX, RETRY_AFTER_S_MAX, OriginLoad
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.actions.scheduler import CLIENT_FETCHES_MAX
 from tests.support.edge import run_edge
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from neuro.edge.sites.site import Site
-    from neuro.features.freshness.sender import Sender
+    from neuro.features.freshness.sending.sender import Sender
     from tests.support.scripted_origin import ScriptedOrigin
 
 BASE = b"http://site.test/"

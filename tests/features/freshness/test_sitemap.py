@@ -21,9 +21,10 @@ from neuro.edge.parsing.sitemap_listing import Url, list_feed, list_robots, list
 from neuro.edge.sitemap_files import decode_listing
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.headers import Headers
-from neuro.features.freshness import listed_pages, sitemap
-from neuro.features.freshness.listed_pages import ListedPages, PageDecoder
-from neuro.features.freshness.sitemap import Sitemap, SitemapReader
+from neuro.features.freshness.sitemaps import listed_pages
+from neuro.features.freshness.sitemaps import sitemap
+from neuro.features.freshness.sitemaps.listed_pages import ListedPages, PageDecoder
+from neuro.features.freshness.sitemaps.sitemap import Sitemap, SitemapReader
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 
 if TYPE_CHECKING:

@@ -1,6 +1,7 @@
 """The model of one node's engine: its slab, and its fetches from peers and from the origin.
 
 It follows zig/src/fetch as far as the background checks can notice. Each page has one variant.
+Checks send no validators.
 """
 
 from __future__ import annotations
@@ -27,9 +28,6 @@ if TYPE_CHECKING:
 
 PEER_S: Final = 0.002
 """The round trip between two nodes of a region."""
-_PINS_CHECKS: Final = True
-"""Whether checks go to the first server. Mirrors zig/src/fetch/origin_request.zig."""
-_VALIDATES_CHECKS: Final = False
 _US_PER_S: Final = 1_000_000
 _WITHDRAWALS: Final = (200, 302, 404)
 
@@ -109,6 +107,9 @@ class Slab:
     def delete(self, key: bytes) -> None:
         if (stored := self.objects.pop(key, None)) is not None:
             del self._by_handle[stored.handle]
+
+    def stats(self) -> dict[str, int]:
+        return {"disk_frozen": self.is_frozen}
 
     def eviction(self) -> dict[str, int]:
         return {"has_been_full": self.is_full, "object_count": len(self.objects)}
@@ -299,7 +300,6 @@ class Engine:
             self._node.number,
             is_check=True,
             etag=headers.get(b"if-none-match") or b"",
-            is_pinned=_PINS_CHECKS,
         )
         outcome = FetchOutcome.DOWNLOADED if response.status else FetchOutcome.FAILED
         result = self._describe(response, started_s)
@@ -323,12 +323,10 @@ class Engine:
             _find_path(key),
             self._node.number,
             is_check=True,
-            etag=previous.etag if previous is not None and _VALIDATES_CHECKS else b"",
-            is_pinned=_PINS_CHECKS,
         )
         result = self._describe(response, started_s)
         stored = None
-        if response.status in (200, 304) and not response.is_private:
+        if response.status == 200 and not response.is_private:
             if previous is not None or not self._slab.is_full:
                 stored = self._store(key, response, previous)
         elif response.status in _WITHDRAWALS or (response.status == 403 and is_confirming):

@@ -17,12 +17,12 @@ from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, make_re
 from neuro.engine.cpu_budget import Level, Load
 from neuro.engine.fetch_report import Finding
 from neuro.engine.settings import BackgroundLimits
-from neuro.features.freshness.fetch_results import FetchResults
-from neuro.features.freshness.page_comparer import PageComparer
-from neuro.features.freshness.sender import Sender
-from neuro.features.freshness.serving import StaleServer
-from neuro.features.freshness.site_report import describe_site
-from neuro.features.freshness.watchers import Watchers
+from neuro.features.freshness.comparison.fetch_results import FetchResults
+from neuro.features.freshness.comparison.page_comparer import PageComparer
+from neuro.features.freshness.sending.sender import Sender
+from neuro.features.freshness.watching.serving import StaleServer
+from neuro.features.freshness.reports.site_report import describe_site
+from neuro.features.freshness.watching.watchers import Watchers
 from tests.features.freshness.sim.cache import PEER_S, Engine, Slab
 from tests.features.freshness.sim.origin import HOST
 from tests.features.freshness.sim.scenario import ORIGIN_PERCENT, REQUESTS_PER_S
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
 
     from neuro.cluster.coordination.member_calls import Procedure
-    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SiteChecks
     from tests.features.freshness.sim.scenario import Scenario
     from tests.features.freshness.sim.world import World

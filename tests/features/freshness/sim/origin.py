@@ -111,12 +111,12 @@ class Origin:
         self._request_count = 0
 
     async def request(
-        self, path: str, node: int, *, is_check: bool, etag: bytes = b"", is_pinned: bool = False
+        self, path: str, node: int, *, is_check: bool, etag: bytes = b""
     ) -> Response:
-        """Respond to a node. A pinned request goes to the first server."""
+        """Respond to a node. The engine sends checks to the first server."""
         started_s = asyncio.get_running_loop().time()
         self._request_count += 1
-        server = self.servers[0 if is_pinned else self._request_count % len(self.servers)]
+        server = self.servers[0 if is_check else self._request_count % len(self.servers)]
         duration_s = self.scenario.render_s * self._random.uniform(0.95, 1.05)
         if path.startswith("/?s="):
             duration_s = SEARCH_S

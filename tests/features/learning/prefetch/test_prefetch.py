@@ -16,7 +16,7 @@ from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache.key import to_reference
 from neuro.engine.settings import PredictionSettings
-from neuro.features.freshness import budget
+from neuro.features.freshness.sending import budget
 from tests.support.edge import poll_until
 from tests.support.explain import explain
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, request_many

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from neuro.features.freshness.budget import OriginBudget
+from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.learning.actions.admission import Admission
 from neuro.features.learning.actions.expiry import DueRefresh, ExpiryPolicy
 from neuro.features.learning.actions.request_history import ObjectState

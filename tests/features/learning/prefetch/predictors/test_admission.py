@@ -8,8 +8,8 @@ from bench.simulation.prediction_annotated_trace import Request, TraceObject
 from bench.simulation.simulated_cache import SimulatedCache
 from neuro.config.sections.policy import PolicyConfig
 from neuro.engine.settings import PrefetchParameters
-from neuro.features.freshness.budget import CAPACITY_S_MIN, CLIENT_SHARE, RECENT_S, OriginBudget
-from neuro.features.freshness.queue import HINT_RESERVE, RequestQueue
+from neuro.features.freshness.sending.budget import CAPACITY_S_MIN, CLIENT_SHARE, RECENT_S, OriginBudget
+from neuro.features.freshness.sending.queue import HINT_RESERVE, RequestQueue
 from neuro.features.learning.actions.admission import THRESHOLD_MIN, Admission, PrefetchRecord
 
 KEY = b"http://site.test/"

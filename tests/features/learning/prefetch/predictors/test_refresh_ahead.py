@@ -8,7 +8,7 @@ import random
 import pytest
 
 from neuro.engine.cpu_budget import Level, Load
-from neuro.features.freshness.budget import CAPACITY_S_MIN, CLIENT_SHARE
+from neuro.features.freshness.sending.budget import CAPACITY_S_MIN, CLIENT_SHARE
 from neuro.features.learning.actions.admission import SAMPLES_MAX, Outcomes
 from neuro.features.learning.actions.expiry import (
     ExpiryPolicy,

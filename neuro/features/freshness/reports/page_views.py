@@ -24,8 +24,8 @@ from neuro.engine.cache.change_rates import PAGE, classify, read_content_type
 from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
-from neuro.features.freshness.fetch_results import US_PER_S
-from neuro.features.freshness.page_comparer import PAGES_MAX
+from neuro.features.freshness.comparison.fetch_results import US_PER_S
+from neuro.features.freshness.comparison.page_comparer import PAGES_MAX
 from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.key_parts import split_key
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.access_log_feed import AccessFeed
-    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SiteChecks, SitePageViews
     from neuro.native import Engine, Slab
 

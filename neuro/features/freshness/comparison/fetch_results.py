@@ -7,8 +7,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.engine.fetch_report import FetchReport, Finding
-from neuro.features.freshness.page_comparer import Fetch, PageTraits
-from neuro.features.freshness.stored_copies import remove_other_variants
+from neuro.features.freshness.comparison.page_comparer import Fetch, PageTraits
+from neuro.features.freshness.watching.stored_copies import remove_other_variants
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.engine.queries import Query
-    from neuro.features.freshness.page_comparer import PageComparer
+    from neuro.features.freshness.comparison.page_comparer import PageComparer
 
 US_PER_S: Final = 1_000_000
 

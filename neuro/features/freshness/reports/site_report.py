@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.edge.parsing.sitemap_listing import SKIPPED_MAX
 from neuro.engine.cache.key import url_of
-from neuro.features.freshness.accounts import Cause
-from neuro.features.freshness.pages import State
-from neuro.features.freshness.plan import CHECKS
-from neuro.features.freshness.sweeps import SETTLE_S, SHORT_SWEEP_S
+from neuro.features.freshness.rules.accounts import Cause
+from neuro.features.freshness.rules.pages import State
+from neuro.features.freshness.rules.plan import CHECKS
+from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S
 
 if TYPE_CHECKING:
-    from neuro.features.freshness.status import CheckState, PageCheck, SiteChecks, SkippedPage
-    from neuro.features.freshness.watcher import SiteWatcher
+    from neuro.features.freshness.status import CheckState, SiteChecks, SkippedPage
+    from neuro.telemetry.schemas.page_checks import PageCheck
+    from neuro.features.freshness.watching.watcher import SiteWatcher
 
 PROMISED_S: Final = 60
 REPLACEMENT_S: Final = 5.0

@@ -13,9 +13,9 @@ from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.work_budget import WorkBudget
-from neuro.features.freshness.checker import describe_fetch
+from neuro.features.freshness.watching.checker import describe_fetch
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
-from neuro.features.freshness.stored_copies import find_file_key, read_copy, read_digest
+from neuro.features.freshness.watching.stored_copies import find_file_key, read_copy, read_digest
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
 from neuro.util.key_parts import split_key
 
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site import Site
     from neuro.engine.cache import EntryMeta
     from neuro.engine.queries import Query
-    from neuro.features.freshness.fetch_results import FetchedObject
-    from neuro.features.freshness.relay import Relay
-    from neuro.features.freshness.served_files import ServedFiles
+    from neuro.features.freshness.comparison.fetch_results import FetchedObject
+    from neuro.features.freshness.watching.relay import Relay
+    from neuro.features.freshness.watching.served_files import ServedFiles
 
 RELATED_SITES_MAX: Final = 4
 """Other sites that a hint reaches, because a headless CMS has its own host."""

@@ -28,7 +28,7 @@ from neuro.engine.cpu_budget import Level
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
-from neuro.features.freshness.volatile_regions import (
+from neuro.features.freshness.comparison.volatile_regions import (
     VolatileRegions,
     is_small,
     put_newest,

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
-from neuro.features.freshness.budget import COST_S_MIN
-from neuro.features.freshness.queue import Reason
+from neuro.features.freshness.sending.budget import COST_S_MIN
+from neuro.features.freshness.sending.queue import Reason
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator

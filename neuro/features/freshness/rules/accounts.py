@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from neuro.features.freshness.budget import OriginBudget
+    from neuro.features.freshness.sending.budget import OriginBudget
 
 
 class Cause(StrEnum):

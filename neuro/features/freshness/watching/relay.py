@@ -28,7 +28,7 @@ from neuro.features.freshness.messages import (
     Order,
     Outcome,
 )
-from neuro.features.freshness.status import PageCheck
+from neuro.telemetry.schemas.page_checks import PageCheck
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import run_in_slices

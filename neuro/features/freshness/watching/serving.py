@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.features.freshness.messages import Decision, ExpiredCopy
-from neuro.features.freshness.stored_copies import find_copy
+from neuro.features.freshness.watching.stored_copies import find_copy
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.engine.fetch_report import FetchReport
     from neuro.engine.queries import Query
-    from neuro.features.freshness.watchers import Watchers
+    from neuro.features.freshness.watching.watchers import Watchers
 
 _REPLIES: Final = {Decision.SERVE: b"checked", Decision.SERVE_OUTDATED: b"outdated"}
 

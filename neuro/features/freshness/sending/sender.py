@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Final
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache.key import primary_of
 from neuro.engine.internal_request_info import make_anonymous_request
-from neuro.features.freshness.budget import OriginBudget
-from neuro.features.freshness.origin_load import BUSY_STATUSES, OriginLoad, is_failure
-from neuro.features.freshness.pace import Pace
-from neuro.features.freshness.queue import JOBS, Reason, Request, RequestQueue
+from neuro.features.freshness.sending.budget import OriginBudget
+from neuro.features.freshness.sending.origin_load import BUSY_STATUSES, OriginLoad, is_failure
+from neuro.features.freshness.sending.pace import Pace
+from neuro.features.freshness.sending.queue import JOBS, Reason, Request, RequestQueue
 from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale, to_real_s
 from neuro.util.service import Service
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.settings import BackgroundLimits
     from neuro.features.freshness.messages import Exchange
-    from neuro.features.freshness.queue import Job
+    from neuro.features.freshness.sending.queue import Job
 
 _log = logging.getLogger("neuro.edge")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import primary_of
-from neuro.features.freshness.stored_copies import expire_file
+from neuro.features.freshness.watching.stored_copies import expire_file
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from neuro.engine.background_fetches import FetchResult
-    from neuro.features.freshness.accounts import Cause
-    from neuro.features.freshness.budget import OriginBudget
+    from neuro.features.freshness.rules.accounts import Cause
+    from neuro.features.freshness.sending.budget import OriginBudget
 
 
 class Reason(IntEnum):

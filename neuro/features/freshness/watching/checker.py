@@ -17,8 +17,8 @@ from neuro.engine.cache.key import url_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step
-from neuro.features.freshness.sender import RETRY_S
-from neuro.features.freshness.stored_copies import hash_tags, read_copy, read_digest, remove_other_variants
+from neuro.features.freshness.sending.sender import RETRY_S
+from neuro.features.freshness.watching.stored_copies import hash_tags, read_copy, read_digest, remove_other_variants
 from neuro.telemetry.miss_causes import list_causes
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
@@ -27,9 +27,9 @@ from neuro.util.url_encoding import encode_url
 if TYPE_CHECKING:
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.service import EdgeService
-    from neuro.features.freshness.fetch_results import FetchedObject
+    from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.messages import Check
-    from neuro.features.freshness.stored_copies import Copy
+    from neuro.features.freshness.watching.stored_copies import Copy
 
 WAIT_S: Final = scale_deadline(10.0)
 """The time limit for a client's fetch of the same page, and for the comparison."""
@@ -212,7 +212,7 @@ class Checker:
         if previous is None and self._slab.eviction()["has_been_full"]:
             return self._describe_no_copy(check, Outcome.CACHE_FULL, "the cache is full", None)
         # If the cache still has a usable copy, the response was probably empty or incomplete.
-        is_kept = previous is not None and not self._edge.store.is_frozen
+        is_kept = previous is not None and not self._slab.stats()["disk_frozen"]
         outcome = Outcome.FAILED if is_kept else Outcome.NOT_STORED
         return self._describe_no_copy(check, outcome, "its response was not stored", None)
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 from neuro.edge.browser_headers import NAVIGATION_HEADERS, add_user_agent
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
-from neuro.features.freshness.sender import RETRY_S
+from neuro.features.freshness.sending.sender import RETRY_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.http.headers import Headers
     from neuro.features.explain.status import Explanation
-    from neuro.features.freshness.sender import Sender
+    from neuro.features.freshness.sending.sender import Sender
     from neuro.features.freshness.status import WarmResult
 
 TIMEOUT_S: Final = 60

@@ -1,0 +1,1 @@
+"""Decides whether the content of a page has changed when its bytes have."""

@@ -1,0 +1,1 @@
+"""What the admin API shows about page views and checks."""
