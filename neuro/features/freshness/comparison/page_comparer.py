@@ -66,7 +66,7 @@ class PageTraits(NamedTuple):
     has_varying_urls: bool | None = None
     """Whether a URL differs at each rendering, and may thus expire. None without a comparison."""
     is_recurring: bool = False
-    """Whether only numbers have changed, in small regions whose numbers have changed before."""
+    """Whether only hidden regions have changed, or numbers that have changed before."""
     has_ignored_difference: bool = False
 
 
@@ -314,7 +314,8 @@ def _decode_difference(row: Any) -> Difference:
 def _is_recurring(changes: list[Difference], comparison: Comparison, last: _LastComparison) -> bool:
     if not changes or comparison.is_restructured or not is_small(changes, comparison):
         return False
-    return all(each.is_numeric and each.region in last.numeric_regions for each in changes)
+    visible = [each for each in changes if not each.is_hidden]
+    return all(each.is_numeric and each.region in last.numeric_regions for each in visible)
 
 
 def _has_new_asset(change: Difference, site: VolatileRegions, last: _LastComparison) -> bool:

@@ -32,6 +32,8 @@ class _Volatility(NamedTuple):
     """More differences are an edit, because volatile and edited text can share a region."""
     seen_s: float
     is_confirmed: bool
+    has_asset_names: bool
+    """Whether the names of scripts or stylesheets vary. Otherwise, a new one is a deployment."""
 
 
 class VolatileRegions:
@@ -101,7 +103,9 @@ class VolatileRegions:
         if difference.is_relative_time:
             return True
         known = self._regions.get(difference.region)
-        return known is not None and difference.changed_count <= known.changed_count_max
+        if known is None or (difference.has_other_asset_name and not known.has_asset_names):
+            return False
+        return difference.changed_count <= known.changed_count_max
 
     def _is_due(self, region: int, now_s: float) -> bool:
         known = self._regions.get(region)
@@ -114,7 +118,7 @@ class VolatileRegions:
         known = self._regions.get(difference.region)
         if known is not None:
             count = max(count, known.changed_count_max)
-        volatility = _Volatility(count, now_s, is_confirmed=known is not None)
+        volatility = _Volatility(count, now_s, known is not None, difference.has_other_asset_name)
         put_newest(self._regions, difference.region, volatility, DIFFERENCES_MAX)
 
 

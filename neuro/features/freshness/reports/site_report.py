@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 PROMISED_S: Final = 60
 REPLACEMENT_S: Final = 5.0
 """An allowance for the probes amid a sweep, and for the messages to other nodes."""
+FAILED_PROBES_MIN: Final = 2
+"""One probe can fail only because a purge has intervened."""
 _CHANGE_CAUSES: Final = (Cause.SAVE, Cause.SITEMAP, Cause.PAGE)
 
 
@@ -115,7 +117,7 @@ def _find_obstacle(watcher: SiteWatcher) -> str:
     """Return why some changes would not be found in any fixed time, or else nothing."""
     plan, sitemap = watcher.plan, watcher.sitemap
     state = _find_state(watcher)
-    if state == "paused" or plan.probes.has_failed:
+    if state == "paused" or plan.probes.failure_count >= FAILED_PROBES_MIN:
         return "the origin fails or refuses the checks"
     if sitemap is None:
         return "the site has not been probed yet"

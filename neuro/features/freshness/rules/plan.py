@@ -142,6 +142,7 @@ class SitePlan:
         self._obstacle_due_s = inf
         self._unconfirmed_sweep: Sweep | None = None
         self._validators = ValidatorHistory()
+        self._probed_digest = 0
         self._opened_counts = Counter[int]()
         self._delayed: list[tuple[float, Request]] = []
         self._waiting: deque[tuple[float, bytes]] = deque(maxlen=WAITING_MAX)
@@ -241,7 +242,7 @@ class SitePlan:
             self.pages.record_cost(page, cost_s)
             is_changed = self._compare_check(page, fetched, now_s)
             if request.key == PROBE_KEY:
-                self._compare_validators(page, fetched, now_s)
+                self._compare_validators(fetched, now_s)
             # Only the same bytes show that the other nodes' copies are as good as before.
             is_proved = fetched.digest == page.digest and page.checked_s >= self._gap_ended_s
             if not (is_proved and fetched.digest) or fetched.outcome == Outcome.CHANGED:
@@ -322,9 +323,10 @@ class SitePlan:
         suspected = fetched._replace(is_recurring=self.pages.have_varying_bytes)
         self._record_difference(page, suspected, now_s)
 
-    def _compare_validators(self, page: Page, fetched: Fetched, now_s: float) -> None:
+    def _compare_validators(self, fetched: Fetched, now_s: float) -> None:
         """Start a sweep if the probed page has the same bytes with other validators."""
-        if fetched.digest != page.digest:
+        if fetched.digest != self._probed_digest:
+            self._probed_digest = fetched.digest
             self._validators = ValidatorHistory()
         if self._validators.record(fetched.validators):
             self.sweeps.record_sign(Cause.SITEMAP, now_s)

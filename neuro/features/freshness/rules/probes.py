@@ -45,8 +45,8 @@ class Probes:
         self._budget = budget
         self.started_s = -inf
         self.succeeded_s = -inf
-        self.has_failed = False
-        """Whether the last probe has got no usable response."""
+        self.failure_count = 0
+        """The last probes in a row that have got no usable response."""
         self.has_savings = True
         self.interval_s = PROBE_INTERVAL_S_MIN
         """The time between regular probes."""
@@ -100,7 +100,7 @@ class Probes:
     def end(self, now_s: float, cost_s: float | None, *, has_succeeded: bool) -> None:
         """Record a probe's result. `cost_s` is None if it has read more than a regular one."""
         self._is_running = False
-        self.has_failed = not has_succeeded
+        self.failure_count = 0 if has_succeeded else self.failure_count + 1
         pages = self._pages.by_key.values()
         self._is_idle = has_succeeded and all(page.state == State.MISSING for page in pages)
         if has_succeeded:

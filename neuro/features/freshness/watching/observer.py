@@ -16,6 +16,7 @@ from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.watching.checker import describe_fetch
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
 from neuro.features.freshness.watching.stored_copies import find_file_key, read_copy, read_digest
+from neuro.features.freshness.watching.served_keys import ServedKeys
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
 from neuro.util.key_parts import split_key
 
@@ -28,8 +29,10 @@ if TYPE_CHECKING:
     from neuro.engine.queries import Query
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.watching.relay import Relay
-    from neuro.features.freshness.watching.served_files import ServedFiles
 
+FILES_MAX: Final = 10_000
+PAGES_MAX: Final = 2_000
+"""The keys of one site that a node remembers. That many pages fit into one message."""
 RELATED_SITES_MAX: Final = 4
 """Other sites that a hint reaches, because a headless CMS has its own host."""
 
@@ -43,7 +46,6 @@ class Observer:
         node: int,
         watched: Mapping[str, Site],
         relay: Relay,
-        files: ServedFiles,
     ) -> None:
         """Create the observer. `watched` has the sites with checks, by name."""
         self._edge = edge
@@ -52,7 +54,10 @@ class Observer:
         self._watched = watched
         self._relay = relay
         self._report = relay.report
-        self._files = files
+        self.files = ServedKeys(FILES_MAX)
+        """Stylesheets, scripts, media, redirects and errors. Sweeps end their TTL."""
+        self.pages = ServedKeys(PAGES_MAX)
+        """A new watcher gets these, because the sitemap may not list them, or no longer."""
         self._by_domain: dict[str, list[str]] = {}
         self._work = edge.access.add_budget(WorkBudget("checks"))
         edge.queries.register("hint", self._record_hint)
@@ -61,6 +66,8 @@ class Observer:
 
     def index_sites(self) -> None:
         """Follow a change of the watched sites."""
+        self.files.retain_sites(self._watched)
+        self.pages.retain_sites(self._watched)
         hosts = [
             (host, title) for title, site in self._watched.items() for host in site.rules.hosts
         ]
@@ -83,13 +90,15 @@ class Observer:
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Report what the origin has sent for a client or a prefetch."""
         report = fetched.report
-        if not fetched.site.has_checks or report.is_check:
+        if not fetched.site.has_checks:
             return
         title = fetched.site.rules.title
         copy = read_copy(self._slab, report.handle)
         if copy is None:
             self._record_file(report.handle)
-        if report.is_from_peer:
+        elif len(copy.key) <= URL_LENGTH_MAX:
+            self.pages.add(title, copy.key)
+        if report.is_check or report.is_from_peer:
             return
         if copy is not None:
             # Many applications validate by a post's own date, which a changed menu does not affect.
@@ -102,6 +111,11 @@ class Observer:
                 title, Fetched(fetched.key, Outcome.UNUSABLE if is_gone else Outcome.FAILED)
             )
 
+    def report_pages(self, title: str) -> None:
+        """Tell a site's new watcher which pages this node may have, without adding demand."""
+        for key in self.pages.list_keys(title):
+            self._report(title, View(key, client=0, weight=0, is_crawler=True))
+
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:
         _, _, client, _, handle, _, _, _, flags, _ = RECORD.unpack_from(block, offset)
         if (copy := read_copy(self._slab, handle)) is None:
@@ -111,6 +125,7 @@ class Observer:
             return
         title = self._edge.sites.find_title(split_key(copy.key).authority)
         if title in self._watched and len(copy.key) <= URL_LENGTH_MAX:
+            self.pages.add(title, copy.key)
             is_crawler = not flags & OPEN_FLAG
             variant = _describe_variant(copy.meta) if copy.kind == PAGE else b""
             self._report(title, View(copy.key, client, weight, is_crawler, variant))
@@ -119,7 +134,7 @@ class Observer:
         if key := find_file_key(self._slab, handle):
             title = self._edge.sites.find_title(split_key(primary_of(key)).authority)
             if title in self._watched and len(key) <= URL_LENGTH_MAX:
-                self._files.add(title, key)
+                self.files.add(title, key)
 
     def _record_hint(self, query: Query) -> None:
         authority = query.request.authority

@@ -77,7 +77,7 @@ def find_file_key(slab: Slab, handle: int) -> bytes:
     if not handle or (pinned := slab.pin(handle)) is None:
         return b""
     try:
-        is_whole = pinned.status == HTTPStatus.OK and not pinned.flags & (NO_DIRECT_HIT | VARIANTS)
+        is_whole = not pinned.flags & (NO_DIRECT_HIT | VARIANTS)
         return pinned.key if is_whole and b"immutable" not in pinned.headers else b""
     finally:
         pinned.release()

@@ -38,6 +38,7 @@ from neuro.features.freshness.rules.pages import (
     Page,
     PageAllowance,
     Pages,
+    State,
 )
 from neuro.features.freshness.rules.plan import CHECKS, PROBE_KEY, Change, SitePlan
 from neuro.features.freshness.sending.queue import Reason, Request
@@ -68,7 +69,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 SAVED_PAGES_MAX: Final = 2_000
-"""The most visited pages of a site, whose demand survives a restart."""
+"""The most visited pages of a site, which are still known after a restart."""
 OVERDUE_MAX: Final = 2
 """The checks of a site that may hang while the others continue."""
 ACTIVE_S: Final = 600.0
@@ -145,8 +146,8 @@ class SiteWatcher:
 
     def export(self) -> SavedSite:
         """Return what the next watcher of this site should know."""
-        viewed = (page for page in self.plan.pages.by_key.values() if page.demand)
-        pages = heapq.nlargest(SAVED_PAGES_MAX, viewed, key=lambda page: page.demand)
+        cached = (page for page in self.plan.pages.by_key.values() if page.state != State.MISSING)
+        pages = heapq.nlargest(SAVED_PAGES_MAX, cached, key=lambda page: page.demand)
         demand = {page.key: page.demand for page in pages}
         fill = max(0.0, self.queue.budget.fill)
         return SavedSite(fill, self._base.value, self._variant.value, demand)

@@ -20,9 +20,8 @@ from neuro.features.freshness.messages import Action, Decision, Gap, Hint, Outco
 from neuro.features.freshness.watching.observer import Observer
 from neuro.features.freshness.watching.relay import Relay
 from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
-from neuro.features.freshness.watching.served_files import ServedFiles
 from neuro.features.freshness.reports.site_report import describe_check
-from neuro.features.freshness.watching.stored_copies import expire_copies, hash_tags, remove_other_copies
+from neuro.features.freshness.watching.stored_copies import expire_copies, expire_file, hash_tags, remove_other_copies
 from neuro.features.freshness.watching.watcher import SiteWatcher, WatcherParts
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
@@ -84,8 +83,7 @@ class Watchers(Service):
         """All sites with checks, by name."""
         self.by_site: dict[str, SiteWatcher] = {}
         self.relay = Relay(edge.peers, self, node)
-        self._files = ServedFiles(edge.store.slab)
-        self.observer = Observer(edge, node, self.sites, self.relay, self._files)
+        self.observer = Observer(edge, node, self.sites, self.relay)
         self._edge = edge
         self._node = node
         self._purges = purges
@@ -121,7 +119,6 @@ class Watchers(Service):
         titles = self._edge.sites.titles
         self._saved = {title: each for title, each in self._saved.items() if title in titles}
         self._nodes = {title: node for title, node in self._nodes.items() if title in self.sites}
-        self._files.retain_sites(self.sites)
         self._needs_assignment.set()
 
     def _index_sites(self, sites: Sequence[Site]) -> None:
@@ -178,6 +175,8 @@ class Watchers(Service):
             if node is None and title not in self.by_site:
                 saved = self._saved.pop(title, SavedSite())
                 self.by_site[title] = SiteWatcher(site, self._parts, saved)
+            if has_moved:
+                self.observer.report_pages(title)
             if has_gap or has_moved:
                 self.relay.report(title, Gap(self._node))
             yield
@@ -242,7 +241,10 @@ class Watchers(Service):
             case Action.EXPIRE_PAGE:
                 expire_copies(slab, order.key, self._edge.clock.wall_s())
             case Action.EXPIRE_FILES:
-                yield from self._files.expire(title)
+                for key in self.observer.files.list_keys(title):
+                    if not expire_file(slab, key):
+                        self.observer.files.remove(title, key)
+                    yield
             case Action.REPLACE_PAGE:
                 remove_other_copies(slab, order.key, order.digest)
         yield
@@ -321,7 +323,8 @@ class Watchers(Service):
 
     async def forget(self, prefixes: tuple[bytes, ...]) -> None:
         """Erase what clients' requests have shown about some URLs, also on the disk."""
-        self._files.forget(prefixes)
+        self.observer.files.forget(prefixes)
+        self.observer.pages.forget(prefixes)
         for watcher in self.by_site.values():
             watcher.plan.pages.forget(prefixes)
         for title, saved in self._saved.items():

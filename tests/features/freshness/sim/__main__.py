@@ -7,6 +7,7 @@ the network, the log and the origin are models. A seed repeats a run exactly.
 from __future__ import annotations
 
 import argparse
+import gc
 import sys
 import time
 from collections import Counter
@@ -23,6 +24,7 @@ def main() -> int:
     parser.add_argument("--trace", action="store_true", help="also print each check")
     parser.add_argument("--keep-going", action="store_true", help="print one line for each failure")
     options = parser.parse_args()
+    gc.freeze()  # Collections would otherwise scan all imported modules.
     counts = Counter[str]()
     for seed in range(options.seed, options.seed + options.count):
         world = simulate(seed)

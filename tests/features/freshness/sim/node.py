@@ -97,6 +97,7 @@ class Node:
         self._access_readers: list[Callable[[bytes], object]] = []
         self._purge_listeners: list[Any] = []
         self._outbox: dict[tuple[bytes, int], None] = {}
+        self._saved: dict[str, Any] = {}
         self._log_position = 0
         self._is_committing = False
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -122,6 +123,7 @@ class Node:
             sender=sender,
             rates=self._rates,
         )
+        self.watchers._saved = self._saved
         server = StaleServer(edge, self.watchers, lambda _: None)
         if self.world.scenario.has_staleness_budget:
             budget: Any = _GenerousBudget()
@@ -133,9 +135,10 @@ class Node:
         self.apply_log()
 
     async def stop(self) -> None:
-        """End the process. Only the cache and the pending purges are kept."""
+        """End the process. The cache, the saved sites and the pending purges are kept."""
         self.is_running = False
         await self._services.aclose()
+        self._saved = self.watchers._saved
         self._handlers.clear()
         self._access_readers.clear()
         self._purge_listeners.clear()

@@ -105,18 +105,20 @@ class World:
 
     @contextlib.contextmanager
     def _use_virtual_time(self) -> Iterator[None]:
-        modules = [
-            vars(module)
+        clocks = [
+            (vars(module), clock)
             for name, module in sys.modules.items()
-            if name.startswith(_TIMED_MODULES) and hasattr(module, "monotonic")
+            if name.startswith(_TIMED_MODULES)
+            for clock in ("monotonic", "thread_time")
+            if hasattr(module, clock)
         ]
-        for module in modules:
-            module["monotonic"] = self.loop.time
+        for names, clock in clocks:
+            names[clock] = self.loop.time
         try:
             yield
         finally:
-            for module in modules:
-                module["monotonic"] = time.monotonic
+            for names, clock in clocks:
+                names[clock] = getattr(time, clock)
 
     @contextlib.contextmanager
     def _read_log(self) -> Iterator[None]:
