@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.features.freshness.sending.budget import CLIENT_SHARE, SAVED_S
-from neuro.features.freshness.sending.queue import HINT_RESERVE
 from neuro.features.freshness.watching.saved_sites import SavedSite, save_sites
 from tests.applications import editors
 from tests.applications.deployment import HOST, Deployment, open_deployment
@@ -150,9 +149,9 @@ LIVELY_WORDPRESS = WORDPRESS._replace(
 )
 
 
-@pytest.mark.parametrize("fill", [1.0, HINT_RESERVE], ids=["first minutes", "after hours"])
+@pytest.mark.parametrize("fill", [1.0, 0.5], ids=["first minutes", "after hours"])
 def test_forged_requests_cause_no_waits_and_hide_no_edit(fill: float) -> None:
-    """After hours, forged requests have spent the share of the budget that is meant for hints."""
+    """After hours, forged requests have spent half of the budget."""
     with open_deployment() as site:
         scenario = Scenario(site, LIVELY_WORDPRESS)
         data = site.cluster.make_directory(1) / "data"

@@ -66,6 +66,8 @@ CHECKS: SiteChecks = {
     "skipped": [{"url": "http://blog.test/cart/", "reason": "it has status 403"}],
     "skipped_count": 1,
     "probed_at": 1e9,
+    "delay_s": 45,
+    "delay_reason": "",
     "probe_interval_s": 10,
     "change_count": 2,
     "changes": [

@@ -1,6 +1,5 @@
 """`neurocache ctl predict`: prefetch statistics, and the predicted successors of a URL."""
 
-import time
 from collections.abc import Iterator
 from math import ceil
 from typing import TYPE_CHECKING, Annotated, Final, Literal
@@ -14,7 +13,6 @@ from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
 from neuro.engine.cpu_budget import Level
-from neuro.errors import AdminRejected
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:

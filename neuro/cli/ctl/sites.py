@@ -1,4 +1,4 @@
-"""`neurocache ctl site list`, `status`, `add` and `remove`, which use the endpoints of the dashboard."""
+"""The commands of `neurocache ctl site`, which use the endpoints of the dashboard."""
 
 import sys
 import time

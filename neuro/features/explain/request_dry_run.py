@@ -46,7 +46,6 @@ from neuro.telemetry.miss_causes import list_causes, suggest_for_causes
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.page_checks import PageCheck
     from collections.abc import Iterable, Sequence
 
     from neuro.config import LoadedConfig
@@ -69,6 +68,7 @@ if TYPE_CHECKING:
         StoredVariant,
     )
     from neuro.features.explain.status import Decision as DecisionDocument
+    from neuro.telemetry.schemas.page_checks import PageCheck
 
 
 _STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "FROM-PEER")

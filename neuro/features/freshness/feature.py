@@ -16,14 +16,14 @@ from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.comparison.fetch_results import US_PER_S, FetchResults
-from neuro.features.freshness.sending.origin_load import is_refusal
 from neuro.features.freshness.comparison.page_comparer import PageComparer
 from neuro.features.freshness.reports.page_views import PageViewCounter
+from neuro.features.freshness.reports.site_report import describe_site
+from neuro.features.freshness.sending.origin_load import is_refusal
 from neuro.features.freshness.sending.queue import Reason
 from neuro.features.freshness.sending.sender import Sender
-from neuro.features.freshness.watching.serving import StaleServer
-from neuro.features.freshness.reports.site_report import describe_site
 from neuro.features.freshness.status import NodePageViews, sum_by_site
+from neuro.features.freshness.watching.serving import StaleServer
 from neuro.features.freshness.watching.watchers import Watchers
 from neuro.telemetry.alerts import make_alerts
 from neuro.util.key_parts import split_key
@@ -43,10 +43,10 @@ if TYPE_CHECKING:
     from neuro.engine.background_fetches import FetchResult
     from neuro.engine.settings import SiteSettings
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
-    from neuro.features.freshness.watching.serving import StalenessBudget
     from neuro.features.freshness.status import SitePageViews
-    from neuro.telemetry.schemas.page_checks import PageCheck
+    from neuro.features.freshness.watching.serving import StalenessBudget
     from neuro.features.freshness.watching.watchers import Purges
+    from neuro.telemetry.schemas.page_checks import PageCheck
     from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
     from neuro.util.service import Commit

@@ -14,6 +14,12 @@ from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_expla
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.features.freshness.feature import READ_PAGE_VIEWS, FreshnessFeature
 from neuro.features.freshness.rules.pages import LISTED_MAX
+from neuro.features.freshness.sending.warming import (
+    Explainer,
+    describe_pause,
+    download_file,
+    warm_url,
+)
 from neuro.features.freshness.sitemaps.sitemap import SitemapReader
 from neuro.features.freshness.status import (
     PageViewReport,
@@ -21,7 +27,6 @@ from neuro.features.freshness.status import (
     WarmResult,
     sum_by_site,
 )
-from neuro.features.freshness.sending.warming import Explainer, describe_pause, download_file, warm_url
 
 router = Router("warm_invalid")
 

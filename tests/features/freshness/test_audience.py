@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from neuro.features.freshness.rules.audience import BaseUrl, Majority
-from neuro.features.freshness.rules.sweeps import GAP_S_MIN
+from neuro.features.freshness.rules.audience import HOLD_S_MIN, BaseUrl, Majority
 
 CONFIGURED = b"http://site.test"
 LATER_S = 1e6
@@ -39,7 +38,7 @@ def test_changes_become_rare() -> None:
         for client in range(3):
             majority.record(b"%d" % second, client, second)
         changes += majority.value != previous
-    assert 1 < changes < 3_600 / GAP_S_MIN / 10
+    assert 1 < changes < 3_600 / HOLD_S_MIN / 10
 
 
 def test_sitemap_names_the_host_and_visitors_only_its_scheme() -> None:

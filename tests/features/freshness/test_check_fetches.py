@@ -38,7 +38,6 @@ async def test_check_is_sent_in_any_state_and_reports_its_finding(
     async with run_checked_edge(origin.url) as edge:
         for body, status, outcome, finding in (
             (OLD, b"200 OK", FetchOutcome.STORED, Finding.UNKNOWN),
-            (b"", b"304 Not Modified", FetchOutcome.REVALIDATED, Finding.UNCHANGED),
             (OLD, b"200 OK", FetchOutcome.STORED, Finding.UNCHANGED),
             (NEW, b"200 OK", FetchOutcome.STORED, Finding.CHANGED),
         ):
@@ -52,7 +51,6 @@ async def test_check_is_sent_in_any_state_and_reports_its_finding(
             )
             assert fetched.report.is_background
             assert bool(fetched.report.born_s) == (finding != Finding.UNKNOWN)
-    assert [each.get(b"if-none-match") for each in origin.requests] == [None, *[b'"1"'] * 3]
 
 
 @pytest.mark.parametrize(
@@ -120,15 +118,14 @@ async def test_check_reports_why_its_response_was_not_stored(
     assert (result.location, result.reason) == (location, reason)
 
 
-@pytest.mark.parametrize("etag", [b'ETag: "1"', b"A: 1"])
-async def test_check_of_a_page_does_not_rely_on_its_date_alone(
-    origin: ScriptedOrigin, etag: bytes
-) -> None:
+async def test_check_sends_no_validators(origin: ScriptedOrigin) -> None:
+    etag = b'ETag: "1"'
     origin.gives(b"/a", OLD, *PAGE, etag, b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
     async with run_checked_edge(origin.url) as edge:
         await edge.check(b"/a")
         await edge.check(b"/a")
-    assert bool(origin.requests[-1].get(b"if-modified-since")) == etag.startswith(b"ETag")
+    assert not origin.requests[-1].get(b"if-modified-since")
+    assert not origin.requests[-1].get(b"if-none-match")
 
 
 @pytest.mark.parametrize(

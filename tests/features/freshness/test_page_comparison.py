@@ -16,8 +16,7 @@ from neuro.config.sites.checks import ChecksConfig
 from neuro.config.sites.rules import StaleRule
 from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX, Comparison, compare_pages
 from neuro.engine.fetch_report import Finding
-from neuro.features.freshness.comparison import page_comparer
-from neuro.features.freshness.comparison import volatile_regions
+from neuro.features.freshness.comparison import page_comparer, volatile_regions
 from neuro.features.freshness.comparison.volatile_regions import SECOND_RENDERINGS_MAX
 from tests.features.freshness.checked_edge import PAGE, CheckedEdge, run_checked_edge
 from tests.support.explain import explain
@@ -33,6 +32,7 @@ PATHS = [b"/posts/%c/" % letter for letter in b"abcdefghijklmnopqrst"]
 
 @pytest.fixture(autouse=True)
 def _without_time_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(page_comparer, "PAIR_GAP_S_MIN", -math.inf)
     monkeypatch.setattr(page_comparer, "PAIR_GAP_S_MAX", math.inf)
     monkeypatch.setattr(page_comparer, "QUEUE_TIMEOUT_S", math.inf)
     monkeypatch.setattr(volatile_regions, "PERIOD_S", math.inf)
@@ -152,6 +152,22 @@ def test_only_the_differing_part_of_a_script_counts_toward_its_size() -> None:
     assert (difference.name, difference.size_bytes) == ("script/#text", 3)
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "is_numeric", "is_relative_time"),
+    [
+        (b"59 minutes ago", b"an hour ago", False, True),
+        (b"vor 4 Minuten", b"vor 5 Minuten", True, False),
+        (b"Sold 2 days ago", b"Bought 3 days ago", False, False),
+        (b'<script src="/a.js?v=1">', b'<script src="/a.js?v=2">', False, False),
+    ],
+)
+def test_counters_and_relative_times_are_recognized(
+    old: bytes, new: bytes, is_numeric: bool, is_relative_time: bool
+) -> None:
+    (difference,) = compare(old, new).differences
+    assert (difference.is_numeric, difference.is_relative_time) == (is_numeric, is_relative_time)
+
+
 def test_moved_elements_are_a_change() -> None:
     assert compare(b"<h1>a</h1><p>b</p>", b"<p>b</p><h1>a</h1>").is_restructured
 
@@ -183,7 +199,7 @@ def test_fuzzed_pages_differ_in_a_region_exactly_if_their_bytes_do(
     assert page_comparer.decode_comparison(found) == found
 
 
-@given(st.lists(st.tuples(*[st.sampled_from([-1, 1, 1 << 40, True, "a", "\n", None])] * 9)))
+@given(st.lists(st.tuples(*[st.sampled_from([-1, 1, 1 << 40, True, "a", "\n", None])] * 11)))
 def test_malformed_comparison_is_a_value_error(value: Any) -> None:
     with contextlib.suppress(ValueError):
         page_comparer.decode_comparison([value, 1, False])

@@ -41,7 +41,7 @@ class Page:
 
     async def check(self, body: bytes, *, is_second: bool = False) -> PageTraits:
         old, self._body = self._body, body
-        self._ended_us += 1 if is_second else 10_000_000
+        self._ended_us += 2_000_000 if is_second else 10_000_000
         finding = Finding.UNCHANGED if old == body else Finding.CHANGED
         report = FetchReport._make([0] * 15 + [b""] * 4)._replace(
             finding=finding if old else Finding.UNKNOWN,

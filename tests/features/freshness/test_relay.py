@@ -11,6 +11,7 @@ import pytest
 
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.features.freshness.messages import (
+    Action,
     Check,
     Decision,
     Exchange,
@@ -18,22 +19,24 @@ from neuro.features.freshness.messages import (
     Fetched,
     Hint,
     Opened,
+    Order,
     Outcome,
     View,
 )
 from neuro.features.freshness.watching.relay import (
+    BATCH_ORDERS_MAX,
     BATCH_S,
     CHECK_PAGE,
     DECIDE,
     EVENTS_MAX,
-    EXPIRE_PAGES,
     REPORT_EVENTS,
+    SEND_ORDERS,
     Relay,
 )
 from tests.support.memory_calls import CallNetwork
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Iterator
 
     from neuro.features.freshness.messages import Event
 
@@ -52,6 +55,7 @@ class Node:
     nodes: dict[int, Node]
     network: CallNetwork
     watcher: int = 1
+    region: tuple[int, ...] = (1, 2, 3)
     message_count: int = 0
     events: list[Event] = field(default_factory=list)
     expired: list[bytes] = field(default_factory=list)
@@ -60,10 +64,15 @@ class Node:
         self.port = self.network.add(self.number)
         self.port.before_call = self._count_message
         self.calls = self.port.calls
-        self.relay = Relay(cast("Any", self), self)
+        self.relay = Relay(cast("Any", self), self, self.number)
 
     def list_peers(self) -> list[int]:
         return [number for number in self.nodes if number != self.number]
+
+    list_members = list_peers
+
+    def list_region(self, _title: str, /) -> tuple[int, ...]:
+        return self.region
 
     async def _count_message(self, _sender: int, _name: str) -> None:
         self.message_count += 1
@@ -77,8 +86,12 @@ class Node:
     def decide_as_watcher(self, _title: str, _copy: ExpiredCopy, /) -> Decision:
         return Decision.SERVE
 
-    def expire(self, keys: Sequence[bytes]) -> None:
-        self.expired += keys
+    def describe_as_watcher(self, _title: str, _key: bytes, /) -> None:
+        return None
+
+    def execute(self, _title: str, order: Order, /) -> Iterator[None]:
+        self.expired.append(order.key)
+        yield
 
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
         return Fetched(check.key, Outcome.CHANGED, self.number), Exchange(0.2, 200)
@@ -157,11 +170,26 @@ async def test_watcher_checks_a_page_itself_if_its_owner_fails(nodes: dict[int, 
     assert await nodes[1].relay.check(2, CHECK) == await nodes[1].check(CHECK)
 
 
-async def test_ttls_end_on_all_nodes_that_respond(nodes: dict[int, Node]) -> None:
-    keys = [b"%b%d" % (KEY, number) for number in range(EVENTS_MAX + 1)]
+async def test_orders_are_repeated_until_they_arrive(nodes: dict[int, Node]) -> None:
+    keys = [b"%b%d" % (KEY, number) for number in range(BATCH_ORDERS_MAX + 1)]
     nodes[2].port.is_closed = True
-    await nodes[1].relay.expire(keys)
+    nodes[1].relay.order("site", [Order(Action.EXPIRE_PAGE, key) for key in keys])
+    await asyncio.sleep(1)
     assert [node.expired for node in nodes.values()] == [keys, [], keys]
+    nodes[2].port.is_closed = False
+    await asyncio.sleep(1)
+    assert sorted(nodes[2].expired) == sorted(keys)
+
+
+async def test_only_hints_pass_between_regions(nodes: dict[int, Node]) -> None:
+    nodes[1].region = nodes[2].region = (1, 2)
+    nodes[3].region = (3,)
+    nodes[3].watcher = 3
+    nodes[1].relay.order("site", [Order(Action.EXPIRE_PAGE, KEY)])
+    nodes[2].relay.report_hint("site")
+    await asyncio.sleep(1)
+    assert [node.expired for node in nodes.values()] == [[KEY], [KEY], []]
+    assert [node.events for node in nodes.values()] == [[Hint()], [], [Hint()]]
 
 
 @pytest.mark.parametrize(
@@ -172,7 +200,7 @@ async def test_ttls_end_on_all_nodes_that_respond(nodes: dict[int, Node]) -> Non
         (REPORT_EVENTS, [["site", []], 7]),
         (DECIDE, ["site", [KEY, float("nan"), False, False]]),
         (CHECK_PAGE, ["text", b"", True, True, False]),
-        (EXPIRE_PAGES, [KEY, 7]),
+        (SEND_ORDERS, [2, [["site", [1, "text", 0, 0]]]]),
     ],
 )
 async def test_malformed_message_has_no_effect(

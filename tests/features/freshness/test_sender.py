@@ -19,7 +19,12 @@ from neuro.engine.settings import (
     PredictionSettings,
 )
 from neuro.features.freshness.messages import Exchange
-from neuro.features.freshness.sending.origin_load import PARALLEL_MAX, RETRY_AFTER_S_MAX, OriginLoad
+from neuro.features.freshness.sending.origin_load import (
+    PARALLEL_MAX,
+    PAUSE_S_MIN,
+    RETRY_AFTER_S_MAX,
+    OriginLoad,
+)
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.actions.scheduler import CLIENT_FETCHES_MAX
 from tests.support.edge import run_edge
@@ -87,13 +92,12 @@ async def test_likeliest_prefetch_goes_first_once_and_in_time(origin: ScriptedOr
     assert unlikely.was_dropped
 
 
-@pytest.mark.parametrize("status", [429, 503])
 async def test_retry_after_of_a_check_pauses_prefetches_and_warming(
-    origin: ScriptedOrigin, status: int
+    origin: ScriptedOrigin,
 ) -> None:
     async with run_sender(origin) as (sender, site):
         running, _, queued = (prefetch(sender, b"%d" % number) for number in range(3))
-        sender.record_exchange(site, Exchange(0.1, status, retry_after_s=600))
+        sender.record_exchange(site, Exchange(0.1, 429, retry_after_s=600))
         await running.respond()
         sender.warm(BASE, warming := Job(), 60)
         assert queued.was_dropped
@@ -117,7 +121,7 @@ async def test_origin_of_a_route_has_its_own_pause(origin: ScriptedOrigin) -> No
     rules = read_site('[[site.route]]\npath = ["/api/*"]\norigins = ["http://127.0.0.1:9"]')
     routes = (OriginsSettings((OriginMember(OriginSettings("http://127.0.0.1:9")),)),)
     async with run_sender(origin, rules=rules, routes=routes) as (sender, _):
-        await prefetch(sender, b"api/a").respond(503)
+        await prefetch(sender, b"api/a").respond(429)
         assert prefetch(sender, b"api/b").was_dropped
         assert prefetch(sender, b"page").fetch is not None
 
@@ -147,6 +151,22 @@ async def test_overdrawn_budget_stops_prefetches_but_not_warming(origin: Scripte
         sender.warm(BASE, warming := Job(), 60)
         assert prefetch(sender, b"a").was_dropped
         assert warming.fetch is not None
+
+
+def test_failures_pause_an_origin_only_if_they_concern_several_urls() -> None:
+    load = OriginLoad()
+    for second in range(5):
+        load.record_response(b"/a", 503, 3_600, second)
+    assert load.failed_status is None
+    load.record_response(b"/b", 503, 3_600, 10)
+    assert load.paused_until_s == 10 + PAUSE_S_MIN
+    load.record_response(b"/", 200, 0, 30)
+    for key in (b"/a", b"/b"):  # These are now known to fail by themselves.
+        load.record_response(key, 503, 3_600, 40)
+    assert load.failed_status is None
+    for second, key in ((50, b"/"), (50, b"/c"), (70, b"/")):
+        load.record_response(key, 503, 600, second)
+    assert load.paused_until_s == 70 + 600
 
 
 def test_origin_that_slows_down_gets_fewer_parallel_prefetches() -> None:

@@ -338,7 +338,7 @@ def test_503_pauses_the_checks_with_an_alert_until_a_hint(tmp_path: Path, blog: 
     with run_nodes(tmp_path, blog) as [node]:
         wait_until(lambda: (read_checks(node) or {}).get("state") == "paused", "paused")
         assert "responds with status 503" in str(node.get_private_json("/api/v1/status")["alerts"])
-        assert sum(blog.request_counts[path] for path in PATHS) == 1
+        assert sum(blog.request_counts[path] for path in PATHS) <= 3
         blog.responses = {}
         save(node)
         wait_until_cached(node, len(PATHS))

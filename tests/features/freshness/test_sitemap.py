@@ -21,8 +21,7 @@ from neuro.edge.parsing.sitemap_listing import Url, list_feed, list_robots, list
 from neuro.edge.sitemap_files import decode_listing
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.headers import Headers
-from neuro.features.freshness.sitemaps import listed_pages
-from neuro.features.freshness.sitemaps import sitemap
+from neuro.features.freshness.sitemaps import listed_pages, sitemap
 from neuro.features.freshness.sitemaps.listed_pages import ListedPages, PageDecoder
 from neuro.features.freshness.sitemaps.sitemap import Sitemap, SitemapReader
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
@@ -121,7 +120,6 @@ async def test_only_allowed_pages_of_the_site_are_listed(origin: ScriptedOrigin)
         reader = edge.make_sitemap_reader()
         found = await reader.read(is_complete=True, time_s_max=0)
         assert len(origin.requests) == 4
-        origin.gives(b"/1.gz", b"", status=b"304 Not Modified")
         assert await reader.read(is_complete=True, time_s_max=0) == found
     assert [each.target for each in origin.requests[4:]] == [b"/index", b"/1.gz"]
     assert (found.state, found.listed_base) == ("found", b"https://site.test:8443")
@@ -190,8 +188,9 @@ async def test_lastmod_that_changes_at_every_read_is_not_a_modification(files: F
 
 
 async def test_children_with_a_lastmod_are_requested_when_it_changes_and_in_turn(
-    files: Files,
+    files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(sitemap, "FEW_FILES_MAX", 3)  # The index itself is the fourth.
     paths = [b"/1", b"/2", b"/3"]
     for lastmod in (b"T10:00", b"T11:00", b"T12:00"):
         files.give(b"/sitemap.xml", index(*(BASE + path for path in paths), lastmod=lastmod))

@@ -16,8 +16,8 @@ from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S
 
 if TYPE_CHECKING:
     from neuro.features.freshness.status import CheckState, SiteChecks, SkippedPage
-    from neuro.telemetry.schemas.page_checks import PageCheck
     from neuro.features.freshness.watching.watcher import SiteWatcher
+    from neuro.telemetry.schemas.page_checks import PageCheck
 
 PROMISED_S: Final = 60
 REPLACEMENT_S: Final = 5.0
@@ -139,8 +139,10 @@ def _find_state(watcher: SiteWatcher) -> CheckState:
     if monotonic() < watcher.plan.full_until_s:
         return "cache_full"
     is_spent = any(watcher.plan.accounts.find_level_s(each) <= 0 for each in _CHANGE_CAUSES)
-    if is_spent or watcher.is_limited or any(
-        queue.count(reason) and not queue.may_pay(reason) for reason in CHECKS
+    if (
+        is_spent
+        or watcher.is_limited
+        or any(queue.count(reason) and not queue.may_pay(reason) for reason in CHECKS)
     ):
         return "out_of_budget"
     return "running"

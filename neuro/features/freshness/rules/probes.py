@@ -6,13 +6,13 @@ from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from neuro.features.freshness.sending.budget import SAVED_S
 from neuro.features.freshness.rules.pages import State
+from neuro.features.freshness.sending.budget import SAVED_S
 from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
-    from neuro.features.freshness.sending.budget import OriginBudget
     from neuro.features.freshness.rules.pages import Pages
+    from neuro.features.freshness.sending.budget import OriginBudget
 
 PROBE_INTERVAL_S_MIN: Final = 10.0
 PROBE_INTERVAL_S_MAX: Final = 50.0

@@ -27,7 +27,7 @@ class Reason(IntEnum):
     PROBE = auto()
     """It shows whether the site has changed, or which regions of a page differ at random."""
     NAMED = auto()
-    """The page is known to be outdated."""
+    """The page is known to be outdated, or its last check has failed."""
     OPENED = auto()
     """A logged-in user has opened the page after a hint."""
     VIEWED = auto()

@@ -270,7 +270,7 @@ class Sender(Service):
         self.open_queue(site).budget.charge(exchange.duration_s)
         self._byte_limit.charge(exchange.size_bytes)
         origin.pace.record_end(key, exchange.duration_s, find_gap_s(site, key), now_s)
-        if is_listed or exchange.status not in BUSY_STATUSES and not is_failure(exchange.status):
+        if is_listed or (exchange.status not in BUSY_STATUSES and not is_failure(exchange.status)):
             origin.record_response(key, exchange.status, exchange.retry_after_s)
 
     def reserve_probe(self, site: Site) -> float:

@@ -38,6 +38,7 @@ from neuro.edge.sitemap_files import (
     describe_problem,
     format_url,
 )
+from neuro.features.freshness.rules.validators import ValidatorHistory
 from neuro.features.freshness.sitemaps.listed_pages import (
     KEY_BYTES_MAX,
     URLS_MAX,
@@ -46,7 +47,6 @@ from neuro.features.freshness.sitemaps.listed_pages import (
     PageDecoder,
     adopt_base,
 )
-from neuro.features.freshness.rules.validators import ValidatorHistory
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -18,7 +18,12 @@ from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step
 from neuro.features.freshness.sending.sender import RETRY_S
-from neuro.features.freshness.watching.stored_copies import hash_tags, read_copy, read_digest, remove_other_variants
+from neuro.features.freshness.watching.stored_copies import (
+    hash_tags,
+    read_copy,
+    read_digest,
+    remove_other_variants,
+)
 from neuro.telemetry.miss_causes import list_causes
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key

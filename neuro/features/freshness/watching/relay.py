@@ -1,8 +1,8 @@
 """Passes messages between the nodes of a region and the watcher of each site.
 
-Nothing touches consensus. Hints, reports of changed pages and orders are repeated until they arrive.
-Other events may be lost, which only delays a check. If a call fails, the caller does the safe thing
-by itself. Only hints pass between regions.
+Nothing touches consensus. Hints, reports of changed pages and orders are repeated until they
+arrive. Other events may be lost, which only delays a check. If a call fails, the caller does the
+safe thing by itself. Only hints pass between regions.
 """
 
 from __future__ import annotations
@@ -172,7 +172,7 @@ class Relay(Service):
             self._orders[node].update(dict.fromkeys((title, each) for each in orders))
 
     async def _deliver_orders(self, node: int) -> None:
-        """Send a node's orders until none is left. One that has left reports a gap on its return."""
+        """Send a node's orders until none is left, or the node has left. Its return is a `Gap`."""
         waiting = self._orders[node]
         try:
             while waiting and (node == self._node or self._is_member(node)):

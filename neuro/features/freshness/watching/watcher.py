@@ -20,8 +20,6 @@ from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.key import url_of
 from neuro.engine.cache.sensitive_urls import find_secret
-from neuro.features.freshness.rules.audience import BaseUrl, Majority
-from neuro.features.freshness.watching.checker import describe_exchange
 from neuro.features.freshness.messages import (
     Check,
     Exchange,
@@ -33,7 +31,7 @@ from neuro.features.freshness.messages import (
     Step,
     View,
 )
-from neuro.features.freshness.sending.origin_load import is_refusal
+from neuro.features.freshness.rules.audience import BaseUrl, Majority
 from neuro.features.freshness.rules.pages import (
     Page,
     PageAllowance,
@@ -41,10 +39,12 @@ from neuro.features.freshness.rules.pages import (
     State,
 )
 from neuro.features.freshness.rules.plan import CHECKS, PROBE_KEY, Change, SitePlan
+from neuro.features.freshness.sending.origin_load import is_refusal
 from neuro.features.freshness.sending.queue import Reason, Request
-from neuro.features.freshness.watching.saved_sites import SavedSite
 from neuro.features.freshness.sending.sender import OVERDUE_S, find_gap_s
 from neuro.features.freshness.sitemaps.sitemap import SitemapReader
+from neuro.features.freshness.watching.checker import describe_exchange
+from neuro.features.freshness.watching.saved_sites import SavedSite
 from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale
 from neuro.util.tasks import Changes, keep_running, run_in_slices
@@ -61,10 +61,10 @@ if TYPE_CHECKING:
     from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.http.headers import Headers
     from neuro.features.freshness.messages import Event
-    from neuro.features.freshness.watching.relay import Relay
+    from neuro.features.freshness.rules.sweeps import Sweep
     from neuro.features.freshness.sending.sender import Sender
     from neuro.features.freshness.sitemaps.sitemap import Sitemap
-    from neuro.features.freshness.rules.sweeps import Sweep
+    from neuro.features.freshness.watching.relay import Relay
 
 _log = logging.getLogger("neuro.edge")
 

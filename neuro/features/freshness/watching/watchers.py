@@ -15,13 +15,18 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_keeper
-from neuro.features.freshness.watching.checker import Checker
 from neuro.features.freshness.messages import Action, Decision, Gap, Hint, Outcome
+from neuro.features.freshness.reports.site_report import describe_check
+from neuro.features.freshness.watching.checker import Checker
 from neuro.features.freshness.watching.observer import Observer
 from neuro.features.freshness.watching.relay import Relay
 from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
-from neuro.features.freshness.reports.site_report import describe_check
-from neuro.features.freshness.watching.stored_copies import expire_copies, expire_file, hash_tags, remove_other_copies
+from neuro.features.freshness.watching.stored_copies import (
+    expire_copies,
+    expire_file,
+    hash_tags,
+    remove_other_copies,
+)
 from neuro.features.freshness.watching.watcher import SiteWatcher, WatcherParts
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
@@ -38,10 +43,17 @@ if TYPE_CHECKING:
     from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.cache.purge_rule import Purge, Selector
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
-    from neuro.features.freshness.messages import Check, Event, Exchange, ExpiredCopy, Fetched, Order
-    from neuro.telemetry.schemas.page_checks import PageCheck
     from neuro.features.freshness.comparison.page_comparer import PageComparer
+    from neuro.features.freshness.messages import (
+        Check,
+        Event,
+        Exchange,
+        ExpiredCopy,
+        Fetched,
+        Order,
+    )
     from neuro.features.freshness.sending.sender import Sender
+    from neuro.telemetry.schemas.page_checks import PageCheck
 
 SAVE_S: Final = 300.0
 PEERS_WAIT_S: Final = scale_deadline(10.0)

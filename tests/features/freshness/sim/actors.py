@@ -19,6 +19,7 @@ LATE_S_MAX: Final = 28.0
 """The guide allows a save to take effect 30 s late."""
 UPLOAD_PAUSE_S_MAX: Final = 8.0
 """It also allows pauses of 10 s during a deployment."""
+SHARED_PAGES_MAX: Final = 12
 FAILOVER_S: Final = 8.0
 """The time in which the cluster notices that a node has failed."""
 _CHANGES: Final = {
@@ -56,6 +57,8 @@ async def _run(world: World) -> None:
     for kind in scenario.strangers:
         world.spawn(_intrude(world, kind))
     await asyncio.sleep(scenario.page_count * scenario.turn_s + scenario.quiet_s)
+    if scenario.node_count > 1 and random.random() < 0.6:
+        _visit_everywhere(world)
     world.checkers.check_quiet_site()
     if scenario.has_obstacle:
         await editor.remove_obstacle()
@@ -171,14 +174,16 @@ class Editor:
         if change.kind == "slow deployment" and is_last:
             # Without a sitemap, the node cannot follow an upload of pages that it does not know.
             duration_s = self._random.uniform(5, 90 if self._world.scenario.has_sitemap else 20)
-        is_followed = [path in server.entries and server.contents[path].status == 200 for path in paths]
+        is_followed = [
+            path in server.entries and server.contents[path].status == 200 for path in paths
+        ]
         pause_s = min(UPLOAD_PAUSE_S_MAX, duration_s / max(1, sum(is_followed)))
         for path, has_pause in zip(paths, is_followed, strict=True):
             if pause_s and has_pause:
                 await asyncio.sleep(pause_s)
             old = server.contents[path]
             new = old._replace(**edits[path])
-            if new != old and 200 in (old.status, new.status) or new.status != old.status:
+            if (new != old and 200 in (old.status, new.status)) or new.status != old.status:
                 new = new._replace(revision=change.revision)
                 change.paths.add(path)
             server.contents[path] = new
@@ -242,7 +247,9 @@ def _apply_fault(world: World, kind: str) -> Iterator[None]:
 
 async def _fail_node(world: World, kind: str, duration_s: float) -> None:
     nodes = [*world.nodes.values()]
-    node = world.random.choice(nodes + [each for each in nodes if HOST in each.watchers.by_site] * 2)
+    node = world.random.choice(
+        nodes + [each for each in nodes if HOST in each.watchers.by_site] * 2
+    )
     with world.checkers.record_fault(kind, node.number, ""):
         if kind == "partition":
             node.is_isolated = True
@@ -277,6 +284,13 @@ async def _visit_first(world: World) -> None:
     for path in world.random.sample(paths, min(len(paths), world.random.choice((3, 10, 25)))):
         for _ in range(world.random.randint(1, 2)):
             node = world.random.choice([*world.nodes.values()])
+            world.spawn(world.view(node, path, world.random.randint(2, 50)))
+
+
+def _visit_everywhere(world: World) -> None:
+    """Give nodes copies of pages that they do not own."""
+    for node in world.nodes.values():
+        for path in world.origin.pages[:SHARED_PAGES_MAX]:
             world.spawn(world.view(node, path, world.random.randint(2, 50)))
 
 

@@ -122,7 +122,9 @@ class Checkers:
 
     def end_change(self, change: Change) -> None:
         change.ended_s = self._now_s
-        self._world.note(f"change {change.revision} is complete; {len(change.named)} entries differ")
+        self._world.note(
+            f"change {change.revision} is complete; {len(change.named)} entries differ"
+        )
         self._audits.append(self._world.spawn(self._audit(change)))
 
     @contextlib.contextmanager
@@ -160,7 +162,9 @@ class Checkers:
             wait_s = CONSTANT_WRITES_DELAY_S if self._are_writes_constant(change) else 0
             deadlines_s.append(self._add_faults(change, path, node, delay_s + wait_s))
         if self._shows_in_probes(change):
-            deadlines_s.append(self._add_faults(change, path, node, delay_s + self._find_probe_wait_s()))
+            deadlines_s.append(
+                self._add_faults(change, path, node, delay_s + self._find_probe_wait_s())
+            )
         return min(deadlines_s, default=inf)
 
     def _count_pages(self) -> int:
@@ -169,9 +173,9 @@ class Checkers:
 
     def _is_covered(self, change: Change, path: str, node: int) -> bool:
         """Whether the promise includes a URL. For an unlisted one, the guide has two exceptions."""
-        if self._scenario.has_sitemap and path in self._world.origin.pages:
-            if path in self._world.origin.servers[0].entries or path in change.named:
-                return True
+        is_listed = path in self._world.origin.servers[0].entries or path in change.named
+        if self._scenario.has_sitemap and is_listed:
+            return True
         if change.is_rolling:
             return False
         failures_s = [each.ended_s for each in self._faults if each.kind in _NODE_FAILURES]
@@ -187,7 +191,9 @@ class Checkers:
         if "posts" in scenario.strangers and scenario.noise:
             return False  # Each probe finds no copy, and other bytes.
         if change.kind == "rebuild":
-            is_static = not scenario.noise or (scenario.has_sitemap and scenario.lastmod != "regenerated")
+            is_static = not scenario.noise or (
+                scenario.has_sitemap and scenario.lastmod != "regenerated"
+            )
             return scenario.validators == "true" and is_static
         return "/" in change.paths and scenario.noise != "large teasers"
 
@@ -300,7 +306,8 @@ class Checkers:
     def _is_origin_failing(self, path: str, since_s: float) -> bool:
         """Whether a client gets an old copy instead of an error."""
         return any(
-            (fault.kind == "outage" or fault.path == path) and since_s <= fault.ended_s + SEARCH_S * 10
+            (fault.kind == "outage" or fault.path == path)
+            and since_s <= fault.ended_s + SEARCH_S * 10
             for fault in self._faults
         )
 
@@ -348,7 +355,9 @@ class Checkers:
             allowed_s = _PACE_REQUESTS / REQUESTS_PER_S / (2 if has_failed else 1) - 0.2
             for first, last in zip(checks, checks[_PACE_REQUESTS:], strict=False):
                 if last.started_s - first.started_s < allowed_s:
-                    self.fail("origin", f"checks exceed the pace at {first.started_s - START_S:.1f}")
+                    self.fail(
+                        "origin", f"checks exceed the pace at {first.started_s - START_S:.1f}"
+                    )
                     break
         self.counts["checks"] += len(origin.checks)
 
@@ -357,9 +366,10 @@ class Checkers:
         scenario = self._scenario
         if scenario.strangers or scenario.has_obstacle:
             return
-        if scenario.noise in ("", "nonce", "clock"):
-            if len(self._log_entries_s) > 1 + (self._now_s - START_S) / MINUTE_S:
-                self.fail("noise", f"an idle site has caused {len(self._log_entries_s)} log entries")
+        entry_count = len(self._log_entries_s)
+        is_frequent = entry_count > 1 + (self._now_s - START_S) / MINUTE_S
+        if is_frequent and scenario.noise in ("", "nonce", "clock"):
+            self.fail("noise", f"an idle site has caused {entry_count} log entries")
         if scenario.noise in ("", "nonce", "clock", "time version"):
             allowed_count = 2 if scenario.lastmod == "regenerated" else 1
             for node in self._world.nodes.values():

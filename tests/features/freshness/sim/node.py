@@ -19,9 +19,9 @@ from neuro.engine.fetch_report import Finding
 from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.comparison.fetch_results import FetchResults
 from neuro.features.freshness.comparison.page_comparer import PageComparer
+from neuro.features.freshness.reports.site_report import describe_site
 from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.watching.serving import StaleServer
-from neuro.features.freshness.reports.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
 from tests.features.freshness.sim.cache import PEER_S, Engine, Slab
 from tests.features.freshness.sim.origin import HOST
@@ -172,7 +172,7 @@ class Node:
             access=SimpleNamespace(
                 cpu=_IdleCpu(),
                 add_budget=lambda _: SimpleNamespace(sample=range),
-                subscribe=lambda pick: self._access_readers.append(pick),
+                subscribe=self._subscribe,
             ),
             sites=SimpleNamespace(
                 titles=[HOST],
@@ -204,6 +204,9 @@ class Node:
         if self.is_running:
             request = SimpleNamespace(key=key, authority=HOST.encode())
             self._handlers[topic](SimpleNamespace(request=request, payload=payload, reply=reply))
+
+    def _subscribe(self, pick: Callable[[bytes], object]) -> None:
+        self._access_readers.append(pick)
 
     def record_access(self, record: bytes) -> None:
         for read in self._access_readers:

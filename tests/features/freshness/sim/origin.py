@@ -110,9 +110,7 @@ class Origin:
         self._banned_until_s: dict[int, float] = {}
         self._request_count = 0
 
-    async def request(
-        self, path: str, node: int, *, is_check: bool, etag: bytes = b""
-    ) -> Response:
+    async def request(self, path: str, node: int, *, is_check: bool, etag: bytes = b"") -> Response:
         """Respond to a node. The engine sends checks to the first server."""
         started_s = asyncio.get_running_loop().time()
         self._request_count += 1

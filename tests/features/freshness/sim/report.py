@@ -16,8 +16,10 @@ def describe_run(world: World, *, has_checks: bool = False) -> str:
     """Return the scenario, the events up to the first violation, and the command to repeat it."""
     events = list(world.events)
     if has_checks:
-        for each in world.origin.checks:
-            events.append(f"{each.started_s - START_S:9.2f}     check {each.region} {each.path}")
+        events += [
+            f"{each.started_s - START_S:9.2f}     check {each.region} {each.path}"
+            for each in world.origin.checks
+        ]
         events.sort(key=lambda event: float(event[:9]))
     else:
         end = next((n for n, event in enumerate(events) if "VIOLATION" in event), len(events))

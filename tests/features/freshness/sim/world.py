@@ -127,7 +127,9 @@ class World:
         logger.addHandler(reader)
         logger.setLevel(logging.INFO)
         logger.propagate = False
-        self.loop.set_exception_handler(lambda _, error: self.checkers.fail("exception", str(error)))
+        self.loop.set_exception_handler(
+            lambda _, error: self.checkers.fail("exception", str(error))
+        )
         try:
             yield
         finally:

@@ -43,6 +43,7 @@ export function LastChanges({ checks: { changes }, nowS }: { checks: SiteChecks;
 
 export function CheckDetails({ views, checks }: { views: SitePageViews; checks: SiteChecks }) {
   const facts: [string, ReactNode][] = [
+    ["A change appears", `${checks.delay_s === null ? "In no fixed time" : `Within ${duration(checks.delay_s)}`}${checks.delay_reason && `: ${checks.delay_reason}`}`],
     ["Sitemap", <><State tone={SITEMAP_TONES[checks.sitemap]} text={checks.sitemap} /> <Prose text={capitalize(checks.sitemap_detail)} /></>],
     ["Origin time", `${duration(checks.origin_s)} for ${plural(checks.checks, "background request")}; ${duration(checks.budget_s)} left in the budget`],
   ];

@@ -8,8 +8,13 @@ from bench.simulation.prediction_annotated_trace import Request, TraceObject
 from bench.simulation.simulated_cache import SimulatedCache
 from neuro.config.sections.policy import PolicyConfig
 from neuro.engine.settings import PrefetchParameters
-from neuro.features.freshness.sending.budget import CAPACITY_S_MIN, CLIENT_SHARE, RECENT_S, OriginBudget
-from neuro.features.freshness.sending.queue import HINT_RESERVE, RequestQueue
+from neuro.features.freshness.sending.budget import (
+    CAPACITY_S_MIN,
+    CLIENT_SHARE,
+    RECENT_S,
+    OriginBudget,
+)
+from neuro.features.freshness.sending.queue import PREFETCH_RESERVE, RequestQueue
 from neuro.features.learning.actions.admission import THRESHOLD_MIN, Admission, PrefetchRecord
 
 KEY = b"http://site.test/"
@@ -85,7 +90,7 @@ def test_savings_for_checks_do_not_pay_for_more_prefetches() -> None:
 
 def test_prefetches_leave_the_half_that_hints_need() -> None:
     site = Site(share=0.05)
-    site.budget.level_s = HINT_RESERVE * site.budget.capacity_s + 1
+    site.budget.level_s = PREFETCH_RESERVE * site.budget.capacity_s + 1
     assert site.count_admitted(1.0) <= 1 / LATENCY_S + 1
 
 

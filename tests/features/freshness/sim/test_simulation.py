@@ -1,0 +1,72 @@
+"""Seeds of the simulator, and proof that its checkers notice broken rules."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.features.freshness.rules import sweeps
+from neuro.features.freshness.rules.plan import SitePlan
+from neuro.features.freshness.sending.pace import Pace
+from neuro.features.freshness.watching.relay import Relay
+from tests.features.freshness.sim.actors import simulate
+from tests.features.freshness.sim.report import describe_run
+from tests.features.freshness.sim.scenario import DAY_SEEDS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+pytestmark = pytest.mark.real_deadlines
+
+SEEDS_PER_TEST = 50
+
+
+def expect_promise(seeds: Iterable[int]) -> None:
+    for seed in seeds:
+        world = simulate(seed)
+        assert not world.checkers.violations, describe_run(world)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_promise_holds(seed: int) -> None:
+    expect_promise([seed])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, 6 * SEEDS_PER_TEST, SEEDS_PER_TEST))
+def test_promise_holds_for_many_seeds(first: int) -> None:
+    expect_promise(range(first, first + SEEDS_PER_TEST))
+
+
+@pytest.mark.slow
+def test_promise_holds_after_a_day() -> None:
+    expect_promise([DAY_SEEDS - 1])
+
+
+@pytest.mark.slow
+def test_seed_repeats_its_run() -> None:
+    first, second = simulate(178), simulate(178)
+    assert (first.events, first.origin.checks) == (second.events, second.origin.checks)
+
+
+def _do_nothing(*_: object) -> None:
+    pass
+
+
+MUTANTS = {
+    "no repeated sweep": (sweeps, "SETTLE_S", 0),
+    "hints are lost": (Relay, "report_hint", _do_nothing),
+    "other nodes keep their copies": (SitePlan, "_replace", _do_nothing),
+    "unlisted pages keep their TTL": (SitePlan, "_expire_unswept", _do_nothing),
+    "the sitemap is ignored": (SitePlan, "record_sitemap", lambda *_: iter(())),
+    "no pace": (Pace, "find_start_s", lambda *_: -inf),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTANTS)
+def test_checkers_notice_a_broken_rule(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(*MUTANTS[name])
+    assert any(simulate(seed).checkers.violations for seed in range(300))
