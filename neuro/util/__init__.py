@@ -8,8 +8,9 @@ No data passes through them as a whole, so they are listed by topic:
 - Time: `clock`, and `scaled_clock` for replayed traffic. `deadlines` lets tests lengthen the time
   limits.
 - Connections: `listener` accepts them, `handshake_queue` schedules their handshakes, and
-  `tls_server` computes those in a thread. `fd_limits` divides the file descriptors, and
-  `system_trust_store` finds the CA certificates.
+  `tls_server` computes those in a thread. `client_networks` defines which addresses count as one
+  client. `fd_limits` divides the file descriptors, and `system_trust_store` finds the CA
+  certificates.
 - Helper processes: `worker_process` runs one, `sandbox` confines it, and `worker_jobs` is its main
   loop. `served_directory` decides which files may be published. `own_command` has the command that
   starts this program.

@@ -3,7 +3,8 @@
 A client chooses the cost of that work, so a limit on the number of handshakes is not enough. The
 work is divided into steps, and hosts take turns in one of two lanes. A lane has one thread for TLS,
 and a share of the event loop's time for other steps. Hosts that have authenticated before have
-their own lane, so other hosts cannot delay them.
+their own lane, so other hosts cannot delay them. The other addresses are grouped into hosts as
+`client_networks` describes.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from time import thread_time
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from neuro.util.bounded_table import BoundedTable
+from neuro.util.client_networks import identify_client
 from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
@@ -50,9 +52,13 @@ class HandshakeQueue:
         """Record that a client at this IP address has authenticated."""
         self._known_hosts[host] = None
 
+    def identify(self, host: str) -> str:
+        """Return the name under which an IP address takes its turns. It can replace the address."""
+        return host if self.is_known(host) else identify_client(host)
+
     async def wait_for_turn(self, host: str) -> None:
         """Wait until a host may run a step, which is the caller's code until it is suspended."""
-        await self._get_lane(host).wait_for_turn(host)
+        await self._get_lane(host).wait_for_turn(self.identify(host))
 
     async def run_in_thread(self, host: str, step: Callable[[], _T], *, is_reply: bool) -> _T:
         """Run a step whose cost has no bound in a thread, when it is the host's turn.
@@ -64,7 +70,7 @@ class HandshakeQueue:
                 their own turns, so that new handshakes cannot keep a started one from finishing.
         """
         lane = self._get_lane(host)
-        await lane.wait_for_turn((host, is_reply))
+        await lane.wait_for_turn((self.identify(host), is_reply))
         return await asyncio.shield(lane.start_in_thread(step))
 
     def close(self) -> None:
@@ -92,6 +98,7 @@ class OpenHandshakes(Generic[_T]):
 
     def add(self, handshake: _T, host: str) -> None:
         """Register a new handshake of the client at an IP address."""
+        host = self._queue.identify(host)
         self._hosts[handshake] = host
         self._started_s.setdefault(host, {})[handshake] = asyncio.get_running_loop().time()
 

@@ -20,7 +20,7 @@ import pytest
 
 import neuro.util.listener
 from neuro.util import handshake_queue
-from neuro.util.handshake_queue import BURST_S, LOOP_SHARE, HandshakeQueue
+from neuro.util.handshake_queue import BURST_S, LOOP_SHARE, HandshakeQueue, OpenHandshakes
 from neuro.util.listener import Listener, bind_listener
 from neuro.util.tls_server import HANDSHAKE_BYTES_MAX, ServerTls
 from tests.support.certificates import make_certificate
@@ -210,6 +210,33 @@ async def test_hosts_take_turns_and_start_with_their_newest_step() -> None:
 
     await asyncio.gather(*map(run, ("a1", "a2", "a3", "b1", "c1")))
     assert order == ["a3", "b1", "c1", "a2", "a1"]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "turn_count"),
+    [("2001:db8:1::{:x}", 1), ("2001:db8:1:{:x}::1", 4), ("2001:db8:1:{:x}00::1", 16)],
+)
+async def test_ipv6_network_takes_the_turns_of_a_few_hosts(pattern: str, turn_count: int) -> None:
+    queue, order = HandshakeQueue(), []
+    handshakes: OpenHandshakes[str] = OpenHandshakes(queue)
+    flood = [pattern.format(number) for number in range(1, 256)]
+
+    async def run(host: str) -> None:
+        await queue.wait_for_turn(host)
+        order.append(host)
+
+    await asyncio.gather(*map(run, (*flood, "2001:db8:2::1")))
+    assert order.index("2001:db8:2::1") == turn_count
+    for host in ("2001:db8:2::1", *flood):
+        handshakes.add(host, host)
+        assert handshakes.pop_excess(32) != "2001:db8:2::1"
+
+
+async def test_known_host_keeps_its_own_turn_within_a_network() -> None:
+    queue = HandshakeQueue()
+    queue.add_known("2001:db8::1")
+    assert queue.identify("2001:db8::1") != queue.identify("2001:db8::2")
+    assert not queue.is_known(queue.identify("2001:db8::2"))
 
 
 async def test_reply_does_not_wait_for_the_new_handshakes_of_its_host() -> None:

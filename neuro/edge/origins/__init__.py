@@ -8,7 +8,7 @@ In the order in which a fetch depends on them:
    whether it is in use.
 3. When connections are scarce, `slot_queries` receives the engine's requests for one.
    `connection_slots` enforces the limit, and `fair_queue` shares it among sites and the clients
-   that `client_networks` defines.
+   that `neuro.util.client_networks` defines.
 4. `fetch_errors` describes a failure, and `failure_log` logs it. `clock_skew` detects a wrong
    clock.
 5. `stats` and `url_origin_stats` count the requests, and `stats_summary` adds them up by origin.

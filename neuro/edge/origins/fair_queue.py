@@ -2,7 +2,7 @@
 
 A client may hold a fixed multiple of the slots that are still free. A single client therefore gets
 most slots but never all, and each share shrinks as clients are added. Part of the slots is reserved
-for requests without a body. `neuro.edge.origins.client_networks` defines what counts as one
+for requests without a body. `neuro.util.client_networks` defines what counts as one
 client.
 
 Queued requests are served round-robin by site, then by network, then by client. Background
@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.edge.origins.client_networks import ClientCounts, networks_of
+from neuro.util.client_networks import ClientCounts, networks_of
 
 if TYPE_CHECKING:
-    from neuro.edge.origins.client_networks import Networks
+    from neuro.util.client_networks import Networks
 
 FREE_MULTIPLE: Final = 4
 """With this factor, a single client can hold 4/5 of the slots."""

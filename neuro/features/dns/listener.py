@@ -1,7 +1,7 @@
 """UDP and TCP listeners of the DNS server, running on the asyncio event loop.
 
 Work per loop iteration is bounded, because the same loop keeps this node in its cluster and must
-survive a query flood. At the TCP connection limit, the network with the most connections loses one.
+survive a query flood. At the TCP connection limit, the client with the most connections loses one.
 Responses are built by `neuro.features.dns.zone.responder`.
 """
 
@@ -14,7 +14,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.features.dns.peer_probes import WILDCARD_ADDRESSES
-from neuro.features.dns.zone.responder import RateLimiter, get_network_prefix
+from neuro.features.dns.zone.responder import RateLimiter
+from neuro.util.client_networks import identify_client
 from neuro.util.fd_limits import cap_connections
 from neuro.util.listener import Listener, bind_listener
 
@@ -88,12 +89,12 @@ class NameServer:
     def admit(self, stream: _Stream) -> None:
         """Register a new TCP connection.
 
-        At the connection limit, first abort the oldest connection of the client network that has
-        the most connections open.
+        At the connection limit, first abort the oldest connection of the client that has the most
+        connections open.
         """
         if len(self.streams) >= cap_connections(STREAMS_MAX, 64):
-            counts = Counter(each.network for each in self.streams)
-            max(self.streams, key=lambda each: counts[each.network]).abort()
+            counts = Counter(each.client for each in self.streams)
+            max(self.streams, key=lambda each: counts[each.client]).abort()
         self.streams[stream] = None
 
     def enqueue(self, stream: _Stream) -> None:
@@ -167,7 +168,7 @@ class _Stream(asyncio.Protocol):
         self._timer = asyncio.get_running_loop().call_later(STREAM_S, self.abort)
         host = (transport.get_extra_info("peername") or ["::"])[0].partition("%")[0]
         self._source = socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
-        self.network = get_network_prefix(self._source)
+        self.client = identify_client(host)
         self._server.admit(self)
 
     def connection_lost(self, _error: Exception | None) -> None:

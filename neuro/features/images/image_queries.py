@@ -22,6 +22,7 @@ from neuro.features.images.conversion_queue import (
 )
 from neuro.features.images.converter import IMAGE_BYTES_MAX, ImageConverter, Result
 from neuro.features.images.worker import detect_format
+from neuro.util.client_networks import identify_client
 from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
@@ -99,7 +100,7 @@ class ImageQueries(Service):
     async def _respond(self, query: Query) -> None:
         accept, wait_ms, timeout_ms, capacity_bytes, site, original = query.payload.split(b" ", 5)
         wait_s, timeout_s = int(wait_ms) / 1_000, int(timeout_ms) / 1_000
-        queue = self._queue.select(site, query.request.client_networks[1])
+        queue = self._queue.select(site, identify_client(query.request.client_address).encode())
         # The query is left out, because clients can vary it freely.
         digest = hashlib.sha256(b"%b %b\n" % (accept, query.request.key.partition(b"?")[0]))
         del query.payload, query.request  # Each has another copy of the image.

@@ -98,7 +98,7 @@ class _Server(QuicServer):
         is_member = isinstance(connection, MemberConnection) and connection.peer != 0
         if is_member and not is_long_header(data[0]):
             super().datagram_received(data, addr)
-        elif self._has_room(host := unmap_ipv4(addr[0])):
+        elif self._has_room(host := self._queue.identify(unmap_ipv4(addr[0]))):
             self._waiting.setdefault(host, deque()).append((data, addr))
             if host not in self._receivers:
                 self._receivers[host] = self._loop.create_task(self._receive_waiting(host))

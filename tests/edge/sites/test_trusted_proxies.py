@@ -13,10 +13,10 @@ from neuro.config.sites.access import AccessRule, LimitsConfig
 from neuro.config.sites.rules import RedirectRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, Rate
-from neuro.edge.origins.client_networks import networks_of
 from neuro.edge.origins.fair_queue import FairQueue, SlotHolder
 from neuro.engine.cache.purge_rule import Selector, parse_selector
 from neuro.engine.explain_query import parse_explain_query
+from neuro.util.client_networks import networks_of
 from tests.support.crowded_site import open_crowded_site
 from tests.support.edge import poll_until
 

@@ -13,6 +13,7 @@
 //! it reads.
 
 const std = @import("std");
+const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const proxy_exchange = @import("../proxy/exchange.zig");
 const failure = @import("failure.zig");
@@ -159,10 +160,11 @@ fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfM
         if (!shared.spill_space.isEnabled()) {
             return if (shared.buffer_budget.isUnderPressure()) .no_space else .too_large;
         }
+        const client = &miss.downstream.exchange.?.client;
         self.spill = Spill.create(
             miss.loop(),
             &miss.memory.account,
-            miss.downstream.exchange.?.client.hash,
+            in_flight_request_limit.clientKeysOf(miss.loop().slab, client),
             miss,
             onSpillProgress,
         ) orelse return .no_space;

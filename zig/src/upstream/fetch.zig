@@ -15,6 +15,7 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const response_parser = @import("../http/response_parser.zig");
+const ClientKeys = @import("../shared/limits/in_flight_request_limit.zig").ClientKeys;
 const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 const Connection = @import("connection.zig").Connection;
 const Dial = @import("dial.zig").Dial;
@@ -122,7 +123,7 @@ pub const Fetch = struct {
     errno: u8 = 0,
 
     /// The client whose quota of disk space applies. All fetches that leave it 0 share one quota.
-    client_hash: u64 = 0,
+    client: ClientKeys = @splat(0),
     /// Holds the body bytes that follow `reading.body`.
     spill: ?*Spill = null,
     /// Whether new body bytes go to `spill`. It is `allowed` once the listener streams the body.
@@ -402,7 +403,7 @@ pub const Fetch = struct {
         if (self.spilling == .active) return;
         if (loop.now_ms >= self.spill_at_ms) {
             if (self.spill == null) {
-                self.spill = Spill.create(loop, .of(self), self.client_hash, self, onSpillProgress);
+                self.spill = Spill.create(loop, .of(self), self.client, self, onSpillProgress);
             }
             if (self.spill != null) {
                 self.spilling = .active;

@@ -14,6 +14,7 @@ const std = @import("std");
 const c = @import("c");
 const abi_types = @import("../shared/abi_types.zig");
 const spill_space = @import("../shared/limits/spill_space.zig");
+const ClientKeys = @import("../shared/limits/in_flight_request_limit.zig").ClientKeys;
 const Job = @import("../shared/thread_pool.zig").Job;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
@@ -33,7 +34,7 @@ const Change = union(enum) {
 
 pub const Spill = struct {
     loop: *LoopContext,
-    client_hash: u64,
+    client: ClientKeys,
     /// Passed to `notify` after each file operation. Null once the owner has called `close`.
     owner: ?*anyopaque,
     notify: *const fn (owner: *anyopaque) void,
@@ -62,17 +63,17 @@ pub const Spill = struct {
     pub fn create(
         loop: *LoopContext,
         account: *MemoryAccount,
-        client_hash: u64,
+        client: ClientKeys,
         owner: *anyopaque,
         notify: *const fn (*anyopaque) void,
     ) ?*Spill {
         const space = &loop.shared.spill_space;
-        if (!space.reserve(.file, client_hash)) return null;
+        if (!space.reserve(.file, client)) return null;
         const self = account.allocator().create(Spill) catch {
-            space.release(.file, client_hash);
+            space.release(.file, client);
             return null;
         };
-        self.* = .{ .loop = loop, .client_hash = client_hash, .owner = owner, .notify = notify };
+        self.* = .{ .loop = loop, .client = client, .owner = owner, .notify = notify };
         self.startChange(.create);
         return self;
     }
@@ -189,14 +190,14 @@ pub const Spill = struct {
         const shared = self.loop.shared;
         while ((self.first_block + self.block_count) * block_bytes < end) {
             if (self.isAtSizeLimit()) return false;
-            if (!shared.spill_space.reserve(.block, self.client_hash)) return false;
+            if (!shared.spill_space.reserve(.block, self.client)) return false;
             self.block_count += 1;
         }
         return true;
     }
 
     fn releaseBlocks(self: *Spill, count: u64) void {
-        for (0..count) |_| self.loop.shared.spill_space.release(.block, self.client_hash);
+        for (0..count) |_| self.loop.shared.spill_space.release(.block, self.client);
         self.block_count -= count;
     }
 
@@ -230,7 +231,7 @@ pub const Spill = struct {
             },
             .close => {
                 self.releaseBlocks(self.block_count);
-                self.loop.shared.spill_space.release(.file, self.client_hash);
+                self.loop.shared.spill_space.release(.file, self.client);
                 self.allocator().free(self.read_buffer);
                 return self.allocator().destroy(self);
             },

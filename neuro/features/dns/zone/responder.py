@@ -239,7 +239,7 @@ def _pack_all(kind: int, ttl_s: int, values: Sequence[bytes]) -> _Records:
 # amplification, and a real resolver retries over TCP, which cannot be spoofed.
 
 
-def get_network_prefix(source: bytes) -> bytes:
+def _get_network_prefix(source: bytes) -> bytes:
     """Return the /24 (IPv4) or /56 (IPv6) prefix of a packed address."""
     return source[:3] if len(source) == 4 else source[:7]
 
@@ -260,6 +260,6 @@ class RateLimiter:
         """
         if now_s != self._second:
             self._second, self._counts = now_s, {}
-        network = get_network_prefix(source)
+        network = _get_network_prefix(source)
         count = self._counts[network] = self._counts.get(network, 0) + 1
         return max(0, count - self._responses_per_s) if self._responses_per_s else 0

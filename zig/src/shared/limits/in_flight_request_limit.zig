@@ -34,14 +34,16 @@ pub fn quotaKeysOf(
 ) QuotaKeys {
     // The object API counts as a separate site.
     const site_id: usize = if (request.is_object_api) 0 else @intFromPtr(site);
-    return .{
-        client.hash,
-        if (client.address.family == 6)
-            slab.hashKey(std.mem.asBytes(&client.address.network())).lo
-        else
-            0,
-        slab.hashKey(std.mem.asBytes(&site_id)).lo,
-    };
+    const own, const network = clientKeysOf(slab, client);
+    return .{ own, network, slab.hashKey(std.mem.asBytes(&site_id)).lo };
+}
+
+/// The keys of a client and of its IPv6 network. 0 is no key.
+pub const ClientKeys = [2]u64;
+
+pub fn clientKeysOf(slab: *const Slab, client: *const Client) ClientKeys {
+    if (client.address.family != 6) return .{ client.hash, 0 };
+    return .{ client.hash, slab.hashKey(std.mem.asBytes(&client.address.network())).lo };
 }
 
 /// A slot, which a request holds until Python frees its last event.

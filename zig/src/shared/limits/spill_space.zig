@@ -6,6 +6,7 @@
 const std = @import("std");
 const abi_types = @import("../abi_types.zig");
 const in_flight_request_limit = @import("in_flight_request_limit.zig");
+const ClientKeys = in_flight_request_limit.ClientKeys;
 const RequestQuota = in_flight_request_limit.RequestQuota;
 const ThreadPool = @import("../thread_pool.zig").ThreadPool;
 
@@ -41,14 +42,14 @@ pub const SpillSpace = struct {
     }
 
     /// Reserve one file or block, and return whether the quota of the client allows it.
-    pub fn reserve(self: *SpillSpace, resource: Resource, client_hash: u64) bool {
-        return self.quotaOf(resource).take(keysOf(client_hash)) != null;
+    pub fn reserve(self: *SpillSpace, resource: Resource, client: ClientKeys) bool {
+        return self.quotaOf(resource).take(keysOf(client)) != null;
     }
 
-    pub fn release(self: *SpillSpace, resource: Resource, client_hash: u64) void {
+    pub fn release(self: *SpillSpace, resource: Resource, client: ClientKeys) void {
         var slot: in_flight_request_limit.Slot = .{
             .quota = self.quotaOf(resource),
-            .keys = keysOf(client_hash),
+            .keys = keysOf(client),
         };
         slot.release();
     }
@@ -61,8 +62,8 @@ pub const SpillSpace = struct {
         return if (resource == .file) &self.files else &self.blocks;
     }
 
-    fn keysOf(client_hash: u64) in_flight_request_limit.QuotaKeys {
+    fn keysOf(client: ClientKeys) in_flight_request_limit.QuotaKeys {
         // The key 0 would be exempt from the quota.
-        return .{ @max(client_hash, 1), 0, 0 };
+        return .{ @max(client[0], 1), client[1], 0 };
     }
 };

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import socket
+import zlib
 from typing import Final
 
 Networks = tuple[tuple[str, int], ...]
@@ -28,6 +29,21 @@ def networks_of(address: str) -> Networks:
     if packed.startswith(_IPV4_MAPPED):
         return ((socket.inet_ntop(socket.AF_INET, packed[12:]), 1),)
     return tuple((packed[:length].hex(), size) for length, size in _IPV6_NETWORKS)
+
+
+def identify_client(address: str) -> str:
+    """Return the name under which an address takes its turns in a queue. It contains no colon.
+
+    The /64s of one /56 share 4 names, and those of one /48 share 16.
+    """
+    networks = networks_of(address)
+    if len(networks) < len(_IPV6_NETWORKS):
+        return networks[0][0] if networks else ""
+    name, size = networks[-1]
+    for narrower, narrower_size in reversed(networks[:-1]):
+        name += f"/{zlib.crc32(narrower.encode()) % (size // narrower_size)}"
+        size = narrower_size
+    return name
 
 
 class ClientCounts:
