@@ -183,6 +183,7 @@ cdef class Engine:
         options.alt_svc_port = listen.alt_svc_port
         options.http3 = listen.http3
         options.buffer_bytes_max = listen.buffer_bytes_max
+        options.socket_bytes_max = listen.socket_bytes_max
         cdef bytes spill_directory = os.fsencode(listen.spill_directory or "")
         options.spill_directory = <const char *>spill_directory if spill_directory else NULL
         options.spill_bytes_max = listen.spill_bytes_max

@@ -28,6 +28,7 @@ cdef extern from "neurocache.h" nogil:
         uint32_t alt_svc_port
         uint32_t http3
         uint64_t buffer_bytes_max
+        uint64_t socket_bytes_max
         const char *spill_directory
         uint64_t spill_bytes_max, spill_body_bytes_max, spill_files_max, spill_free_bytes_min
 

@@ -33,6 +33,8 @@ Source: `make bench NAME=footprint`.
 LEARNING_TABLE_FACTOR: Final = 2
 """The memory of all learning tables when they are full, relative to `choose_table_bytes`."""
 
+_SOCKET_BYTES_MIN: Final = 4 << 20
+"""The default `tcp_wmem` lets one connection have this much in flight."""
 BUFFER_BYTES_MIN: Final = 16 * _MIB
 """The smallest default for the buffer budget."""
 
@@ -122,6 +124,21 @@ def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: i
     cache_bytes = choose_memory_bytes(size_bytes, memory_bytes, host_bytes)
     free_bytes = host_bytes - cache_bytes - estimate_overhead_bytes(size_bytes, host_bytes)
     return max(BUFFER_BYTES_MIN, free_bytes // 2)
+
+
+def choose_socket_bytes(root: Path = Path("/")) -> int:
+    """Return the limit, in bytes, on what a node's TCP sockets hold in the kernel.
+
+    All sockets of the host share `net.ipv4.tcp_mem` (tcp(7)). Its first value is the usage below
+    which the kernel restricts none of them. The limit is 2/3 of that, which leaves room for growth
+    between two measurements, and for other programs.
+    """
+    try:
+        page_count = int((root / "proc/sys/net/ipv4/tcp_mem").read_text().split()[0])
+    except FileNotFoundError:
+        # A network namespace hides the setting. This is the kernel's default.
+        page_count = os.sysconf("SC_PHYS_PAGES") * 3 // 64
+    return max(_SOCKET_BYTES_MIN, page_count * os.sysconf("SC_PAGE_SIZE") * 2 // 3)
 
 
 def choose_table_bytes(host_bytes: int) -> int:

@@ -154,7 +154,8 @@ class EdgeConfig:
         "Memory budget for the buffers of all client connections and their origin requests, "
         "including kernel socket buffers. Above half of it, windows and read-ahead shrink; "
         "above all of it, fetches without a client are cancelled, and then the connections of "
-        "the largest or slowest clients are closed",
+        "the largest or slowest clients are closed. The same applies to the kernel socket buffers "
+        "alone, whose budget is 2/3 of the first value of `net.ipv4.tcp_mem`",
         reason="slow clients must not exhaust the memory of the node",
         default_text="half of the memory that the cache, the processes and their tables leave",
         minimum=4 << 20,

@@ -268,6 +268,7 @@ class ListenSettings(EdgeConfig):
     """
 
     buffer_bytes_max: int = 4 << 30  # For all connections; a node derives it from its memory limit.
+    socket_bytes_max: int = 4 << 30  # For their kernel queues; a node derives it from `tcp_mem`.
     spill_bytes_max: int = 1 << 30
     spill_directory: Path | None = None  # None disables buffering on disk.
     spill_files_max: int = 1_024

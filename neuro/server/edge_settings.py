@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from neuro.config.cache_sizing import (
     FREE_BYTES_MIN,
     choose_buffer_bytes,
+    choose_socket_bytes,
     choose_table_bytes,
     is_memory_backed,
     read_memory_limit_bytes,
@@ -190,6 +191,7 @@ def _make_listen_settings(config: Config) -> ListenSettings:
         access_ring_count=max(
             _ACCESS_RING_COUNT, _THREAD_RING_COUNT << (effective.threads - 1).bit_length()
         ),
+        socket_bytes_max=choose_socket_bytes(),
         spill_directory=node.data_dir,
         spill_files_max=cap_connections(edge.connections_max, SPILL_DIVISOR),
         spill_free_bytes_min=2 * FREE_BYTES_MIN,

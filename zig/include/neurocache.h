@@ -27,7 +27,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 29u
+#define NC_ABI_VERSION 30u
 
 uint32_t nc_abi_version(void);
 
@@ -633,6 +633,7 @@ typedef struct nc_engine_options {
     uint32_t alt_svc_port;           /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
     uint32_t http3;                  /* 0: no UDP sockets and no Alt-Svc */
     uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_budget_enforcement.zig) */
+    uint64_t socket_bytes_max;       /* for their part in the kernel's socket queues */
     /* Buffering on disk for slow clients (shared/limits/spill_space.zig). */
     const char *spill_directory;     /* copied; NULL: disabled */
     uint64_t spill_bytes_max;        /* for all files; 0: disabled */

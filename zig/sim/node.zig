@@ -155,6 +155,7 @@ fn drawOptions() abi_types.Options {
         .connections_max = scenario.pickLimit(4000, 24),
         .requests_in_flight_max = scenario.pickLimit(4000, 24),
         .buffer_bytes_max = scenario.pickLimit(2 << 30, 2 << 20),
+        .socket_bytes_max = 2 << 30,
         .request_line_bytes_max = 8192,
         .header_bytes_max = 32_768,
         .field_count_max = 100,

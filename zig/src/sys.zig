@@ -111,7 +111,7 @@ pub fn hasLongSendQueue(fd: c_int) bool {
     return queuedMemory(fd).send_bytes > orphan_bytes_max;
 }
 
-/// Limit the unsent bytes that the kernel accepts. 0 restores the system default.
+/// Limit the unsent bytes that the kernel accepts.
 pub fn limitUnsentBytes(fd: c_int, count: c_int) void {
     _ = setOption(fd, linux.IPPROTO.TCP, linux.TCP.NOTSENT_LOWAT, &count);
 }

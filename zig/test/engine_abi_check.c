@@ -7,7 +7,7 @@
 
 #include <assert.h>
 
-static_assert(sizeof(nc_engine_options) == 112, "nc_engine_options");
+static_assert(sizeof(nc_engine_options) == 120, "nc_engine_options");
 static_assert(sizeof(nc_header) == 16, "nc_header");
 static_assert(sizeof(nc_event) == 168, "nc_event");
 static_assert(offsetof(nc_event, hash) == 48, "nc_event.hash");

@@ -5,6 +5,9 @@
 //! queues, for which a cgroup is charged too, can only be sampled. Each thread checks the sum after
 //! an interval, or earlier if its account has grown or enough bytes have moved.
 //!
+//! The socket queues also have a budget of their own, `Options.socket_bytes_max`, because the
+//! kernel limits them for the whole host. The rules below apply to the fuller of the two budgets.
+//!
 //! Above half of the budget the engine is under pressure and reduces windows and read-ahead. Above
 //! the budget it ends owners of memory in this order (shared/limits/buffer_ranking.zig):
 //!
@@ -127,6 +130,37 @@ pub fn usedBytes(budget: *const BufferBudget, threads: []const *Thread) u64 {
     return sum;
 }
 
+/// A budget, and how much of it is in use.
+const Usage = struct {
+    used: u64,
+    bytes_max: u64,
+
+    fn ofAll(thread: *const Thread) Usage {
+        const budget = &thread.engine.shared.buffer_budget;
+        return .{ .used = usedBytes(budget, thread.engine.threads), .bytes_max = budget.bytes_max };
+    }
+
+    fn ofSockets(thread: *const Thread) Usage {
+        var used: u64 = 0;
+        for (thread.engine.threads) |each| used += each.budget.kernel_bytes.load(.monotonic);
+        return .{ .used = used, .bytes_max = thread.worker.options.socket_bytes_max };
+    }
+
+    fn ofFullerBudget(thread: *const Thread) Usage {
+        const all = ofAll(thread);
+        const sockets = ofSockets(thread);
+        const is_sockets =
+            @as(u128, sockets.used) * all.bytes_max > @as(u128, all.used) * sockets.bytes_max;
+        return if (is_sockets) sockets else all;
+    }
+
+    /// Return how many bytes may move before this budget must be checked again.
+    fn findHeadroom(self: Usage, is_under_pressure: bool) u64 {
+        const threshold = if (is_under_pressure) self.bytes_max else self.bytes_max / 2;
+        return @max(threshold -| self.used, self.bytes_max / 8);
+    }
+};
+
 fn ownBytes(thread: *const Thread) u64 {
     return thread.worker.loop.memory.usedBytes() + thread.budget.kernel_bytes.load(.monotonic);
 }
@@ -185,41 +219,42 @@ pub const BudgetEnforcer = struct {
         const loop = &thread.worker.loop;
         const threads = thread.engine.threads;
         const budget = &loop.shared.buffer_budget;
-        const bytes_max = budget.bytes_max;
         const was_requested = self.is_requested.swap(false, .monotonic);
-        var used = self.sample(thread);
-        if (used > bytes_max / 2) {
+        var usage = self.sample(thread);
+        if (usage.used > usage.bytes_max / 2) {
             budget.under_pressure.store(true, .monotonic);
-        } else if (used < bytes_max / 4 and budget.isUnderPressure()) {
+        } else if (usage.used < usage.bytes_max / 4 and budget.isUnderPressure()) {
             // Freed heap memory would otherwise stay charged to the cgroup, and kernel buffers
             // cannot reuse it.
             if (budget.under_pressure.swap(false, .monotonic)) self.trimHeap();
         }
         if (budget.isUnderPressure()) {
             // The misses of a closed connection may continue, and are then first in the next round.
-            while (self.reclaim(thread) catch false) used = self.sample(thread);
+            while (self.reclaim(thread) catch false) usage = self.sample(thread);
             // malloc keeps what one thread has freed from the others.
             const freed_bytes = self.peak_heap_bytes -| loop.memory.usedBytes();
-            if (freed_bytes > bytes_max / 2 / threads.len) self.trimHeap();
+            if (freed_bytes > budget.bytes_max / 2 / threads.len) self.trimHeap();
         } else if (self.ranked_bytes.swap(0, .monotonic) != 0) {
             Ranking.publish(&.{}, &self.ranking);
         }
-        if (used > bytes_max and !was_requested) for (threads) |other| {
+        if (usage.used > usage.bytes_max and !was_requested) for (threads) |other| {
             if (other == thread) continue;
             other.budget.is_requested.store(true, .monotonic);
             other.commands.wake();
         };
         limitSendQueues(thread);
-        const next_threshold = if (budget.isUnderPressure()) bytes_max else bytes_max / 2;
-        self.due_traffic_bytes = trafficBytes(thread) +
-            @max(next_threshold -| used, bytes_max / 8) / threads.len;
+        const headroom = @min(
+            Usage.ofAll(thread).findHeadroom(budget.isUnderPressure()),
+            Usage.ofSockets(thread).findHeadroom(budget.isUnderPressure()),
+        );
+        self.due_traffic_bytes = trafficBytes(thread) + headroom / threads.len;
         self.due_heap_bytes = nextHeapBytes(thread);
         self.due_ms = loop.now_ms +
             interval_ms * (1 + loop.stats.connections_open / connections_per_interval);
     }
 
-    /// Sample the kernel queues and data rates of this thread. Returns the node's bytes in use.
-    fn sample(self: *BudgetEnforcer, thread: *Thread) u64 {
+    /// Sample the kernel queues and data rates of this thread. Returns the node's usage.
+    fn sample(self: *BudgetEnforcer, thread: *Thread) Usage {
         const loop = &thread.worker.loop;
         // Pending events have no owner yet, and may end a miss. One read can start many misses, so
         // they get a limited amount of memory per check.
@@ -244,14 +279,13 @@ pub const BudgetEnforcer = struct {
             },
         };
         self.kernel_bytes.store(kernel_bytes, .monotonic);
-        return usedBytes(&loop.shared.buffer_budget, thread.engine.threads);
+        return .ofFullerBudget(thread);
     }
 
     /// Publish the ranking, and free this thread's part of any excess. Returns whether an owner has
     /// ended.
     fn reclaim(self: *BudgetEnforcer, thread: *Thread) error{OutOfMemory}!bool {
         const threads = thread.engine.threads;
-        const budget = &thread.engine.shared.buffer_budget;
         var own, var others = [_]Ranking{ .{}, .{} };
         // Memory that another thread has not ranked yet may rank above everything here.
         var unranked_bytes: u64 = 0;
@@ -260,21 +294,22 @@ pub const BudgetEnforcer = struct {
             others.merge(&other.budget.ranking);
             unranked_bytes += ownBytes(other) -| other.budget.ranked_bytes.load(.monotonic);
         }
-        const used = usedBytes(budget, threads);
-        var candidates = try rankOwners(thread, &own, &others);
+        const usage = Usage.ofFullerBudget(thread);
+        const used, const bytes_max = .{ usage.used, usage.bytes_max };
+        var candidates = try rankOwners(thread, &own, &others, bytes_max);
         defer candidates.deinit(sys.allocator);
         own.publish(&self.ranking);
         self.ranked_bytes.store(@max(ownBytes(thread), 1), .monotonic);
-        if (used <= budget.bytes_max) return false;
+        if (used <= bytes_max) return false;
 
         // Freeing an eighth more than necessary avoids sorting in every check.
-        const target = budget.bytes_max - budget.bytes_max / 8;
+        const target = bytes_max - bytes_max / 8;
         // Far above the budget, a thread with more than its part does not wait for the others.
         const overdue_bytes = @min(
-            used -| (budget.bytes_max + budget.bytes_max / 4),
+            used -| (bytes_max + bytes_max / 4),
             own.totalBytes() -| target / threads.len,
         );
-        const share = own.shareOf(&others, used - target -| unranked_bytes, budget.bytes_max / 4);
+        const share = own.shareOf(&others, used - target -| unranked_bytes, bytes_max / 4);
         var excess = @max(share, overdue_bytes);
         if (excess == 0) return false;
         std.mem.sortUnstable(Candidate, candidates.items, {}, Candidate.isAbove);
@@ -293,6 +328,7 @@ fn rankOwners(
     thread: *Thread,
     own: *Ranking,
     others: *const Ranking,
+    bytes_max: u64,
 ) error{OutOfMemory}!std.ArrayList(Candidate) {
     const loop = &thread.worker.loop;
     var candidates: std.ArrayList(Candidate) = .empty;
@@ -311,11 +347,11 @@ fn rankOwners(
     }
     // In a flood from many addresses, each of them is too new to rank above a download.
     const partial_bytes = own.clientBytes(partial_heads) + others.clientBytes(partial_heads);
-    const is_flood = partial_bytes >= loop.shared.buffer_budget.bytes_max / 2;
+    const is_flood = partial_bytes >= bytes_max / 2;
     for (candidates.items) |*candidate| {
         if (candidate.owner.clientHash(loop)) |hash| {
             const bytes = own.clientBytes(hash) + others.clientBytes(hash);
-            candidate.rank.level = Rank.levelOf(bytes, loop.shared.buffer_budget.bytes_max);
+            candidate.rank.level = Rank.levelOf(bytes, bytes_max);
         }
         if (is_flood and candidate.owner.memory().sample.has_partial_head) {
             candidate.rank.level = @max(candidate.rank.level, 1);
@@ -325,8 +361,8 @@ fn rankOwners(
     return candidates;
 }
 
-/// A backlogged socket keeps its limit after the pressure ends, or all of them would fill up again
-/// at once.
+/// A backlogged socket keeps the lower limit after the pressure ends, or all of them would fill up
+/// again at once.
 fn limitSendQueues(thread: *Thread) void {
     const is_under_pressure = thread.engine.shared.buffer_budget.isUnderPressure();
     for (0..thread.worker.sockets.used) |index| {

@@ -186,6 +186,7 @@ pub const Engine = struct {
             options.header_timeout_ms > 0 and options.idle_timeout_ms > 0 and
             options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and
             options.buffer_bytes_max > 0 and
+            options.socket_bytes_max > 0 and
             options.access_ring_count <= 1 << 24 and options.access_text_bytes <= 1 << 30 and
             (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
     }

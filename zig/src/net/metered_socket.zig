@@ -2,13 +2,15 @@
 
 const sys = @import("../sys.zig");
 
-/// Unsent bytes that the kernel accepts under buffer pressure. Bytes in flight are not limited, so
-/// throughput remains.
-const unsent_bytes_max = 32768;
+/// Unsent bytes that the kernel accepts, instead of several MiB for each client that does not read.
+/// Bytes in flight are not limited, so throughput remains.
+const unsent_bytes_max = 256 << 10;
+const unsent_bytes_max_under_pressure = 32 << 10;
 
 pub const Descriptor = struct {
     fd: i32 = -1,
-    is_send_queue_limited: bool = false,
+    /// The limit on unsent bytes in KiB, or 0 if it has not been set.
+    unsent_kib_max: u16 = 0,
     received: u64 = 0,
     handed_to_kernel: u64 = 0,
 
@@ -31,10 +33,12 @@ pub const Descriptor = struct {
         return count;
     }
 
-    pub fn limitSendQueue(self: *Descriptor, is_limited: bool) void {
-        if (is_limited == self.is_send_queue_limited) return;
-        self.is_send_queue_limited = is_limited;
-        sys.limitUnsentBytes(self.fd, if (is_limited) unsent_bytes_max else 0);
+    pub fn limitSendQueue(self: *Descriptor, is_under_pressure: bool) void {
+        const bytes_max: c_int =
+            if (is_under_pressure) unsent_bytes_max_under_pressure else unsent_bytes_max;
+        if (bytes_max >> 10 == self.unsent_kib_max) return;
+        self.unsent_kib_max = @intCast(bytes_max >> 10);
+        sys.limitUnsentBytes(self.fd, bytes_max);
     }
 
     /// Return the bytes received plus the sent bytes that the peer has acknowledged.
