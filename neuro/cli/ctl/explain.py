@@ -272,7 +272,7 @@ def _describe_key(key: "ExplainedKey") -> list[str]:
         if parameters:
             lines.append(f"{label:<8} {_escape(' '.join(parameters))}")
     if cookies := key.get("cookies_removed"):
-        lines.append(f"cookies  {_escape(', '.join(cookies))}: removed from the origin request")
+        lines.append(f"cookies  {_escape(', '.join(cookies))}: not sent for a shared response")
     for item in key.get("selected_by", ()):
         value = "(absent)" if item["value"] is None else _escape(item["value"])
         lines.append(f"variant  {_escape(item['name'])} = {value}, selected by {item['because']}")

@@ -94,8 +94,9 @@ class TtlRule(ResponseRule):
     the same for all users. `default` and `override` never store the response to a request with a
     session cookie or credentials.
 
-    If a rule may store the response, the origin does not receive the request's ignored cookies. No
-    mode except `cap` applies to a page whose `Content-Security-Policy` has a nonce.
+    A response that a rule stores is fetched without the client's cookies and headers, except those
+    in the cache key or in `Vary`. No mode except `cap` applies to a page whose
+    `Content-Security-Policy` has a nonce.
 
     `stale_while_revalidate` and `stale_if_error` apply whether the rule or the origin sets the TTL,
     also with `s-maxage`. They do not apply to responses with `must-revalidate` or
@@ -116,7 +117,7 @@ class TtlRule(ResponseRule):
         "directives of one of these values, such as `public, max-age=0`. An `Expires` in the past "
         "without `Cache-Control` and `Pragma: no-cache` counts as `max-age=0`. With `override`, a "
         "`private` or `must-revalidate` that is listed here is removed from anonymous responses. "
-        "With `private`, the origin receives neither the client's address nor its other details",
+        "With `private`, the cached copy is fetched without the client's address",
         default=(),
         is_public=True,
     )

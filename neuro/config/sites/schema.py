@@ -177,7 +177,7 @@ class KeyConfig:
         "Cookies that do not affect the response, in addition to the built-in list. `*` matches "
         "any characters. Any other cookie counts as a session cookie: such a request is not "
         "served a page that is cacheable only through a heuristic, a default TTL or a TTL rule. "
-        "The origin does not receive an ignored cookie if a rule may share the response",
+        "A response that a rule shares is fetched without the ignored cookies",
         default=(),
         is_public=True,
     )

@@ -586,7 +586,9 @@ def _ttl(rule: TtlRule) -> Action:
     }
     grace = ", ".join(f"{name}={ms // 1_000}" for name, ms in windows_ms.items() if ms is not None)
     headers = [sorted(set(each.lower().replace(",", " ").split())) for each in rule.cache_control]
-    return ("ttl", rule.mode, rule.ttl_ms // 1_000, rule.check_content_type, grace, headers)
+    selects_by_path = {"*", "/*"}.isdisjoint(rule.path) and not rule.content_types
+    ttl_s = rule.ttl_ms // 1_000
+    return ("ttl", rule.mode, ttl_s, rule.check_content_type, grace, headers, selects_by_path)
 
 
 def _ttl_rules(site: SiteConfig) -> Iterator[Row]:

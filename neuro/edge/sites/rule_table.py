@@ -47,6 +47,7 @@ class OriginSettings(NamedTuple):
     shares_apps: bool = False
     has_signed_urls: bool = False
     bucket_routes: Sequence[int] = []
+    file_routes: Sequence[int] = []
     has_default_ttl: bool = False
     set_cookie: str = "no_store"
     required_cookies: Sequence[str] = []

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.config.sites.conditions import find_geo_conditions
+from neuro.config.sites.origins import OriginsConfig, directory_of
 from neuro.edge.sites.application_tags import make_all_tag, make_overflow_tag
 from neuro.edge.sites.compiler import Tag, compile_rules
 from neuro.edge.sites.rule_table import (
@@ -120,15 +121,13 @@ class SiteRules:
     def _make_origin_settings(self, *, has_default_ttl: bool) -> OriginSettings:
         config, key, purge = self.config, self.config.key, self.config.purge
         app = b"x-requested-with"
+        routes = list(enumerate((config, *config.route)))
         return OriginSettings(
             ignored_headers=[name.lower() for name in key.ignored_headers],
             shares_apps=app in self.vary_names and app not in self.selecting_names,
             has_signed_urls=bool(config.signed.key),
-            bucket_routes=[
-                index
-                for index, each in enumerate((config, *config.route))
-                if each.bucket.is_enabled
-            ],
+            bucket_routes=[index for index, each in routes if each.bucket.is_enabled],
+            file_routes=[index for index, each in routes if _serves_files(each)],
             has_default_ttl=has_default_ttl,
             set_cookie=(config.cache.set_cookie or "no-store").replace("-", "_"),
             required_cookies=[*self._required_cookies, _LOGIN_TEST_COOKIE],
@@ -166,3 +165,9 @@ class SiteRules:
         """Return the target of the origin request. If it is cached, its query is the key's."""
         url = (info.target, info.key, info.authority)
         return cast("bytes", self.decide(info).call("origin_target", *url, is_cached))
+
+
+def _serves_files(route: OriginsConfig) -> bool:
+    """Whether a site's or a route's origins are a bucket or directories."""
+    is_directory = [bool(directory_of(origin.url)) for origin in route.origins]
+    return route.bucket.is_enabled or (bool(is_directory) and all(is_directory))

@@ -53,7 +53,7 @@ class CacheRequest:
     @property
     def native(self) -> tuple[object, ...]:
         """The members of `CacheRequest` in zig/src/rules/origin/request_rules.zig."""
-        return (self.method, self.message, sorted(self.unkeyed), False)
+        return (self.method, self.message, sorted(self.unkeyed), False, False, b"")
 
     @property
     def message(self) -> tuple[object, ...]:
@@ -64,7 +64,7 @@ class CacheRequest:
     @classmethod
     def from_native(cls, members: Any, *, is_image: bool = False) -> CacheRequest:
         """Build a request from the form that `native` has."""
-        method, (key, headers, has_session_cookie, *_), unkeyed, _ = members
+        method, (key, headers, has_session_cookie, *_), unkeyed, *_ = members
         return cls(method, key, headers, False, frozenset(unkeyed), has_session_cookie, is_image)
 
     @property

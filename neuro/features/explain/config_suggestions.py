@@ -22,8 +22,9 @@ _USUAL_STATUS: Final = 200
 _DENIALS: Final = (401, 403)
 _ERRORS_FROM: Final = 500
 _ADVICE: Final = {
-    ("uri-miss", "partial", "slice", "head-miss"): "A first request is always a miss. If these "
-    "repeat, remove unused query parameters in `[site.key]`, or raise `node.cache_size`",
+    ("uri-miss", "partial", "slice", "head-miss", "client-headers"): "A first request is always a "
+    "miss. If these repeat, remove unused query parameters in `[site.key]`, or raise "
+    "`node.cache_size`",
     ("stale",): "Raise `ttl` or set `stale_while_revalidate` in a `[[site.ttl]]` rule",
     ("private", "no-store"): "If the response is the same for all users, change the origin's "
     "`Cache-Control` header",

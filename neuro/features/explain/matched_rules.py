@@ -174,7 +174,7 @@ def _describe_ttl_rule(decision: Decision, path: bytes, index: int, stored: Stor
         return f"not applied: {other} this response"
     if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
         return "applies to the stored response"
-    *_, stale_windows, _ = applied.action
+    *_, stale_windows, _, _ = applied.action
     if stale_windows and stored.meta.may_serve_stale:
         return "only its stale windows apply"
     return "not applied: the origin's caching headers take precedence"

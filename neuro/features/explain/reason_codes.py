@@ -244,6 +244,11 @@ _RESPONSE: Final = (
         "a request header may affect the response, but is not in the cache key",
     ),
     Rule(
+        "client-headers",
+        "docs/guides/caching/cache-rules.md",
+        "a rule shares the response, so it is fetched again without this client's headers",
+    ),
+    Rule(
         "vary-names",
         "docs/guides/caching/cache-keys.md",
         "the response's Vary lists too many headers",

@@ -97,7 +97,7 @@ class ExplainedKey(TypedDict):
     parameters_kept: NotRequired[Annotated[list[str], "Query parameters that are part of the key"]]
     parameters_dropped: NotRequired[Annotated[list[str], "Query parameters that are ignored"]]
     cookies_removed: NotRequired[
-        Annotated[list[str], "Names of the cookies that the origin does not receive"]
+        Annotated[list[str], "Names of the cookies that a shared response is fetched without"]
     ]
     selected_by: NotRequired[list[SelectingHeader]]
     variants_known: NotRequired[Annotated[int, "Number of known variants of this key"]]

@@ -10,6 +10,7 @@ TTL equals the origin's. A check of an uncacheable URL would have no visitor's a
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from tests.applications.browser.shop import REUSABLE_PAGE, STRICT_COOKIE, Received, describe_state
@@ -55,7 +56,7 @@ class Difference:
 
 def repeated_navigations(difference: Difference) -> bool:
     is_from_history = difference.steps[-1] in ("reload", "back", "forward")
-    direct, proxied = difference.direct.requests, difference.proxied.requests
+    direct, proxied = difference.direct.requests, _without_reduced(difference.proxied.requests)
     return (
         difference.member == "requests"
         and (difference.is_challenged or (is_from_history and difference.was_challenged))
@@ -75,18 +76,7 @@ def _is_repetition(first: Received, repeated: Received, difference: Difference) 
         fetch_site=fetch_sites.get(first.fetch_site or "", first.fetch_site),
         referer=own + first.target if is_own else None,
     )
-    if _is_forwarded(first, repeated):
-        return True
-    return first.method == "GET" and _is_forwarded(expected, repeated)
-
-
-def _is_forwarded(sent: Received, received: Received) -> bool:
-    """Whether the origin got a request unchanged, or a guest's GET without the ignored cookie."""
-    if received == sent:
-        return True
-    is_guest = not any(cookie.startswith(("session=", "cart=")) for cookie in sent.cookies)
-    filtered = sent._replace(cookies=sent.cookies - {IGNORED_COOKIE})
-    return sent.method == "GET" and is_guest and received == filtered
+    return repeated == first or (first.method == "GET" and repeated == expected)
 
 
 def forms_without_a_pass(difference: Difference) -> bool:
@@ -155,13 +145,26 @@ def the_http_cache(difference: Difference) -> bool:
     return difference.member == "headings" and proxied == current
 
 
-def ignored_cookies(difference: Difference) -> bool:
-    direct, proxied = difference.direct.requests, difference.proxied.requests
-    return (
-        difference.member == "requests"
-        and len(direct) == len(proxied)
-        and all(map(_is_forwarded, direct, proxied))
+def reduced_requests(difference: Difference) -> bool:
+    return difference.member == "requests" and (
+        _without_reduced(difference.proxied.requests) == list(difference.direct.requests)
     )
+
+
+def _without_reduced(requests: Sequence[Received]) -> list[Received]:
+    """Return the requests, except each reduced one that its complete request follows."""
+    return [
+        each
+        for each, following in zip(requests, (*requests[1:], None), strict=False)
+        if following is None or each == following or each != _reduce(following)
+    ]
+
+
+def _reduce(sent: Received) -> Received | None:
+    """Return what remains of a guest's GET in a reduced request, or None for any other request."""
+    if sent.method != "GET" or any(each.startswith(("session=", "cart=")) for each in sent.cookies):
+        return None
+    return sent._replace(cookies=sent.cookies - {IGNORED_COOKIE}, fetch_site=None, referer=None)
 
 
 PERMITTED = (
@@ -173,5 +176,5 @@ PERMITTED = (
     cookies_set_by_scripts,
     the_page_that_installs_a_service_worker,
     the_http_cache,
-    ignored_cookies,
+    reduced_requests,
 )

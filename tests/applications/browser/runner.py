@@ -17,7 +17,7 @@ from playwright.async_api import Browser
 from tests.applications.browser.permitted import (
     PERMITTED,
     Difference,
-    ignored_cookies,
+    reduced_requests,
     repeated_navigations,
 )
 from tests.applications.browser.proxies import run_proxy
@@ -106,7 +106,7 @@ class Comparison:
         if unlisted:
             step = f"step {len(earlier) + 1}, {visit.steps[len(earlier)]}: {sorted(proxied.events)}"
             self.failures.append("\n  ".join([str(visit), step, *unlisted]))
-        return not unlisted and rules <= {repeated_navigations, ignored_cookies}
+        return not unlisted and rules <= {repeated_navigations, reduced_requests}
 
 
 @contextlib.asynccontextmanager

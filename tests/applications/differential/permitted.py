@@ -14,6 +14,8 @@ from tests.applications.differential.messages import Received
 from tests.applications.differential.resources import TEXT_TYPES
 from tests.applications.differential.site_model import split_target
 
+REDUCED_AGENT = "Mozilla/5.0 (compatible; cache)"
+_CLIENT_HEADERS = frozenset(("authorization", "referer", "sec-fetch-dest", "sec-fetch-mode"))
 _CONNECTION_HEADERS = ("connection", "expect", "keep-alive", "transfer-encoding")
 _BODY_HEADERS = ("accept-ranges", "content-encoding", "content-length", "content-type")
 _CACHE_CONDITIONS = ("if-modified-since", "if-none-match", "if-range", "range")
@@ -83,6 +85,16 @@ def is_permitted_check(received: Received) -> bool:
     """
     is_anonymous = ANONYMOUS_ADDRESS in received.headers.get("x-forwarded-for", ANONYMOUS_ADDRESS)
     return received.method == "GET" and is_anonymous and "cookie" not in received.headers
+
+
+def is_reduced_request(received: Received) -> bool:
+    """Whether a request has at most what "Site settings" lets a reduced request keep."""
+    cookies = received.headers.get("cookie", "")
+    return (
+        received.method == "GET"
+        and _CLIENT_HEADERS.isdisjoint(received.headers)
+        and not re.search("_ga=|_fbp=|session=", cookies)
+    )
 
 
 def _may_have_proxy(exchange: Exchange) -> bool:
@@ -172,16 +184,13 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
     match difference:
         case ("target", _, str(direct), str(proxied)):
             return site.may_reduce(direct, proxied)
-        case ("background request", _, _, "HEAD"):
-            # A request that hides its client has the address of background requests.
-            rules = site.table.get("ttl", ())
-            overrides_private = any("private" in str(rule.get("cache_control")) for rule in rules)
-            return request.method == "HEAD" and overrides_private
         case ("request header", "cookie", str(direct), proxied):
-            # The shield lacks the recipe's rules, and so may cache what the node bypasses.
-            hops = _get_cache_status(exchange).split(", ")
-            is_cached = request.is_read and any("detail=rule" not in hop for hop in hops)
-            return is_cached and site.may_remove_cookies(direct, str(proxied or ""))
+            is_filtered = site.remove_ignored_cookies(direct) == (proxied or "")
+            return is_filtered and _may_be_reduced(exchange)
+        case ("request header", name, _, None) if _may_be_reduced(exchange):
+            return name not in ("accept", "authorization", "origin", "x-tenant")
+        case ("vary", "origin", False, True) if site.may_share_by_rule:
+            return True
         case ("response header", "location", str(direct), str(proxied)):
             (path, wanted), (proxied_path, got) = split_target(direct), split_target(proxied)
             return "key" in site.table and (path, sorted(wanted)) == (proxied_path, sorted(got))
@@ -234,6 +243,16 @@ PERMITTED = (
 
 def _get_cache_status(exchange: Exchange) -> str:
     return exchange.proxied.response.headers.get("cache-status", "")
+
+
+def _may_be_reduced(exchange: Exchange) -> bool:
+    """Whether the origin may have received a reduced request, instead of or besides the client's."""
+    proxied = exchange.proxied
+    is_shared = re.search("hit|stored|collapsed|peer|fwd=stale", _get_cache_status(exchange))
+    is_second = len(proxied.received) > 1 or proxied.response.status >= 500
+    return (
+        proxied.request.is_read and exchange.site.may_share_by_rule and bool(is_shared or is_second)
+    )
 
 
 def _may_change_state(exchange: Exchange) -> bool:

@@ -21,7 +21,12 @@ from tests.applications.differential.messages import (
     Response,
 )
 from tests.applications.differential.origins import Origins
-from tests.applications.differential.permitted import PERMITTED, is_permitted_check
+from tests.applications.differential.permitted import (
+    PERMITTED,
+    REDUCED_AGENT,
+    is_permitted_check,
+    is_reduced_request,
+)
 from tests.applications.differential.site_model import Site
 from tests.applications.differential.sites import Table, choose_combinations, write_files
 from tests.applications.differential.workload import (
@@ -159,7 +164,9 @@ class _Run:
                 self._check(exchange, history)
             for agent, requests in received.items():
                 if agent.startswith("neurocache/"):
-                    self._check_background_requests(requests)
+                    self._check_own_requests("checks", requests, is_permitted_check)
+                elif agent == REDUCED_AGENT:
+                    self._check_own_requests("reduced requests", requests, is_reduced_request)
 
     def _request_page(self, page: Page, state: str) -> list[tuple[Exchange, list[str]]]:
         """Read a page over each protocol, and sometimes send another kind of request."""
@@ -219,12 +226,15 @@ class _Run:
         while self._clients:
             self._clients.popitem()[1].close()
 
-    def _check_background_requests(self, requests: list[Received]) -> None:
+    def _check_own_requests(
+        self, kind: str, requests: list[Received], is_permitted: Callable[[Received], bool]
+    ) -> None:
+        """Check requests whose User-Agent names no client."""
         for received in requests:
-            if is_permitted_check(received):
-                self._result.counts["checks"] += 1
+            if is_permitted(received):
+                self._result.counts[kind] += 1
             else:
-                self._result.failures.setdefault("background check", []).append(str(received))
+                self._result.failures.setdefault(kind, []).append(str(received))
 
     def _check(self, exchange: Exchange, history: list[str]) -> None:
         counts = self._result.counts

@@ -129,18 +129,21 @@ class Site:
             kept.sort(key=lambda parameter: parameter.partition("=")[0])
         return split_target(received) == (path, kept)
 
-    def may_remove_cookies(self, sent: str, received: str) -> bool:
-        """Whether the cookies guide lets the origin receive one Cookie value in place of another."""
+    @property
+    def may_share_by_rule(self) -> bool:
+        """Whether the guide to cache rules lets the origin receive reduced requests."""
         header_rules = self.table.get("response_headers", ())
-        has_rules = (
+        return bool(
             "ttl" in self.table
             or self.get("key", "cookies")
             or self.get("cache", "default_ttl")
             or any("Cache-Control" in rule.get("set", ()) for rule in header_rules)
         )
+
+    def remove_ignored_cookies(self, sent: str) -> str:
+        """Return the Cookie value of a reduced request."""
         ignored = ("_ga", "_fbp", *self.table.get("key", {}).get("ignored_cookies", ()))
-        kept = [cookie for cookie in sent.split("; ") if not _is_named(cookie, ignored)]
-        return bool(has_rules) and received == "; ".join(kept)
+        return "; ".join(cookie for cookie in sent.split("; ") if not _is_named(cookie, ignored))
 
     def _ignores(self, parameter: str) -> bool:
         key = self.table.get("key", {})

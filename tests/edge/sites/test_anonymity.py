@@ -2,66 +2,251 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.edge import run_edge
+from tests.support.edge import poll_until, run_edge
 from tests.support.site_toml import FRESH, TEXT, read_site
 
 if TYPE_CHECKING:
-    from tests.support.scripted_origin import ScriptedOrigin
+    from tests.support.edge import Edge
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 TTL = '[[site.ttl]]\nttl = "5m"\n'
+SCRIPT_TTL = TTL + 'path = ["*.js"]'
 HEADER_RULE = "[[site.response_headers]]\n"
 OVERRIDE_PRIVATE = TTL + 'mode = "override"\ncache_control = ["private"]\n'
 PRIVATE = b"Cache-Control: private"
+NO_STORE = b"Cache-Control: no-store"
+SCRIPT = b"Content-Type: text/javascript"
+BROWSER = (b"User-Agent: Rare/1", b"Referer: /search", b"Cookie: CookieConsent=yes")
+PAGES = (b"/a/", b"/b/", b"/c/", b"/d/")
 ANONYMOUS = b"_ga=1; theme=dark; CookieConsent=yes"
 SIGNED_IN = b"_ga=1; session=bob"
 IGNORE_THEME = '[site.key]\nignored_cookies = ["theme"]\n'
 NONCE = b"Content-Security-Policy: default-src 'self'; script-src 'Nonce-abc'"
 
 
+def list_sent(origin: ScriptedOrigin, name: bytes) -> list[bytes | None]:
+    return [request.get(name) for request in origin.requests]
+
+
+async def get_twice(edge: Edge, target: bytes, *lines: bytes) -> list[bytes]:
+    """Return the bodies of two requests. The second waits for any fetch that the first starts."""
+    return [(await edge.get(target, *lines)).body for _ in range(2)]
+
+
+def echo(origin: ScriptedOrigin, name: bytes, *lines: bytes, status: bytes = b"200 OK") -> None:
+    """Let the origin respond to every request with the value of one header."""
+
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(request.get(name) or b"", *lines, status=status)
+
+    origin.default = respond
+
+
 @pytest.mark.parametrize(
-    ("rules", "options", "sent", "received"),
+    ("rules", "options", "sent", "shared"),
     [
-        ("", {}, ANONYMOUS, ANONYMOUS),
-        (TTL, {}, ANONYMOUS, None),
-        (TTL + 'mode = "cap"', {}, ANONYMOUS, None),
-        (TTL + 'path = ["/static/*"]', {}, ANONYMOUS, ANONYMOUS),
-        (TTL + '[[site.bypass]]\npath = ["/page"]', {}, ANONYMOUS, ANONYMOUS),
-        (TTL, {}, SIGNED_IN, SIGNED_IN),
-        (TTL + 'mode = "force"', {}, SIGNED_IN, b"session=bob"),
-        ("", {"default_ttl_s": 60}, ANONYMOUS, None),
-        ("", {"negative_ttl_s": 60}, ANONYMOUS, None),
-        ('cookies = ["CookieConsent"]', {}, ANONYMOUS, b"CookieConsent=yes"),
-        (HEADER_RULE + 'set.Cache-Control = "max-age=60"', {}, ANONYMOUS, None),
-        (HEADER_RULE + 'remove = ["Vary"]', {}, ANONYMOUS, None),
-        (HEADER_RULE + 'set.Cache-Control = "no-store"', {}, ANONYMOUS, ANONYMOUS),
-        (HEADER_RULE + 'set.Content-Language = "en"', {}, ANONYMOUS, ANONYMOUS),
+        (TTL, {}, ANONYMOUS, b""),
+        (TTL + 'mode = "force"', {}, SIGNED_IN, b""),
+        ("", {"default_ttl_s": 60}, ANONYMOUS, b""),
+        ('cookies = ["CookieConsent"]\n' + TTL, {}, ANONYMOUS, b"CookieConsent=yes"),
+        (HEADER_RULE + 'set.Cache-Control = "max-age=60"', {}, ANONYMOUS, b""),
     ],
 )
-async def test_ignored_cookies_are_removed_only_if_a_rule_may_share_the_response(
-    origin: ScriptedOrigin, rules: str, options: dict[str, Any], sent: bytes, received: bytes | None
+async def test_client_gets_its_own_response_and_the_cache_an_anonymous_one(
+    origin: ScriptedOrigin, rules: str, options: dict[str, Any], sent: bytes, shared: bytes
 ) -> None:
-    origin.gives(b"/page", b"", TEXT)
+    echo(origin, b"cookie", TEXT)
     async with run_edge(origin.url, rules=read_site(IGNORE_THEME + rules), **options) as edge:
-        await edge.get(b"/page", b"Cookie: " + sent)
-        await edge.request(b"POST", b"/page", b"Cookie: " + sent)
-    assert [request.get(b"cookie") for request in origin.requests] == [received, sent]
+        assert await get_twice(edge, b"/page", b"Cookie: " + sent) == [sent, shared]
+    assert list_sent(origin, b"x-forwarded-for") == [b"127.0.0.1"] * 2
+
+
+@pytest.mark.parametrize(
+    ("lines", "status"),
+    [
+        ((TEXT, NO_STORE), b"200 OK"),
+        ((TEXT, PRIVATE), b"200 OK"),
+        ((TEXT, b"Set-Cookie: session=new"), b"200 OK"),
+        ((TEXT, b"Cache-Control: no-cache", b'ETag: "1"'), b"200 OK"),
+        ((b"Content-Type: application/json",), b"200 OK"),
+        ((TEXT, b"Location: /"), b"302 Found"),
+        ((TEXT,), b"404 Not Found"),
+    ],
+)
+@pytest.mark.parametrize("target", [b"/confirm/a1b2", b"/?token=1"])
+async def test_request_without_a_shared_response_is_sent_once_and_complete(
+    origin: ScriptedOrigin, lines: tuple[bytes, ...], status: bytes, target: bytes
+) -> None:
+    for path in PAGES:
+        origin.gives(path, b"", TEXT)
+    echo(origin, b"cookie", *lines, status=status)
+    async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
+        for path in PAGES:
+            await get_twice(edge, path, *BROWSER)
+        origin.requests.clear()
+        assert await get_twice(edge, target, *BROWSER) == [b"CookieConsent=yes"] * 2
+    assert list_sent(origin, b"referer") == [b"/search"] * 2
+    assert list_sent(origin, b"user-agent") == [b"Rare/1"] * 2
+
+
+async def test_response_that_the_origin_declares_public_needs_one_complete_request(
+    origin: ScriptedOrigin,
+) -> None:
+    echo(origin, b"referer", TEXT, FRESH)
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        assert await get_twice(edge, b"/", *BROWSER) == [b"/search"] * 2
+    assert origin.counts[b"/"] == 1
+
+
+async def test_known_url_needs_one_reduced_request(origin: ScriptedOrigin) -> None:
+    echo(origin, b"referer", TEXT)
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        await get_twice(edge, b"/?p=1", *BROWSER)
+        await edge.request(b"POST", b"/?p=1")
+        origin.requests.clear()
+        assert await get_twice(edge, b"/?p=1", *BROWSER, b"CDN-Loop: other") == [b""] * 2
+    (request,) = origin.requests
+    assert dict(request.lines) == {
+        b"Host": b"site.test",
+        b"User-Agent": b"Mozilla/5.0 (compatible; cache)",
+        b"CDN-Loop": b"neurocache-1",
+        b"X-Forwarded-For": b"127.0.0.1",
+        b"X-Forwarded-Host": b"site.test",
+        b"X-Forwarded-Proto": b"http",
+        b"Surrogate-Capability": b'NeuroCache="Surrogate/1.0"',
+    }
+
+
+async def test_new_page_among_cached_ones_needs_one_request(origin: ScriptedOrigin) -> None:
+    echo(origin, b"referer", TEXT)
+    targets = [b"/%d/05/post-%d/" % (2020 + number, number) for number in range(6)]
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        for target in targets:
+            await get_twice(edge, target, *BROWSER)
+    assert [origin.counts[target] for target in targets] == [2, 2, 2, 1, 1, 1]
+
+
+@pytest.mark.parametrize("status", [b"200 OK", b"403 Forbidden"])
+async def test_wrong_guess_is_repeated_complete_and_not_made_again(
+    origin: ScriptedOrigin, status: bytes
+) -> None:
+    echo(origin, b"cookie", SCRIPT, NO_STORE, status=status)
+    async with run_edge(origin.url, rules=read_site(SCRIPT_TTL)) as edge:
+        assert await get_twice(edge, b"/consent.js", *BROWSER) == [b"CookieConsent=yes"] * 2
+    assert list_sent(origin, b"referer") == [None, b"/search", b"/search"]
+
+
+@pytest.mark.parametrize("status", [b"429 Too Many Requests", b"500 Internal Server Error"])
+async def test_failed_reduced_request_is_not_repeated(
+    origin: ScriptedOrigin, status: bytes
+) -> None:
+    echo(origin, b"cookie", SCRIPT, status=status)
+    async with run_edge(origin.url, rules=read_site(SCRIPT_TTL)) as edge:
+        await get_twice(edge, b"/a.js", *BROWSER)
+    assert list_sent(origin, b"referer") == [None, b"/search"]
+
+
+@pytest.mark.parametrize("rules", [TTL, SCRIPT_TTL])
+@pytest.mark.parametrize("name", [b"Accept-Language", b"User-Agent", b"Sec-CH-UA-Mobile", b"RSC"])
+async def test_header_in_vary_selects_a_cached_variant(
+    origin: ScriptedOrigin, rules: str, name: bytes
+) -> None:
+    echo(origin, name, SCRIPT, b"Vary: " + name)
+    async with run_edge(origin.url, rules=read_site(rules)) as edge:
+        for value in (b"de", b"fr"):
+            lines = (name + b": " + value, b"Referer: /search")
+            assert await get_twice(edge, b"/a.js", *lines) == [value] * 2
+        count = len(origin.requests)
+        for value in (b"de", b"fr"):
+            assert (await edge.get(b"/a.js", name + b": " + value)).body == value
+    assert len(origin.requests) == count
+
+
+async def test_origin_header_reaches_the_origin_and_selects_a_variant(
+    origin: ScriptedOrigin,
+) -> None:
+    echo(origin, b"origin", SCRIPT)
+    async with run_edge(origin.url, rules=read_site(SCRIPT_TTL)) as edge:
+        for value in (b"https://a.example", b"https://b.example"):
+            assert await get_twice(edge, b"/a.js", b"Origin: " + value, *BROWSER) == [value] * 2
+    assert origin.counts[b"/a.js"] == 2
+
+
+async def test_header_in_the_key_reaches_the_origin(origin: ScriptedOrigin) -> None:
+    echo(origin, b"referer", TEXT)
+    rules = read_site('[site.key]\nheaders = ["Referer"]\n' + TTL)
+    async with run_edge(origin.url, rules=rules) as edge:
+        for value in (b"/a", b"/b"):
+            lines = (b"Referer: " + value, b"User-Agent: Rare/1")
+            assert await get_twice(edge, b"/", *lines) == [value] * 2
+
+
+async def test_stale_response_is_not_renewed_by_a_complete_request(origin: ScriptedOrigin) -> None:
+    """A 304 can replace the stored headers."""
+    origin.gives(b"/", b"page", TEXT, b"Cache-Control: max-age=0", b'ETag: "1"')
+    rules = TTL + 'mode = "override"\ncache_control = ["public, max-age=0"]'
+    async with run_edge(origin.url, rules=read_site(rules)) as edge:
+        await edge.get(b"/")
+
+        @origin.on(b"/")
+        async def confirm(request: OriginRequest) -> None:
+            link = b"Link: <%b>" % (request.get(b"referer") or b"/")
+            lines = (b"Cache-Control: public, max-age=0", b'ETag: "1"', link)
+            await request.respond(b"", *lines, status=b"304 Not Modified")
+
+        assert (await edge.get(b"/", *BROWSER)).body == b"page"
+        reply = await edge.get(b"/")
+    assert (reply.body, reply.get(b"link")) == (b"page", b"</>")
+    assert list_sent(origin, b"referer") == [None, b"/search", None]
+
+
+async def test_background_revalidation_has_no_header_of_its_client(origin: ScriptedOrigin) -> None:
+    echo(origin, b"accept-language", TEXT, b"Age: 400")
+    rules = read_site(TTL + 'stale_while_revalidate = "1h"')
+    async with run_edge(origin.url, rules=rules) as edge:
+        await edge.get(b"/")
+        await edge.get(b"/", *BROWSER, b"Accept-Language: de")
+        await poll_until(lambda: len(origin.requests) == 2)
+    assert list_sent(origin, b"accept-language") == [None, None]
+    assert b"Rare/1" not in list_sent(origin, b"user-agent")
+
+
+@pytest.mark.parametrize(("rules", "lines"), [(TTL, ()), (OVERRIDE_PRIVATE, (PRIVATE,))])
+async def test_concurrent_first_requests_cause_two_origin_requests(
+    origin: ScriptedOrigin, rules: str, lines: tuple[bytes, ...]
+) -> None:
+    may_respond = asyncio.Event()
+
+    @origin.on(b"/")
+    async def respond(request: OriginRequest) -> None:
+        await may_respond.wait()
+        await request.respond(request.get(b"referer") or b"shared", TEXT, *lines)
+
+    async with run_edge(origin.url, rules=read_site(rules)) as edge:
+        await edge.get(b"/other", b"Cache-Control: only-if-cached")  # Opens the site.
+        replies = asyncio.gather(*(edge.get(b"/", *BROWSER) for _ in range(8)))
+        await poll_until(lambda: edge.begun_count == 8)
+        may_respond.set()
+        assert sorted(reply.body for reply in await replies) == [b"/search", *[b"shared"] * 7]
+    assert origin.counts[b"/"] == 2
 
 
 async def test_visitors_with_different_ignored_cookies_share_a_variant(
     origin: ScriptedOrigin,
 ) -> None:
-    origin.gives(b"/", b"", TEXT, b"Vary: Cookie")
+    echo(origin, b"cookie", TEXT, FRESH, b"Vary: Cookie")
     async with run_edge(origin.url, rules=read_site(TTL)) as edge:
-        for cookie in (b"Cookie: _ga=1", b"Cookie: _ga=2", b"DNT: 1"):
-            await edge.get(b"/", cookie)
-    assert origin.counts[b"/"] == 1
+        lines = (b"Cookie: _ga=1", b"Cookie: _ga=2", b"DNT: 1")
+        assert [(await edge.get(b"/", line)).body for line in lines] == [b"_ga=1", b"", b""]
+    assert origin.counts[b"/"] == 2
 
 
-async def test_private_is_overridden_for_a_fetch_without_details_of_the_client(
+async def test_private_is_overridden_only_for_a_fetch_without_details_of_the_client(
     origin: ScriptedOrigin,
 ) -> None:
     rules = OVERRIDE_PRIVATE + '[[site.request_headers]]\nset.X-Real-IP = "$remote_addr"\n'
@@ -69,17 +254,34 @@ async def test_private_is_overridden_for_a_fetch_without_details_of_the_client(
     details = [b"X-Forwarded-For: 203.0.113.9", b"CF-Connecting-IP: 203.0.113.9"]
     details += [b"CF-IPCountry: NZ", b"Referer: /search", b"User-Agent: Rare/1", b"Cookie: _ga=1"]
     selecting = (b"X-Tenant: a", b"Accept-Language: de")
-    origin.gives(b"/", b"", TEXT, PRIVATE, b"Vary: Accept-Language")
+    echo(origin, b"x-real-ip", TEXT, PRIVATE, b"Vary: Accept-Language")
     async with run_edge(
         origin.url, rules=read_site(rules), trusted_proxies=("127.0.0.0/8",)
     ) as edge:
-        await edge.get(b"/", *details, *selecting)
-        assert b"hit" in (await edge.get(b"/", *selecting)).cache_status
-    (request,) = origin.requests
-    assert request.get(b"x-forwarded-for") == request.get(b"x-real-ip") == b"192.88.99.1"
-    assert (request.get(b"x-tenant"), request.get(b"accept-language")) == (b"a", b"de")
-    values = {value for _, value in request.lines}
+        own = await edge.get(b"/", *details, *selecting)
+        assert (own.body, own.get(b"cache-control")) == (b"203.0.113.9", b"private")
+        assert (await edge.get(b"/", *selecting)).body == b"192.88.99.1"
+    complete, anonymous = origin.requests
+    assert complete.get(b"x-forwarded-for") == b"203.0.113.9"
+    assert (anonymous.get(b"x-tenant"), anonymous.get(b"accept-language")) == (b"a", b"de")
+    values = {value for _, value in anonymous.lines}
     assert values.isdisjoint(line.partition(b": ")[2] for line in details)
+
+
+async def test_request_for_a_missing_page_never_has_the_address_of_the_node(
+    origin: ScriptedOrigin,
+) -> None:
+    echo(origin, b"referer", TEXT, PRIVATE, status=b"404 Not Found")
+    async with run_edge(origin.url, rules=read_site('recipe = "mediawiki"')) as edge:
+        await get_twice(edge, b"/backup", *BROWSER)
+    assert list_sent(origin, b"x-forwarded-for") == [b"127.0.0.1"] * 2
+
+
+async def test_response_to_a_post_gets_no_ttl_from_a_rule(origin: ScriptedOrigin) -> None:
+    echo(origin, b"referer", TEXT, b"Content-Location: /page")
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        await edge.request(b"POST", b"/page", b"Referer: /search")
+        assert (await edge.get(b"/page")).body == b""
 
 
 @pytest.mark.parametrize(

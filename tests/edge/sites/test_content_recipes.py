@@ -92,7 +92,8 @@ async def test_only_anonymous_public_responses_are_shared(
             own = [
                 await edge.get(target, line) for line in (*sessions, b"Authorization: Basic eA==")
             ]
-            first, second = [await edge.get(target, b"Cookie: _ga=%d" % n) for n in (1, 2)]
+            # The first visitor's complete request only starts the fetch of the shared copy.
+            _, first, second = [await edge.get(target, b"Cookie: _ga=%d" % n) for n in range(3)]
             own += [await edge.get(target, line) for line in sessions]
             assert (first.body == second.body) == (target in SHARED[recipe]), target
             assert len({reply.body for reply in (first, *own)}) == 1 + len(own), target
@@ -124,13 +125,13 @@ async def test_past_expires_is_overridden_like_max_age_0(
 
 
 @pytest.mark.parametrize("recipe", CONTENT_RECIPES)
-async def test_consent_cookie_does_not_reach_the_origin(
+async def test_consent_cookie_reaches_an_endpoint_that_is_not_cached(
     origin: ScriptedOrigin, recipe: str
 ) -> None:
-    origin.gives(b"/", b"page", TEXT, b"Cache-Control: max-age=60")
+    origin.gives(b"/", b"{}", b"Content-Type: application/json", b"Cache-Control: no-store")
     async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
         await edge.get(b"/", b"Cookie: cookie_notice_accepted=true")
-    assert origin.requests[0].get(b"cookie") is None
+    assert [each.get(b"cookie") for each in origin.requests] == [b"cookie_notice_accepted=true"]
 
 
 @pytest.mark.parametrize(
@@ -204,7 +205,8 @@ async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrig
         await request.respond(request.get(b"if-modified-since") or b"none", *WIKI)
 
     async with run_edge(origin.url, rules=read_site('recipe = "mediawiki"')) as edge:
-        await edge.get(b"/wiki/A")
+        for _ in range(2):  # The second request waits until the copy is stored.
+            await edge.get(b"/wiki/A")
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
         edge.service.queries.register("serve-stale", lambda query: query.reply())
         reply = await edge.get(b"/wiki/A")

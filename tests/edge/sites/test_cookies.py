@@ -77,7 +77,8 @@ async def test_heuristic_ttl_applies_only_to_anonymous_requests(
         ({"default_ttl_s": 300}, HTML, False),
         ({"rules": ruled()}, HTML, False),
         ({}, STATED, True),
-        ({"rules": ruled(ignored_headers=("Signature",))}, HTML, True),
+        ({"rules": ruled(ignored_headers=("Signature",))}, HTML, False),
+        ({"rules": ruled(ignored_headers=("Signature",))}, STATED, True),
     ],
 )
 async def test_response_to_a_signed_request_is_shared_only_if_allowed(
@@ -168,7 +169,7 @@ async def test_what_the_origin_calls_fresh_and_static_files_stay_shared(
 ) -> None:
     greets(origin, b"/a", *lines)
     async with start_edge(origin.url, default_ttl_s=300) as edge:
-        first = await edge.get(b"/a", BOB if HTML in lines else VISITOR)
+        first = await (edge.get(b"/a", BOB) if HTML in lines else edge.get(b"/a"))
         again = await edge.get(b"/a", ALICE)
         assert again.body == first.body
         assert b"hit" in again.cache_status
@@ -465,7 +466,7 @@ async def test_who_may_have_signed_in_can_pass_the_cache_whatever_his_cookie_is_
     async with start_edge(origin.url, rules=replace(ruled(), bypass=(rule,))) as edge:
         for path in (b"/members", b"/avatar", b"/static/..%2fmembers"):
             assert (await edge.get(path, BOB)).body == b"hello bob"
-            assert (await edge.get(path, VISITOR)).body == b"hello guest"
+            assert (await edge.get(path)).body == b"hello guest"
             assert b"; hit" in (await edge.get(path, VISITOR)).cache_status
             assert (await edge.get(path, VISITOR + b"; session=al")).body == b"hello al"
         assert edge.service.stats()["hits_native"] == 3  # Analytics cookies do not prevent hits.

@@ -60,7 +60,8 @@ async def test_ignored_cookie_and_header_patterns_keep_responses_shared(
     rules = read_site('key = { ignored_cookies = ["*_ab*x"], ignored_headers = ["X-*-Id"] }')
     options = {"rules": rules, "default_ttl_s": 600}
     async with start_edge(origin.url, **options) as edge:
-        await edge.get(b"/", b"Cookie: shop_ab_x=1", b"X-Install-Id: 1")
+        for _ in range(2):  # The second request waits until the copy is stored.
+            await edge.get(b"/", b"Cookie: shop_ab_x=1", b"X-Install-Id: 1")
         assert b"hit" in (await edge.get(b"/", b"Cookie: _abx=2")).cache_status
         for name in (b"shop_AB_x", b"shop_ab_xy", b"session"):
             assert b"hit" not in (await edge.get(b"/", b"Cookie: %b=1" % name)).cache_status

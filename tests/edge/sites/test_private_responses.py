@@ -111,19 +111,28 @@ async def test_no_recipe_shares_a_file_behind_a_login(origin: ScriptedOrigin, na
 @pytest.mark.parametrize(
     ("rules", "lines"),
     [
-        ('ttl = [{ ttl = "5m", mode = "force" }]', ()),
-        (HEADER_RULE + 'ttl = [{ ttl = "5m", mode = "force" }]', ()),
         (TTL, (b"Cache-Control: max-age=600",)),
         (CAP, (b"Cache-Control: max-age=600",)),
     ],
 )
-async def test_origin_or_force_rule_allows_sharing(
+async def test_ttl_of_the_origin_allows_sharing(
     origin: ScriptedOrigin, rules: str, lines: tuple[bytes, ...]
 ) -> None:
     protect(origin, b"/a.jpg", *lines)
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
         await edge.get(b"/a.jpg", SESSION)
         assert b"hit" in (await edge.get(b"/a.jpg")).cache_status
+
+
+@pytest.mark.parametrize("other_rules", ["", HEADER_RULE])
+async def test_force_rule_does_not_publish_what_needs_a_login(
+    origin: ScriptedOrigin, other_rules: str
+) -> None:
+    protect(origin, b"/a.jpg")
+    rules = read_site(other_rules + 'ttl = [{ ttl = "5m", mode = "force" }]')
+    async with run_edge(origin.url, rules=rules) as edge:
+        assert (await edge.get(b"/a.jpg", SESSION)).status == 200
+        assert (await edge.get(b"/a.jpg")).status == 401
 
 
 async def test_logged_in_user_gets_the_image_of_an_anonymous_request(

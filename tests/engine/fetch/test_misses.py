@@ -155,7 +155,8 @@ async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(
 ) -> None:
     origin.gives(b"/a", b"hello")
     async with run_edge(origin.url, default_ttl_s=600) as edge:
-        for _ in range(3):
+        await edge.get(b"/a")
+        for _ in range(2):
             assert (await edge.get(b"/a", b"Cache-Control: max-age=0")).body == b"hello"
         assert (origin.counts[b"/a"], edge.count("slow_path")) == (1, 0)
 

@@ -438,7 +438,7 @@ export interface ExplainedKey {
   parameters_kept?: string[];
   /** Query parameters that are ignored */
   parameters_dropped?: string[];
-  /** Names of the cookies that the origin does not receive */
+  /** Names of the cookies that a shared response is fetched without */
   cookies_removed?: string[];
   selected_by?: SelectingHeader[];
   /** Number of known variants of this key */

@@ -4,7 +4,6 @@
 //! They only adapt arguments and results. `Decision.call` in neuro/edge/sites/rule_table.py passes
 //! `Evaluated`.
 
-const anonymity = @import("../rules/origin/anonymity.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
@@ -144,7 +143,7 @@ pub fn find_ttl_row(
     unreachable;
 }
 
-/// Return whether an origin's response to a GET would be stored, and fresh on arrival.
+/// Return whether the response to a background GET would be stored, and fresh on arrival.
 pub fn would_cache(
     scratch: *Scratch,
     rules: Evaluated,
@@ -155,8 +154,7 @@ pub fn would_cache(
 ) !bool {
     const site, const decision = .{ siteAt(rules.site), try rules.decision() };
     var prepared = request;
-    prepared.hides_client =
-        anonymity.mayOverridePrivate(site, &decision, request.message, request.unkeyed);
+    prepared.has_anonymous_address = true;
     var transformed = response;
     transformed.headers = (try response_rules.transform(scratch, site, &decision, prepared, .{
         .method = request.method,

@@ -192,18 +192,23 @@ pub fn listSelectingNames(miss: *const Miss, scratch: *Scratch) Scratch.Error![]
 }
 
 /// Remove what identifies the client from `input.request`, except the headers that select the
-/// variant.
+/// variant. A refetch may keep the address, so that the origin's limits apply to that client.
 pub fn anonymize(
     miss: *Miss,
     scratch: *Scratch,
     selecting_names: []const []const u8,
 ) Scratch.Error!void {
-    miss.input.request = try request_rules.anonymize(
-        scratch,
-        miss.input.snapshot.site,
-        miss.input.request,
-        selecting_names,
-    );
+    const site, const decision = .{ miss.input.snapshot.site, miss.input.snapshot.decision };
+    const request = &miss.input.request;
+    const refetch = miss.background.refetch;
+    const names = if (refetch) |known| known.vary_names else selecting_names;
+    if (refetch == null or !refetch.?.keeps_address) {
+        request.* = try request_rules.anonymize(scratch, site, request.*, names);
+    }
+    // Python's requests have no client.
+    if (miss.background.result_event == null) {
+        request.* = try request_rules.reduce(scratch, site, decision, request.*, names);
+    }
     if (!miss.background.isPrefetch()) return;
     // Sec-Purpose could make the origin respond differently.
     const headers = &miss.input.request.message.headers;
@@ -233,6 +238,9 @@ pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
         return true;
     }
     if (status == 200 and miss.background.isCheck()) return true;
+    if (miss.background.refetch) |refetch| {
+        if (status == refetch.status) return true;
+    }
     return status == 206 and
         response_parser.Lines.find(miss.origin.head.headers, "range") != null;
 }

@@ -16,6 +16,7 @@ const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const credentialed_request_check = @import("../proxy/credentialed_request_check.zig");
 const background = @import("background.zig");
+const cache_entry = @import("storing/cache_entry.zig");
 const client_response = @import("client_response.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const failure = @import("failure.zig");
@@ -135,7 +136,14 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     const loop = miss.loop();
     try miss.cache.setCollapseKey(&miss.input, scratch);
     // A page that was uncacheable a moment ago may have been published since.
-    if (miss.background.isCheck()) miss.cache.may_collapse = true;
+    if (miss.background.isCheck() or miss.background.refetch != null) {
+        miss.cache.may_collapse = true;
+    }
+    if (miss.input.request.may_share_by_rule and found.marker != null) {
+        const marker = try cache_entry.readMetadata(scratch, found.marker.?);
+        const names = try http_headers.NameSet.init(scratch, &.{marker.vary_names});
+        miss.reduction.marker_names = try miss.input.keepAll(names.names);
+    }
     try slices.plan(&miss.slices, &miss.input, &miss.cache, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed)
         miss.collapsing.result.failed

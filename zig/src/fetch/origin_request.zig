@@ -9,6 +9,7 @@ const request_plan = @import("../http/caching/request_plan.zig");
 const validation = @import("../http/caching/validation.zig");
 const content_coding = @import("../rules/origin/content_coding.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
+const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
 const image = @import("storing/image.zig");
@@ -18,6 +19,7 @@ const failure = @import("failure.zig");
 const phases = @import("phases.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const peering = @import("drivers/peering.zig");
+const reducing = @import("drivers/reducing.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const request_body = @import("forwarding/request_body.zig");
 const request_headers = @import("forwarding/request_headers.zig");
@@ -49,6 +51,7 @@ pub fn prepare(input: *Input, scratch: *Scratch) Error!void {
         headers,
         try describeHop(input, scratch),
     );
+    input.request.has_anonymous_address = !input.is_background and input.isAnonymous();
     try image.prepareRequest(input, scratch);
 }
 
@@ -175,7 +178,9 @@ fn isRetryable(input: *const Input, method: []const u8) bool {
 pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_connection: bool) void {
     std.debug.assert(miss.fetch == null);
     fetch.context = miss;
-    if (miss.client()) |exchange| fetch.client_hash = exchange.client.hash;
+    if (miss.client()) |exchange| {
+        fetch.client = in_flight_request_limit.clientKeysOf(miss.loop().slab, &exchange.client);
+    }
     fetch.start(.{
         .is_head_method = std.mem.eql(u8, method, "HEAD"),
         .is_repeatable = isRetryable(&miss.input, method),
@@ -209,6 +214,7 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     if (miss.cache.replacesPreconditions()) {
         headers = try headers.without(scratch, .{request_headers.client_conditionals});
     }
+    headers = try reducing.chooseHeaders(miss, scratch, headers);
     return slices.addRange(
         &miss.slices,
         &miss.input,
@@ -243,6 +249,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.cache.may_collapse) "GET" else miss.input.request.method;
     const is_cached = isForKey(miss);
+    const keeps_address = if (miss.background.refetch) |refetch| refetch.keeps_address else false;
     var headers = try request_rules.headers(
         scratch,
         snapshot.site,
@@ -250,7 +257,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
         try image.requestHeaders(&miss.input, scratch, planned),
         .{
             .key = miss.input.primaryKey(),
-            .client_address = if (miss.input.is_background or miss.input.request.hides_client)
+            .client_address = if (miss.input.is_background and !keeps_address)
                 request_rules.anonymous_address
             else
                 try miss.input.clientAddress(scratch),

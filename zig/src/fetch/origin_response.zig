@@ -2,9 +2,11 @@
 //! updates a stored response from it, or passes it to the client.
 
 const std = @import("std");
+const anonymity = @import("../rules/origin/anonymity.zig");
 const browser_prefetch = @import("../proxy/browser_prefetch.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const abi_types = @import("../shared/abi_types.zig");
+const cache_control = @import("../http/caching/cache_control.zig");
 const http_headers = @import("../http/headers.zig");
 const caching_types = @import("../http/caching/types.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
@@ -26,6 +28,7 @@ const long_lived = @import("long_lived.zig");
 const image = @import("storing/image.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
+const reducing = @import("drivers/reducing.zig");
 const slices = @import("slices/slices.zig");
 const slicing = @import("drivers/slicing.zig");
 const speculation_rules = @import("drivers/speculation_rules.zig");
@@ -33,6 +36,7 @@ const downloading = @import("drivers/downloading.zig");
 const filling = @import("drivers/filling.zig");
 const invalidating = @import("drivers/invalidating.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
+const CacheRequest = request_rules.CacheRequest;
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("state/error.zig").Error;
 const Headers = http_headers.Headers;
@@ -84,7 +88,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
         try cache_entry.readHeaders(scratch, stale)
     else
         null;
-    var response = try applySiteRules(miss, fetch, scratch, received, stored);
+    var response = try applySiteRules(miss, scratch, miss.input.request, received, stored);
     if (miss.slices.transfer != null) return slicing.onResponse(miss, scratch, response.evaluated);
     try image.adaptResponse(&miss.input, fetch, scratch, &response, stored);
     if (!miss.cache.is_used or miss.cache.forward == .method) {
@@ -132,6 +136,11 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
         response = try response.withCookies(scratch);
         outcome = try evaluate(miss, fetch, scratch, &response);
     }
+    switch (try reviewClientHeaders(miss, scratch, received, &response, &outcome)) {
+        .proceed => {},
+        .repeat => return reducing.repeat(miss, scratch),
+        .withhold => return pass(miss, scratch, &response, .client_headers, false),
+    }
     switch (outcome) {
         .store => |*decided| {
             if (try convertImage(miss, fetch, scratch, &response, &decided.entry) and
@@ -170,16 +179,16 @@ pub fn endToEndHeaders(
 
 fn applySiteRules(
     miss: *Miss,
-    fetch: *Fetch,
     scratch: *Scratch,
+    request: CacheRequest,
     received: Headers,
     stored: ?Headers,
 ) Error!Transformed {
     const snapshot = miss.input.snapshot;
+    const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
     const now_s: i64 = @intCast(miss.loop().wall_s);
     const headers = try endToEndHeaders(miss, fetch, scratch, received);
-    const request = miss.input.request;
     return response_rules.transform(scratch, snapshot.site, snapshot.decision, request, .{
         .method = miss.origin.head.method,
         .path = std.mem.sliceTo(snapshot.request.target, '?'),
@@ -223,6 +232,38 @@ fn evaluate(
         describe(miss, fetch, response),
         &miss.input.snapshot.settings.policy,
     );
+}
+
+/// Decide whether the client headers of the request allow `outcome`; see drivers/reducing.zig.
+fn reviewClientHeaders(
+    miss: *Miss,
+    scratch: *Scratch,
+    received: Headers,
+    response: *const Transformed,
+    outcome: *const evaluation.Outcome,
+) Error!reducing.Action {
+    var candidate = reducing.Candidate{
+        .entry = if (outcome.* == .store) &outcome.store.entry else null,
+        .is_declared_public = response.is_declared_public,
+    };
+    const is_private = outcome.* == .pass and outcome.pass == .private;
+    var request = miss.input.request;
+    const site, const decision = .{ miss.input.snapshot.site, miss.input.snapshot.decision };
+    // An unknown header outside the cache key may hold credentials.
+    const is_public_request = http_headers.containsAll(site.key.selecting_names, request.unkeyed);
+    if (!is_private or !is_public_request or !anonymity.mayOverridePrivate(decision) or
+        miss.input.is_background)
+    {
+        return reducing.review(miss, scratch, candidate);
+    }
+    request.has_anonymous_address = true;
+    const overridden = try applySiteRules(miss, scratch, request, received, null);
+    const anonymous_outcome = try evaluate(miss, miss.fetch.?, scratch, &overridden);
+    if (anonymous_outcome == .store) {
+        candidate.entry = &anonymous_outcome.store.entry;
+        candidate.needs_anonymous_address = true;
+    }
+    return reducing.review(miss, scratch, candidate);
 }
 
 fn isReusable(input: *const Input, entry: *const evaluation.Entry) bool {
@@ -424,10 +465,21 @@ fn applyNotModified(
     // The origin has confirmed the validators for this request, but its headers describe another
     // response.
     const reason: Reason = if (is_for_one) .unkeyed_header else match.reason;
+    try sendWithoutUpdate(miss, scratch, response, stored, reason);
+}
+
+/// Serve the stale body that the origin has confirmed to this client. The cache does not change.
+fn sendWithoutUpdate(
+    miss: *Miss,
+    scratch: *Scratch,
+    response: *const Transformed,
+    headers: Headers,
+    reason: Reason,
+) Error!void {
     if (miss.input.is_background) return background.reject(miss, reason);
     const own = try response.withCookies(scratch);
     const head =
-        try headOfRevalidated(miss, scratch, &own, stored, miss.cache.stale.?.born(), false);
+        try headOfRevalidated(miss, scratch, &own, headers, miss.cache.stale.?.born(), false);
     sendRevalidated(miss, head, reason);
 }
 
@@ -490,6 +542,18 @@ fn update(
     }
     if (!is_storable and miss.input.is_background) {
         return background.reject(miss, updated.storability.reason);
+    }
+    const candidate = reducing.Candidate{
+        .entry = if (is_storable) &updated.entry else null,
+        .is_declared_public = response.is_declared_public,
+    };
+    switch (try reducing.review(miss, scratch, candidate)) {
+        .proceed => {},
+        .repeat => return reducing.repeat(miss, scratch),
+        .withhold => {
+            const merged = updated.entry.headers;
+            return sendWithoutUpdate(miss, scratch, response, merged, .client_headers);
+        },
     }
     // An update describes the stored response itself, whichever client it is sent to. With a new
     // name in Vary, the response moves to another key.
@@ -601,6 +665,8 @@ fn evaluatePost(
     const passed = evaluation.Outcome{ .pass = .method };
     const status = fetch.reading.head.status;
     if (miss.cache.forward != .method) return passed;
+    // The request was complete, so only the origin can declare its response public.
+    if (response.evaluated.has(cache_control.rule_header)) return passed;
     const represents_target = try caching_invalidation.representsTarget(
         scratch,
         miss.input.request.method,

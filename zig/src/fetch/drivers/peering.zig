@@ -56,7 +56,9 @@ fn needsOrigin(miss: *const Miss) bool {
     if (miss.background.isCheck()) {
         return peers_request.countNearNodes(input) == 0 or peers_request.isOwner(input);
     }
-    return miss.background.kind == .download or input.has_passed_before;
+    return miss.background.kind == .download or
+        miss.background.refetch != null or
+        input.has_passed_before;
 }
 
 /// Send the request of a slice transfer to a peer or to the origin.

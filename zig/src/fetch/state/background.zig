@@ -10,6 +10,7 @@ const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("input.zig").Input;
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
 const Reason = @import("../../http/caching/types.zig").Reason;
+const Refetch = @import("reduction.zig").Refetch;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
 const Text = @import("../../proxy/head_writer.zig").Text;
 
@@ -63,6 +64,7 @@ pub const Background = struct {
     result_event: ?*Blob = null,
     /// The key of the variant to refresh, and later that of the stored response.
     key: []const u8 = "",
+    refetch: ?Refetch = null,
     has_slot: bool = false,
     result: Result = .{},
 

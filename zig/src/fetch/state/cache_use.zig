@@ -102,6 +102,14 @@ pub const CacheUse = struct {
         self.lock = lock;
     }
 
+    /// Give the lock, if the miss holds it, to a fetch whose response is expected to be cacheable.
+    pub fn passLock(self: *CacheUse, to: *CacheUse) void {
+        const lock = self.lock orelse return;
+        self.lock = null;
+        lock.stopPromotions();
+        to.holdLock(lock);
+    }
+
     /// Release the lock if the miss holds it, and wake the requests that wait for it.
     pub fn releaseLock(self: *CacheUse, loop: *LoopContext, result: cache_lock.Result) void {
         const lock = self.lock orelse return;

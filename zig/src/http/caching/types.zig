@@ -150,6 +150,7 @@ pub const Reason = enum {
 
     // A fetch does not store its response, or stores it in a special way.
     unkeyed_header,
+    client_headers,
     client_precondition,
     head,
     head_miss,

@@ -23,6 +23,7 @@ const ordinary_loop_bytes_max = 1024;
 /// The name in Via, and the prefix of every node's name in CDN-Loop. The rest of that name is
 /// random and is not sent to clients, so that they cannot forge a pass.
 const pseudonym = "neurocache";
+const name_digits_max = 16;
 /// Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
 /// port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 pub const own_cookie_prefix = "neurocache_";
@@ -101,6 +102,15 @@ pub fn isNearLoopLimit(line: Header) bool {
             countPasses(request, loopName(member)) > passes_max / 2) return true;
     }
     return false;
+}
+
+/// Whether a member of CDN-Loop has the form of a node's name.
+pub fn isNodeName(member: []const u8) bool {
+    const digits = std.mem.cutPrefix(u8, member, pseudonym ++ "-") orelse return false;
+    for (digits) |digit| {
+        if (!std.ascii.isHex(digit)) return false;
+    }
+    return digits.len <= name_digits_max;
 }
 
 fn loopName(member: []const u8) []const u8 {

@@ -267,7 +267,8 @@ const companion_of = CaseInsensitiveMap.initComptime(.{
 
 const overwritten = .{ always_written, addresses, schemes, tls_switches, ports, hosts };
 
-fn isOverwritten(name: []const u8) bool {
+/// Whether only this node chooses the value of a header, if the origin gets it at all.
+pub fn isOverwritten(name: []const u8) bool {
     inline for (overwritten) |set| {
         if (set.has(name)) return true;
     }

@@ -33,6 +33,8 @@ pub const anonymous_address = anonymity.address;
 /// Source: W3C Note "Edge Architecture Specification" 1.0, section 2.2.
 const surrogate_capability = "NeuroCache=\"Surrogate/1.0\"";
 
+const credentials = http_headers.staticNames(&.{ "authorization", "cookie", "signature" });
+
 /// A request as the cache looks it up.
 pub const CacheRequest = struct {
     method: []const u8,
@@ -41,8 +43,13 @@ pub const CacheRequest = struct {
     /// The headers that might affect the response. Unless they all select its variant, it is not
     /// shared.
     unkeyed: Names,
-    /// Whether the headers say nothing about the client, so that a rule may override `private`.
-    hides_client: bool = false,
+    /// Whether the origin gets `anonymous_address`, so that a rule may override `private`.
+    has_anonymous_address: bool = false,
+    /// Whether a rule may store the response; see anonymity.zig. `message` then lacks the ignored
+    /// cookies, which select no variant.
+    may_share_by_rule: bool = false,
+    /// The client's Cookie header if `message` lacks a part of it, and otherwise empty.
+    all_cookies: []const u8 = "",
 };
 
 /// Return a client's request with the headers by which the origin can select a response.
@@ -87,28 +94,30 @@ pub fn prepare(
             visible = try visible.replace(scratch, .{ .name = "Accept", .value = accept });
         }
     }
-    if (!own.is_uncached and anonymity.mayShareByRule(site, decision, visible)) {
-        visible = try anonymity.withoutIgnoredCookies(scratch, site, visible);
+    const may_share_by_rule = !own.is_uncached and
+        anonymity.mayShareByRule(site, decision, visible);
+    var all_cookies: []const u8 = "";
+    if (may_share_by_rule) {
+        if (try anonymity.withoutIgnoredCookies(scratch, site, visible)) |filtered| {
+            const lines = try http_headers.collect(scratch, visible.values("cookie"));
+            all_cookies = try scratch.join("; ", lines);
+            visible = filtered;
+        }
     }
-    var request = CacheRequest{
+    const is_for_bucket = isRoutedTo(site.origin.bucket_routes, decision);
+    return .{
         .method = method,
         .message = .{
             .uri = key,
             .headers = visible,
-            .has_session_cookie = hasSession(site, visible) and !isForBucket(site, decision),
+            .has_session_cookie = hasSession(site, visible) and !is_for_bucket,
             .has_implicit_vary = hasImplicitVary(key),
             .exemption = decision.exemption,
         },
         .unkeyed = try findUnkeyed(scratch, site, decision, key, visible),
+        .may_share_by_rule = may_share_by_rule and !isRoutedTo(site.origin.file_routes, decision),
+        .all_cookies = all_cookies,
     };
-    if (!own.is_uncached and
-        anonymity.mayOverridePrivate(site, decision, request.message, request.unkeyed))
-    {
-        request.message.headers =
-            try anonymity.withoutClientDetails(scratch, site, request.message);
-        request.hides_client = true;
-    }
-    return request;
 }
 
 /// Whether the request has a session cookie or an HTTP message signature (RFC 9421), which can
@@ -123,8 +132,8 @@ fn hasSession(site: *const Site, request: Headers) bool {
     return !site.cookies.areAllAmong(request);
 }
 
-fn isForBucket(site: *const Site, decision: *const Decision) bool {
-    for (site.origin.bucket_routes) |index| {
+fn isRoutedTo(routes: []const u32, decision: *const Decision) bool {
+    for (routes) |index| {
         if (index == routeIndex(decision)) return true;
     }
     return false;
@@ -249,6 +258,45 @@ pub fn variantCollapseKey(
 
 // -- Background requests.
 
+/// Headers that describe this node, or negotiate the content. An origin that obeys one of the
+/// latter lists it in Vary (RFC 9110 section 12.5.5), so that it selects a variant.
+const negotiating_headers = http_headers.staticNames(&.{
+    "accept",     "accept-encoding",  "accept-language",   "cdn-loop", "host",
+    "user-agent", "x-forwarded-host", "x-forwarded-proto",
+});
+
+/// Return a request without the client headers (anonymity.zig) other than the `selecting` ones, if
+/// a rule may share its response.
+pub fn reduce(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    request: CacheRequest,
+    selecting: Names,
+) Scratch.Error!CacheRequest {
+    if (!request.may_share_by_rule) return request;
+    const selects = try http_headers.NameSet.init(scratch, &.{selecting});
+    var reduced = request;
+    const visible = &reduced.message.headers;
+    const keyed = try http_headers.NameSet.init(scratch, &.{site.key.selecting_names});
+    if (try keyedCookies(scratch, site, visible.*, keyed)) |kept| {
+        visible.* = try visible.replace(scratch, .{ .name = "Cookie", .value = kept });
+    }
+    var removed: std.ArrayList([]const u8) = .empty;
+    for (try anonymity.listClientHeaders(scratch, site, decision, reduced.message)) |name| {
+        if (!selects.has(name) or credentials.has(name)) try scratch.append(&removed, name);
+    }
+    visible.* = try anonymity.reduce(scratch, visible.*, removed.items);
+    var unkeyed: std.ArrayList([]const u8) = .empty;
+    for (request.unkeyed) |name| {
+        if (http_headers.indexOf(removed.items, name) == null) try scratch.append(&unkeyed, name);
+    }
+    reduced.unkeyed = unkeyed.items;
+    reduced.message.has_session_cookie = false;
+    reduced.all_cookies = "";
+    return reduced;
+}
+
 /// Strip a client's request down to an anonymous one for the variant that the `selecting` headers
 /// select.
 pub fn anonymize(
@@ -258,10 +306,7 @@ pub fn anonymize(
     selecting: Names,
 ) Scratch.Error!CacheRequest {
     const selects = try http_headers.NameSet.init(scratch, &.{selecting});
-    var kept = try request.message.headers.only(
-        scratch,
-        .{ anonymity.neutral_headers, http_headers.staticNames(&.{"user-agent"}), selects },
-    );
+    var kept = try request.message.headers.only(scratch, .{ negotiating_headers, selects });
     if (try keyedCookies(scratch, site, request.message.headers, selects)) |cookies| {
         kept = try kept.replace(scratch, .{ .name = "Cookie", .value = cookies });
     }
@@ -286,6 +331,8 @@ pub fn anonymize(
     anonymous.message.headers = kept;
     anonymous.message.has_session_cookie = false;
     anonymous.unkeyed = unkeyed.items;
+    anonymous.has_anonymous_address = !selects.has("x-forwarded-for");
+    anonymous.all_cookies = "";
     return anonymous;
 }
 

@@ -5,6 +5,7 @@
 //! stripping, error pages, compression and TTL rules, in that order.
 
 const std = @import("std");
+const anonymity = @import("anonymity.zig");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const content_coding = @import("content_coding.zig");
 const directory_tags = @import("../../http/caching/directory_tags.zig");
@@ -190,6 +191,9 @@ pub const Transformed = struct {
     /// If Set-Cookie was stripped, the cookies and the caching headers that go with them.
     unstripped: ?Headers,
     body: Body,
+    /// Whether the origin itself lets all clients share the response. It is computed only if a rule
+    /// may share it.
+    is_declared_public: bool = false,
 
     /// Undo the stripping of Set-Cookie, for a response that turns out not to serve other clients.
     pub fn withCookies(self: Transformed, scratch: *Scratch) Scratch.Error!Transformed {
@@ -303,10 +307,12 @@ pub fn transform(
     );
 
     var evaluated = headers;
+    var ttl_rule: ?*const ttl.Rule = null;
     if (decision.hasAction(.ttl) and !directory_tags.isFallback(original)) {
         var complete = try response.complete(scratch, headers);
-        if (try response.findTtlRule(scratch, decision, complete)) |rule| {
-            if (is_for_any_client and (request.hides_client or !rule.overridesPrivate())) {
+        ttl_rule = try response.findTtlRule(scratch, decision, complete);
+        if (ttl_rule) |rule| {
+            if (is_for_any_client and (request.has_anonymous_address or !rule.overridesPrivate())) {
                 headers = try rule.removeRestrictions(scratch, headers);
                 complete = try response.complete(scratch, headers);
             }
@@ -317,10 +323,27 @@ pub fn transform(
     if (is_lifetime_edited) {
         evaluated = try ttl.markEdited(scratch, original, evaluated, response.now_s);
     }
+    const is_declared_public = request.may_share_by_rule and try anonymity.isDeclaredPublic(
+        scratch,
+        decision,
+        ttl_rule,
+        (try response.complete(scratch, original)).headers,
+        response.now_s,
+    );
     if (response.revalidated() == null) {
         evaluated = try addStorageVary(scratch, site, request.message.headers, response, evaluated);
+        const is_shared_by_rule = request.may_share_by_rule and !is_declared_public;
+        if (is_shared_by_rule and request.message.headers.has("origin")) {
+            evaluated = try vary.add(scratch, evaluated, &.{"Origin"});
+        }
     }
-    return .{ .headers = headers, .evaluated = evaluated, .unstripped = unstripped, .body = body };
+    return .{
+        .headers = headers,
+        .evaluated = evaluated,
+        .unstripped = unstripped,
+        .body = body,
+        .is_declared_public = is_declared_public,
+    };
 }
 
 /// Whether an exchange uses the cache, and neither has a session nor starts one.
@@ -473,7 +496,7 @@ fn chooseCoding(
 }
 
 /// Keyed cookies replace `Vary: Cookie`. That is not safe for a request that also has a session
-/// cookie. From any other request, anonymity.zig has removed the cookies that are not keyed.
+/// cookie. For any other request, anonymity.zig deals with the cookies that are not keyed.
 fn variesByUnkeyedCookie(site: *const Site, request: Headers, response: Headers) bool {
     return site.key.cookies.len > 0 and
         response.hasMember("vary", "cookie") and

@@ -12,6 +12,8 @@ pub const Settings = struct {
     has_signed_urls: bool = false,
     /// The values of `request.routeIndex` whose origins are buckets, which never receive cookies.
     bucket_routes: []const u32 = &.{},
+    /// The same for buckets and directories, whose responses depend on no client header.
+    file_routes: []const u32 = &.{},
     /// Whether `default_ttl` or `negative_ttl` stores responses that have no lifetime.
     has_default_ttl: bool = false,
 

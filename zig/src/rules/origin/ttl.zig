@@ -31,6 +31,18 @@ pub const Rule = struct {
     grace: []const u8,
     /// If not empty, Cache-Control must have exactly one of these sets of directives.
     cache_controls: []const []const []const u8,
+    /// Whether the rule has a condition on the path, and none on the content type.
+    selects_by_path: bool,
+
+    /// Whether the rule can let the cache serve a response for longer than the origin allows.
+    pub fn mayExtendCaching(self: *const Rule) bool {
+        return self.grace.len > 0 or (self.mode != .cap and self.ttl_s > 0);
+    }
+
+    /// Whether the rule takes precedence over a lifetime that the origin has set.
+    pub fn replacesLifetime(self: *const Rule) bool {
+        return self.mode == .override or self.mode == .force;
+    }
 
     fn acceptsCacheControl(
         self: *const Rule,
