@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from neuro.config.option_declaration import option
-from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, SIZE, ValueType, choice
+from neuro.config.value_types import BOOLEAN, ONE_IN, SIZE, ValueType, choice
 from neuro.errors import UnitError
 
 ORIGIN_COST_PRESETS = {"low": 0.1, "normal": 0.25, "high": 0.5}
@@ -78,19 +78,10 @@ class PolicyConfig:
         default=True,
         is_public=True,
     )
-    prefetch_requests_max: int | None = option(
-        INTEGER,
-        "Maximum number of background requests (checks, prefetches and warming) per second, "
-        "regardless of their expected benefit",
-        reason="the budgets are the usual limit",
-        default_text="6,400",
-        minimum=0,
-        maximum=100_000,
-        is_public=True,
-    )
     prefetch_bytes_max: int | None = option(
         SIZE,
-        "Maximum body bytes per minute for background requests (checks, prefetches and warming)",
+        "Maximum body bytes per minute for background requests (checks, prefetches and warming); "
+        "0 stops them",
         reason="roughly 1/10 of a gigabit link",
         default_text="`1GiB`",
         minimum=0,
