@@ -1,4 +1,4 @@
-"""Six sites with about 100 pages each, and the ways in which they change.
+"""Seven sites with about 100 pages each, and the ways in which they change.
 
 Each `change_*` generator yields as soon as a change has taken effect at the origin. It starts with
 the changes that no node sees being made, so that no earlier hint helps to find them.
@@ -20,6 +20,7 @@ import httpx
 from tests.applications import mediawiki_site, wordpress_site
 from tests.applications.deployment import Deployment, submit_form
 from tests.applications.harness import FETCHED, HERE, LONG_S, PASSWORD
+from tests.applications.jekyll_site import JekyllSite
 from tests.applications.mediawiki_site import LONG_PASSWORD, maintain
 from tests.applications.other_sites import run_django, start_django
 from tests.applications.static_site import StaticSite
@@ -414,3 +415,30 @@ def change_static(site: Deployment) -> Iterator[Change]:
 
 
 STATIC = Application("website", install_static, change_static, ["/scheduled/"])
+
+# --------------------------------------------------------------------- Jekyll
+
+
+def install_jekyll(site: Deployment) -> None:
+    source = JekyllSite(site)
+    source.create()
+    source.deploy()
+    site.start_nginx()
+
+
+def change_jekyll(site: Deployment) -> Iterator[Change]:
+    """Only the validators of the front page and the sitemap show the correction of an old post."""
+    source = JekyllSite(site)
+    source.write(20, "Corrected")
+    source.deploy()
+    yield Change("correction", "/story-20/")
+    source.remove(40)
+    source.deploy()
+    yield Change("withdrawal", "/story-40/")
+    source.set_title("Journal")
+    site.write("source/style.css", "body { margin: 1em }")
+    source.deploy()
+    yield Change("menu and stylesheet", "/style.css")
+
+
+JEKYLL = Application("website", install_jekyll, change_jekyll, ["/style.css"])

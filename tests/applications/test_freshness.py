@@ -57,7 +57,7 @@ add_filter('wp_sitemaps_posts_entry',
 
 
 @pytest.mark.parametrize(
-    "name", ["wordpress", "ghost", "mediawiki", "wagtail", "static", "headless"]
+    "name", ["wordpress", "ghost", "mediawiki", "wagtail", "static", "jekyll", "headless"]
 )
 def test_every_change_appears_in_time(name: str) -> None:
     application: editors.Application = getattr(editors, name.upper())

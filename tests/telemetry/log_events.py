@@ -25,6 +25,7 @@ COMPONENTS = {
         "neuro/features/objects/",
         "neuro/edge/sites/",
         "neuro/edge/",
+        "neuro/features/freshness/",
         "neuro/features/images/",
         "neuro/server/reports/capacity_monitor.py",
     ),

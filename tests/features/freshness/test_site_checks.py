@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import secrets
 import signal
 import socket
 import threading
@@ -37,6 +38,7 @@ stale = [{ outdated_max = "1/1000" }]
 """
 PATHS = [f"/post-{letter}/" for letter in "abcdefghijkl"]
 BROWSER = {"Host": "site.test", "User-Agent": "Mozilla/5.0", "Accept": "text/html"}
+GZIP = BROWSER | {"Accept-Encoding": "gzip"}
 
 
 class Blog(RecordingOrigin):
@@ -71,6 +73,7 @@ class Blog(RecordingOrigin):
                     time.sleep(0.005)
             self.checked.append(path)
             body = f'{text} <a href="/unsubscribe/">a</a><a href="{PATHS[1]}">b</a>{self.head}'
+            body = body.replace("NONCE", secrets.token_hex(8))
             request.respond(body.encode(), b"Content-Type: text/html", *self.header_lines)
 
 
@@ -522,3 +525,69 @@ def test_warming_passes_a_firewall_that_requires_a_user_agent(tmp_path: Path, bl
     with served(tmp_path, f"--config={config}") as node:
         start_ctl(node, "warm", f"http://site.test{PATHS[0]}").communicate()
     assert PATHS[0] in blog.checked
+
+
+@pytest.mark.slow
+def test_save_reaches_a_replaced_file_and_a_page_with_one_visitor(
+    tmp_path: Path, blog: Blog
+) -> None:
+    types = {"/logo.png": b"image/png", "/style.css": b"text/css", "/unlisted/": b"text/html"}
+
+    def publish(text: bytes) -> None:
+        for path, media_type in types.items():
+            lines = b"Content-Type: " + media_type, *blog.header_lines
+            blog.responses[path.encode()] = build_response(text, *lines)
+
+    publish(b"old")
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+        assert {view(node, path) for path in types} == {"old"}
+        publish(b"new")
+        blog.texts[PATHS[-1]] = "second"
+        save(node)
+        wait_for_change(node, 1)
+        assert {view(node, path) for path in types} == {"new"}
+        assert all(is_hit(node, path, {}) for path in types)
+
+
+@pytest.mark.slow
+def test_status_explanation_and_log_describe_the_checks(tmp_path: Path, blog: Blog) -> None:
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+        blog.texts[PATHS[0]] = "second"
+        save(node)
+        wait_for_change(node, 1)
+        status = start_ctl(node, "site", "status").communicate()[0]
+        explanation = start_ctl(node, "explain", f"http://site.test{PATHS[0]}").communicate()[0]
+        events = {(line["event"], line.get("cause") or line.get("url")) for line in node.log()}
+    assert "a change appears within " in str(status)
+    assert "last check: 2" in str(explanation)
+    assert "next check: 2" in str(explanation)
+    assert ("sweep started", "save") in events
+    assert ("site change found", f"http://site.test{PATHS[0]}") in events
+
+
+@pytest.mark.slow
+def test_checks_go_to_the_first_origin(tmp_path: Path, blog: Blog) -> None:
+    with contextlib.closing(Blog()) as second:
+        (config := tmp_path / "site.toml").write_text(CONFIG % f'{blog.url}", "{second.url}')
+        with served(tmp_path, f"--config={config}") as node:
+            wait_until_cached(node, len(PATHS))
+        assert not second.request_counts.keys() & {"/sitemap.xml", *PATHS}
+
+
+@pytest.mark.extended
+def test_nonces_cause_no_purges_but_leave_no_older_copy(tmp_path: Path, blog: Blog) -> None:
+    blog.texts["/"] = "old"
+    blog.head = '<input type="hidden" name="token" value="NONCE">'
+    with run_nodes(tmp_path, blog, 3) as nodes:
+        wait_until_cached(nodes[0], len(blog.texts))
+        for _ in range(3):  # A node stores what it has requested several times.
+            bodies = {request(node.edge, "GET", "/", headers=GZIP)[2] for node in nodes}
+
+        def are_replaced() -> bool:
+            current = {request(node.edge, "GET", "/", headers=GZIP)[2] for node in nodes}
+            return current.isdisjoint(bodies)
+
+        wait_until(are_replaced, "a probe has replaced all copies", poll_s=0.5)
+        assert not read_checks(nodes[0])["change_count"]

@@ -401,6 +401,8 @@ export interface ExplainResponse {
   purge?: ExplainedPurge;
   /** Regions of the page whose last differences did not count as a change */
   ignored_regions?: string[];
+  /** Null without background checks, or if their node is missing */
+  check?: PageCheck | null;
   /** Remaining hit-for-miss time, during which requests are not collapsed */
   uncacheable_for_s?: number;
   fetch?: FetchState;
@@ -1035,6 +1037,20 @@ export interface Outcomes {
   wasted_bytes: number;
 }
 
+/** The background checks of one URL, as the watcher of the node's region knows them. */
+export interface PageCheck {
+  /** The node that watches the site */
+  watcher: number;
+  /** False if the URL is not listed, and has had at most one client */
+  is_checked: boolean;
+  /** Unix time of the last check */
+  checked_at: number | null;
+  /** Unix time of the next check, unless a change comes first */
+  due_at: number | null;
+  /** Why the last check has stored nothing; otherwise empty */
+  problem: string;
+}
+
 /** Layout of the slab pages of one size class. */
 export interface PageClass {
   slot_bytes: number;
@@ -1643,6 +1659,10 @@ export interface SiteChecks {
   watchers: number[];
   /** `paused` means that the origin is unreachable, fails, is busy, or refuses the checks */
   state: "running" | "paused" | "out_of_budget" | "cache_full";
+  /** Time in which a saved or visible change would now reach all pages; null without a limit */
+  delay_s: number | null;
+  /** Why that is more than a minute; otherwise empty */
+  delay_reason: string;
   /** Known pages: those that the site lists, and those that several clients have requested */
   pages: number;
   /** Known pages that were cached at their last check */

@@ -160,6 +160,7 @@ class Pages:
         self.cost_s = COST_S_MIN
         """The average origin time for a page that sweeps check."""
         self._cost_count = 0
+        self._query_count = 0  # The pages whose URLs have a query.
         self._gap_s = gap_s
         self._rates = rates
         self._allowance = allowance
@@ -188,6 +189,8 @@ class Pages:
             return None
         page = self.by_key[key] = Page(key)
         self._allowance.free_count -= 1
+        if b"?" in key:
+            self._query_count += 1
         if key in self._single_views:
             page.outdated_s = self.expired_s
         self._remove_single_view(key)
@@ -199,12 +202,15 @@ class Pages:
         if self.by_key.get(page.key) is page:
             del self.by_key[page.key]
             self._allowance.free_count += 1
+            if b"?" in page.key:
+                self._query_count -= 1
             self.set_varying_urls(page, has_varying_urls=None)
 
     def close(self) -> None:
         """Remove all pages."""
         self._allowance.free_count += len(self.by_key)
         self.by_key.clear()
+        self._query_count = 0
         self._allowance.free_single_views += len(self._single_views)
         self._single_views.clear()
 
@@ -365,7 +371,9 @@ class Pages:
     @property
     def swept_count(self) -> int:
         """About the number of pages that sweeps check."""
-        return min(len(self.by_key), len(self.entries) or len(self.by_key))
+        if self.entries:
+            return min(len(self.by_key), len(self.entries))
+        return len(self.by_key) - self._query_count
 
     @property
     def turn_s(self) -> float:

@@ -184,10 +184,13 @@ class SitePlan:
         )
         if page is None or page.state != State.CACHED or view.is_crawler:
             return
-        if self.pages.sweep_s <= SHORT_SWEEP_S or page.fetched_s > now_s - VIEWED_INTERVAL_S:
+        if self.pages.sweep_s <= SHORT_SWEEP_S or not self.pages.is_evidence(page):
             return
-        if self.changes and page.fetched_s < self.changes[-1].found_s:
-            self._queue(page, Reason.SWEEP, self.changes[-1].found_s)
+        if page.fetched_s > now_s - VIEWED_INTERVAL_S:
+            return
+        found_s = self.changes[-1].found_s if self.changes else -inf
+        if page.fetched_s < found_s and self.accounts.find_level_s(Cause.PAGE) > 0:
+            self._queue(page, Reason.SWEEP, found_s, Cause.PAGE)
         elif page.fetched_s < self.sweeps.change_sign_s + SETTLE_S:
             self._queue(page, Reason.VIEWED, now_s)
 
@@ -215,9 +218,12 @@ class SitePlan:
         named.sort(key=lambda page: page.rank)
         for count, page in enumerate(named):
             self._mark_outdated(page, now_s)
-            self._queue(page, Reason.NAMED if count < NAMED_MAX else Reason.SWEEP, now_s)
-            if count < NAMED_MAX:  # A sitemap can show an edit before the page does.
+            if count < NAMED_MAX:
+                self._queue(page, Reason.NAMED, now_s)
+                # A sitemap can show an edit before the page does.
                 self._queue_later(page, Reason.NAMED, now_s + SETTLE_S)
+            else:
+                self._queue(page, Reason.SWEEP, now_s, Cause.SITEMAP)
             yield
 
     def record_check(
@@ -277,7 +283,8 @@ class SitePlan:
                 page.changes_in_a_row = 0
             case Outcome.STORED if page.digest not in (0, fetched.digest):
                 page.has_lost_copy = True
-                self._queue(page, Reason.VIEWED, now_s)
+                if self.pages.is_evidence(page):
+                    self._queue(page, Reason.VIEWED, now_s)
         self._record_state(page, fetched, started_s, now_s)
         return is_changed
 
@@ -585,9 +592,7 @@ class SitePlan:
     def _queue_swept(self, now_s: float) -> None:
         if (swept := self.sweeps.pop_page()) is not None:
             page, sweep = swept
-            self.queue.add(
-                Request(Reason.SWEEP, page.rank, page.key, sweep.since_s, cause=sweep.cause)
-            )
+            self._queue(page, Reason.SWEEP, sweep.since_s, sweep.cause)
         if self._unconfirmed_sweep is not None and self._unconfirmed_sweep.has_found:
             self._unconfirmed_sweep = None
             self._expire_unswept(now_s)
@@ -599,11 +604,14 @@ class SitePlan:
             self._obstacle_due_s = now_s + OBSTACLE_RETRY_S
             self._queue(page, Reason.REQUIRED, now_s)
 
-    def _queue(self, page: Page, reason: Reason, since_s: float) -> None:
-        self.queue.add(Request(reason, page.rank, page.key, since_s))
+    def _queue(
+        self, page: Page, reason: Reason, since_s: float, cause: Cause | None = None
+    ) -> None:
+        self.queue.add(Request(reason, page.rank, page.key, since_s, cause))
 
     def _queue_later(self, page: Page, reason: Reason, due_s: float) -> None:
-        heapq.heappush(self._delayed, (due_s, Request(reason, page.rank, page.key, due_s)))
+        """Queue a page's second check, which must not delay the first ones of other pages."""
+        heapq.heappush(self._delayed, (due_s, Request(reason, inf, page.key, due_s)))
 
     def _is_needed(self, request: Request) -> bool:
         if request.key == PROBE_KEY:

@@ -31,6 +31,8 @@ spent, they are too far apart for the minute.
 """
 AFTER_HINT_S: Final = (0, 5, 15, 60)
 """The delays of the probes after a hint, because an edit can take effect late."""
+HINT_TIME_SHARE: Final = 0.1
+"""The share of the time that probes for hints may take from the sweep for the same hints."""
 MISSED_MAX: Final = 3
 """Consecutive probes that must be missed before the last one is no longer recent."""
 COSTS_MAX: Final = 3
@@ -83,6 +85,7 @@ class Probes:
         due_s = self.started_s + self.interval_s
         if self._is_idle:
             due_s = max(due_s, self.started_s + IDLE_INTERVAL_S)
+        gap_s = max(gap_s, min(self._costs_s) / HINT_TIME_SHARE)
         for delay_s in AFTER_HINT_S:
             if hint_s + delay_s > self.started_s:
                 return min(due_s, max(hint_s + delay_s, self.started_s + gap_s))

@@ -8,7 +8,7 @@ later sweep has found nothing.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -36,6 +36,8 @@ SPENT_SHARE: Final = 0.3
 """The share of its account that a longer sweep may spend. The rest is for the most visited pages
 after the next change.
 """
+UNCOUNTED_MAX: Final = 64
+"""The checks whose results a sweep waits for. Several are in flight only if one hangs."""
 GAP_S_MIN: Final = 15.0
 """The least time between two sweeps for one cause."""
 SERIES_PAUSE_S: Final = 120.0
@@ -68,6 +70,8 @@ class _Signs:
     """The page that has given the last one, if any."""
     is_site_wide: bool = False
     swept_s: float = -inf
+    swept_sign_s: float = -inf
+    """The last one before the start of the last sweep."""
     gap_s: float = GAP_S_MIN
 
     @property
@@ -89,7 +93,7 @@ class Sweep:
     is_repeat: bool
     has_found: bool = False
     _unchanged_count: int = 0
-    _requested: Page | None = None
+    _requested: deque[Page] = field(default_factory=lambda: deque(maxlen=UNCOUNTED_MAX))
 
     @property
     def is_complete(self) -> bool:
@@ -98,14 +102,16 @@ class Sweep:
 
     def pop_page(self) -> Page | None:
         """Return the next page to check. The check of any other sweep counts for this one too."""
+        for page in [page for page in self._requested if page.checked_s >= self.since_s]:
+            self._requested.remove(page)
+            self._count(page)
         while self.pages and self._unchanged_count < self.unchanged_max:
-            page = self.pages[0]
+            page = self.pages.popleft()
             if page.checked_s >= self.since_s:
                 self._count(page)
-            elif page is not self._requested and not page.is_failing:  # It has its own retries.
-                self._requested = page
+            elif not page.is_failing:  # Such a page has its own retries.
+                self._requested.append(page)
                 return page
-            self.pages.popleft()
         return None
 
     def _count(self, page: Page) -> None:
@@ -182,12 +188,11 @@ class Sweeps:
             self.record_sign(cause, now_s, key=page.key)
 
     def _explains(self, cause: Cause, page: Page, now_s: float) -> bool:
-        """Whether a sign has come since a page's last check, and is still being followed up."""
+        """Whether a sign has come since a page's last check, and is being or was followed up."""
         signs = self._signs[cause]
         if signs.last_s <= page.checked_s or self._accounts.find_level_s(cause) <= 0:
             return False
-        is_running = any(sweep.cause == cause for sweep in self._running)
-        return is_running or signs.due_s <= now_s + SETTLE_S
+        return page.checked_s < signs.swept_sign_s or signs.due_s <= now_s + SETTLE_S
 
     def _schedule(self) -> None:
         self.due_s = min(signs.due_s for signs in self._signs.values())
@@ -203,6 +208,7 @@ class Sweeps:
         signs.phase = _Phase.NONE if sweep.is_repeat else _Phase.REPEAT
         signs.is_site_wide = False
         signs.swept_s = now_s
+        signs.swept_sign_s = signs.last_s
         if signs.last_s - signs.first_s > CONSTANT_S:
             gap_s_max = RECURRING_GAP_S_MAX if cause == Cause.RECURRING else GAP_S_MAX
             signs.gap_s = min(gap_s_max, 2 * signs.gap_s)

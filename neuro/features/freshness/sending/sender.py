@@ -99,12 +99,14 @@ class Origin:
 
     def _log_pause(self) -> None:
         status = self.load.failed_status
-        fields = {
-            "origin": self.name,
-            "reason": f"status {status}" if status else "no response",
-            "pause_s": round(self.paused_for_s),
-        }
-        _log.warning("background requests paused", extra=fields)
+        _log.warning(
+            "background requests paused",
+            extra={
+                "origin": self.name,
+                "reason": f"status {status}" if status else "no response",
+                "pause_s": round(self.paused_for_s),
+            },
+        )
 
     def find_job_wait_s(self, reason: Reason) -> float:
         """Return the time for which the pace holds back a job, or 0."""

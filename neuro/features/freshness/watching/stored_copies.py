@@ -11,7 +11,7 @@ from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.change_rates import DATA, PAGE, classify, read_content_type
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
-from neuro.engine.cache.key import primary_of, variant_key, with_implicit_vary
+from neuro.engine.cache.key import SITE_PREFIXES, primary_of, variant_key, with_implicit_vary
 from neuro.engine.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
@@ -77,8 +77,11 @@ def find_file_key(slab: Slab, handle: int) -> bytes:
     if not handle or (pinned := slab.pin(handle)) is None:
         return b""
     try:
-        is_whole = not pinned.flags & (NO_DIRECT_HIT | VARIANTS)
-        return pinned.key if is_whole and b"immutable" not in pinned.headers else b""
+        is_part = pinned.status == HTTPStatus.PARTIAL_CONTENT
+        if is_part or pinned.flags & (NO_DIRECT_HIT | VARIANTS) or b"immutable" in pinned.headers:
+            return b""
+        # An object of the object API has no origin that could revalidate it.
+        return pinned.key if primary_of(pinned.key).startswith(SITE_PREFIXES) else b""
     finally:
         pinned.release()
 
@@ -115,11 +118,14 @@ def remove_other_copies(slab: Slab, primary: bytes, digest: int) -> None:
 def expire_file(slab: Slab, key: bytes) -> bool:
     """Require a revalidation before a response is served again. Returns whether it is cached."""
     with _acquire(slab, key) as pinned:
-        if pinned is not None and (ttl_s := pinned.expires - pinned.born) > 0:
+        if pinned is None:
+            return False
+        ttl_s = pinned.expires - pinned.born
+        if ttl_s > 0 and pinned.state == "live" and not pinned.flags & SOFT_PURGED:
             # A response without a TTL is not served stale, except in place of an error.
             error_s = min(_SECONDS_MAX, ttl_s + pinned.stale_if_error_s)
             pinned.refresh(pinned.born, pinned.born, 0, error_s)
-        return pinned is not None
+        return True
 
 
 def expire_copies(slab: Slab, primary: bytes, now_s: int) -> None:

@@ -201,17 +201,23 @@ class SiteWatcher:
         return not find_secret(key, self._parts.edge.settings.excluded_urls)
 
     def _log_start(self, started: Change | Sweep) -> None:
-        fields: dict[str, object] = {"site": self.site.rules.title}
+        title = self.site.rules.title
         if isinstance(started, Change):
-            fields["evidence"] = started.evidence
-            fields["url"] = url_of(started.key).decode("latin-1")
-            _log.info("site change found", extra=fields)
-        else:
-            fields["cause"] = started.cause.value
-            fields["pages"] = len(started.pages)
-            fields["is_complete"] = started.is_complete
-            fields["is_repeat"] = started.is_repeat
-            _log.info("sweep started", extra=fields)
+            url = url_of(started.key).decode("latin-1")
+            _log.info(
+                "site change found", extra={"site": title, "evidence": started.evidence, "url": url}
+            )
+            return
+        _log.info(
+            "sweep started",
+            extra={
+                "site": title,
+                "cause": started.cause.value,
+                "pages": len(started.pages),
+                "is_complete": started.is_complete,
+                "is_repeat": started.is_repeat,
+            },
+        )
 
     def _to_monotonic_s(self, unix_s: float) -> float:
         return monotonic() - max(0.0, self._parts.edge.clock.wall_ms() / 1_000 - unix_s)

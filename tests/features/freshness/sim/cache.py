@@ -51,6 +51,7 @@ class Stored:
     etag: bytes
     meta: bytes
     body_length: int
+    state: str = "live"
     flags: int = 0
     last_modified: int = 0
     stale_if_error_s: int = 0

@@ -234,6 +234,7 @@ class Checkers:
     def _add_faults(self, change: Change, path: str, node: int, delay_s: float) -> float:
         """Count the delay from the end of each fault that affects a page on a node."""
         since_s = change.ended_s
+        failing_since_s = recovered_s = -inf
         for fault in self._faults:
             if fault.started_s > since_s + delay_s:
                 break
@@ -241,8 +242,12 @@ class Checkers:
                 is_own = fault.node == node or (change.is_saved and fault.kind == "partition")
                 resumed_s = fault.ended_s if is_own else min(fault.noticed_s, fault.ended_s)
                 since_s = max(since_s, resumed_s)
-            elif self._delays(fault, change, path, node):  # Retries back off.
-                since_s = max(since_s, 2 * fault.ended_s - fault.started_s)
+            elif self._delays(fault, change, path, node):
+                # Retries back off, and a fault before the next retry continues the previous one.
+                if fault.started_s > recovered_s + MINUTE_S / 2:
+                    failing_since_s = fault.started_s
+                recovered_s = 2 * fault.ended_s - failing_since_s
+                since_s = max(since_s, recovered_s)
         return since_s + delay_s
 
     def _delays(self, fault: Fault, change: Change, path: str, node: int) -> bool:
