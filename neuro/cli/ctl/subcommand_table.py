@@ -127,7 +127,7 @@ class _CtlGroup(Group):
 class _SiteGroup(Group):
     lazy = {
         "Commands": {
-            **dict.fromkeys(("list", "add", "remove"), "ctl.sites"),
+            **dict.fromkeys(("list", "status", "add", "remove"), "ctl.sites"),
             "top": "ctl.top",
             "objects": "ctl.node_commands",
             "sign-url": "ctl.sign_url",

@@ -570,7 +570,8 @@ class SitePlan:
         self.probes.begin(now_s)
         self.queue.add(Request(Reason.PROBE, -inf, PROBE_KEY))
         # The probe takes another page, but the front page's own edits must appear too.
-        if (front := self.pages.front) is not None and not front.is_stable:
+        front = self.pages.front
+        if front is not None and not front.is_failing and front is not self.pages.choose_probed():
             self._queue(front, Reason.PROBE, now_s)
         self.accounts.settle()
         upkeep_s = len(self.pages.by_key) * self.pages.cost_s

@@ -140,6 +140,9 @@ class Checker:
         comparison = self._comparisons[check.key] = asyncio.get_running_loop().create_future()
         try:
             result, exchange = await self._send(check, headers)
+            is_discarded = result.status == HTTPStatus.OK and result.outcome == FetchOutcome.FAILED
+            if is_discarded and not result.is_withdrawn:  # A purge may have intervened.
+                previous = read_copy(self._slab, found.handle)
             return await self._describe(check, result, previous, comparison), exchange
         finally:
             if self._comparisons.get(check.key) is comparison:

@@ -83,6 +83,9 @@ CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
 """The wait before a refusal is confirmed. It exceeds the time that a rate limit has needed to admit
 the control request, so that such a limit does not remove a page.
 """
+PROBED_PAGES_MAX: Final = 2
+"""If the first page of a probe fails or cannot be stored, another one takes its place."""
+_WITHOUT_COMPARISON: Final = (Outcome.FAILED, Outcome.NOT_STORED, Outcome.CACHE_FULL)
 _PROBE: Final = Request(Reason.PROBE, -inf, PROBE_KEY)
 _FIRST_DIRECTORY: Final = re.compile(rb"/[\w.-]+/")
 
@@ -426,10 +429,16 @@ class SiteWatcher:
         await run_in_slices(plan.record_sitemap(sitemap, monotonic()))
         self.wake()
         has_succeeded, cost_s = sitemap.state != "unavailable", self._download_s
-        if (page := plan.pages.choose_probed()) is not None:
-            outcome, duration_s = await self._check(page, _PROBE)
+        probed = None
+        for _ in range(PROBED_PAGES_MAX):
+            previous, probed = probed, plan.pages.choose_probed()
+            if probed is None or probed is previous:
+                break
+            outcome, duration_s = await self._check(probed, _PROBE)
             has_succeeded = outcome != Outcome.FAILED
             cost_s += duration_s
+            if outcome not in _WITHOUT_COMPARISON:
+                break
         plan.probes.end(monotonic(), None if is_complete else cost_s, has_succeeded=has_succeeded)
         self.wake()
 
