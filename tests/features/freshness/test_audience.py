@@ -61,3 +61,13 @@ def test_site_with_only_wildcards_needs_a_visitor_with_a_host() -> None:
     base = BaseUrl(b"", b"", [8080])
     assert visit(base, b"http://", range(5)) == b""
     assert visit(base, CONFIGURED, range(1)) == CONFIGURED
+
+
+def test_sitemap_that_contradicts_the_visitors_decides_for_good() -> None:
+    base = BaseUrl(b"", b"", [8080])
+    visit(base, b"http://localhost:8080", range(1), 0)
+    base.record_listed(CONFIGURED)
+    assert visit(base, b"http://other.invalid", range(100)) == CONFIGURED
+    assert visit(base, CONFIGURED + b":81", range(100)) == CONFIGURED + b":81"
+    base.record_listed(CONFIGURED)
+    assert visit(base, CONFIGURED + b":81", range(100), 2 * LATER_S) == CONFIGURED

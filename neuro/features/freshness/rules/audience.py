@@ -3,7 +3,8 @@
 The configuration and the sitemap name the host. Visitors show the scheme, the port and the values
 of the headers on which pages vary. They count by client, so one client cannot choose for the
 others. A site with only wildcard hosts is first read under its visitors' host. If its sitemap names
-another one, visitors no longer affect the host. This module does no I/O and has no clock.
+another one, visitors no longer affect the host. The same holds for a port that is not the node's.
+This module does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -75,20 +76,27 @@ class BaseUrl:
         # Some applications list whatever host a request names, which proves nothing.
         if _split_authority(base)[0] != _split_authority(self.value)[0]:
             self._is_host_fixed = True
+        if not self._is_usual(self.value) and self.value != base:  # Strangers may have chosen it.
+            self._has_usual_visitors = True
+            self._majority = Majority()
         self._named = base
 
     def record_visit(self, base: bytes, client: int, now_s: float) -> None:
         """Count a person's view of a cached page."""
-        host, port = _split_authority(base)
+        host, _ = _split_authority(base)
         if not host or not self._has_named_host(base):
             return
         # Another port is right only behind a port mapping, and then no visitor has a usual one.
-        is_usual = not port or port in self._own_ports or base == self._named or not self._named
+        is_usual = self._is_usual(base)
         if is_usual:
             self._has_usual_visitors = True
         elif self._has_usual_visitors:
             return
         self._majority.record(base, client, now_s, is_usual=is_usual)
+
+    def _is_usual(self, base: bytes) -> bool:
+        _, port = _split_authority(base)
+        return not port or port in self._own_ports or base == self._named or not self._named
 
     def _has_named_host(self, base: bytes) -> bool:
         host, _ = _split_authority(base)

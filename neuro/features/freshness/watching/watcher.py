@@ -170,6 +170,9 @@ class SiteWatcher:
                 self._record_view(event, now_s)
             case Gap():
                 self.plan.record_gap(now_s)
+            case Fetched() if not self._planned_base:
+                # The first view of a page has no event if the page is stored only after it.
+                self._record_view(View(event.key, client=0), now_s)
             case Fetched():
                 started_s = self._to_monotonic_s(event.born_s)
                 is_changed = self.plan.record_client_fetch(event, started_s, now_s)

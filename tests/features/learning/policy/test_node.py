@@ -56,7 +56,7 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
     file.write_text("")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
         status = ctl(node, "predict", "status")
-        assert status.startswith("anonymous page views, on all nodes: none so far\n\n")
+        assert ctl(node, "site", "status").startswith("anonymous page views, on all nodes: none so")
         assert "\n  disabled; almost none " in status
         rule = '[[site.stale]]\npath = ["/fresh"]\noutdated_max = "1/100"\n'
         file.write_text('[policy]\noutdated_max = "1/1000"\n' + rule)
