@@ -198,8 +198,9 @@ class PageComparer(Service):
         if first is not None and not _is_second_rendering(first.report, report):
             first = None
         if first is not None and _find_gap_s(first.report, report) < PAIR_GAP_S_MIN:
+            # This rendering can show that a region varies, but only the next that it does not.
             put_newest(self._first_renderings, report.handle, first, PAGES_MAX)
-            first = None
+            first = first._replace(ignored_regions=set())
         if comparison is None:
             self._conclude_without_comparison(fetch)
             return
