@@ -30,6 +30,8 @@ for package in "$folder"/apt/archives/*.deb; do
     dpkg-deb --extract "$package" "$folder/debian"
 done
 rm -rf "$folder/apt"
+# Jekyll's Sass binding names its library by an absolute path.
+sed -i 's|"/usr/lib/.*/libsass|"libsass|' "$folder"/debian/usr/share/rubygems-integration/all/gems/sassc-*/lib/sassc/native.rb
 
 echo "test-applications: fetching Wagtail, django-oscar and Gitea"
 rm -rf "$folder/python" "$folder/gitea"

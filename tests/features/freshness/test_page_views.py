@@ -119,6 +119,7 @@ def test_status_adds_up_the_nodes_and_shows_the_worst_region() -> None:
         "    crawlers: 20 views, 80.0% without a wait",
         "    outdated, estimated: 1.0 (0.50%)",
         "    background checks: paused, 7 of 10 pages cached, 2 checks due",
+        "    a change appears within 45 s",
         "    last probe: 25 s ago, by node 1 and node 4, every 10 s",
         "    origin time: 8.0 s in 40 requests, 120 s left",
         "    sitemap: found. It lists 20 pages.",

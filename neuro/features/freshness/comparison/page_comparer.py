@@ -227,7 +227,7 @@ class PageComparer(Service):
         report = report._replace(finding=Finding.CHANGED if is_changed else Finding.UNCHANGED)
         needs_second = False
         if first is None and _may_render_again(fetch) and site.needs_test(comparison, now_s):
-            needs_second = site.admit_second_rendering(now_s)
+            needs_second = site.admit_second_rendering(now_s, ignored)
         if needs_second:
             self._record_first_rendering(report, comparison.differences, ignored)
         has_new_assets = any(_has_new_asset(each, site, last) for each in changes)

@@ -22,6 +22,8 @@ VISIBLE_SHARE_MAX: Final = 0.1
 RETEST_S: Final = 86_400.0
 SECOND_RENDERINGS_MAX: Final = 4
 """Second renderings of one site in `PERIOD_S`."""
+CONFIRMATIONS_MAX: Final = 16
+"""The same if an ignored region is not confirmed yet, and so may be hiding an edit."""
 PERIOD_S: Final = 300.0
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -63,14 +65,19 @@ class VolatileRegions:
         unknown = [each for each in comparison.differences if not self._covers(each)]
         return bool(unknown) and is_small(unknown, comparison) and not comparison.is_restructured
 
-    def admit_second_rendering(self, now_s: float) -> bool:
+    def admit_second_rendering(self, now_s: float, ignored: Collection[Difference] = ()) -> bool:
         """Count a second rendering, unless the site has reached its limit."""
         period = int(now_s // PERIOD_S)
         if period != self._period:
             self._period = period
             self._second_rendering_count = 0
+        known = (self._regions.get(each.region) for each in ignored if not each.is_hidden)
+        is_confirmation = any(each is not None and not each.is_confirmed for each in known)
+        count_max = CONFIRMATIONS_MAX if is_confirmation else SECOND_RENDERINGS_MAX
+        if self._second_rendering_count >= count_max:
+            return False
         self._second_rendering_count += 1
-        return self._second_rendering_count <= SECOND_RENDERINGS_MAX
+        return True
 
     def learn_repeated(
         self, comparison: Comparison, earlier: Collection[int], now_s: float

@@ -376,7 +376,8 @@ class Checkers:
         if is_frequent and scenario.noise in ("", "nonce", "clock"):
             self.fail("noise", f"an idle site has caused {entry_count} log entries")
         if scenario.noise in ("", "nonce", "clock", "time version"):
-            allowed_count = 2 if scenario.lastmod == "regenerated" else 1
+            # Each node may need one difference to learn a region, and the sitemap reader one.
+            allowed_count = scenario.node_count + (1 if scenario.lastmod == "regenerated" else 0)
             for node in self._world.nodes.values():
                 status = node.read_status()
                 if status is not None and status["change_count"] > allowed_count:
