@@ -8,7 +8,7 @@ packages=(
     apache2-bin libapache2-mod-php php-cli php-mysql php-xml mariadb-server-core
     wordpress wordpress-theme-twentytwenty{one,three} rclone litmus ffmpeg
     mediawiki php-curl php-sqlite3 openssh-server coreutils docker-registry skopeo apache2-utils
-    dokuwiki rsync jekyll ruby-jekyll-{feed,sitemap}
+    dokuwiki rsync jekyll ruby-jekyll-sitemap
 )
 
 command -v apt-get >/dev/null || {

@@ -1,4 +1,4 @@
-"""A Jekyll blog of 100 pages, with the usual plugins for its sitemap and its feed."""
+"""A Jekyll blog of 100 pages, with the usual plugin for its sitemap."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 _CONFIG = """url: {url}
 title: {title}
 permalink: /:title/
-plugins: [jekyll-sitemap, jekyll-feed]
+plugins: [jekyll-sitemap]
 defaults: [{{scope: {{path: "", type: posts}}, values: {{layout: page}}}}]
 """
 _LAYOUT = """<!DOCTYPE html>

@@ -50,8 +50,6 @@ class Probes:
         self.failure_count = 0
         """The last probes in a row that have got no usable response."""
         self.has_savings = True
-        self.interval_s = PROBE_INTERVAL_S_MIN
-        """The time between regular probes."""
         self.duration_s = 0.0
         """The time that the last regular probe took."""
         self._is_running = False
@@ -114,13 +112,14 @@ class Probes:
             self.duration_s = now_s - self.started_s
         debt_s = self._income.compute_debt_s(now_s)
         self.has_savings = INCOME_SHARE_MAX * debt_s < SAVINGS_SHARE * SAVED_S
-        self.interval_s = self._choose_interval_s()
 
-    def _choose_interval_s(self) -> float:
+    @property
+    def interval_s(self) -> float:
+        """The time between regular probes."""
         paying_s = min(self._costs_s) / self._budget.share  # The whole income pays for one in this.
         # After the longest useful interval, a probe and a sweep still end within the minute.
         useful_s = PROBE_INTERVAL_S_MAX - self.duration_s
-        if self._pages.sweep_s < useful_s:
-            useful_s -= self._pages.sweep_s
+        if (sweep_s := self._pages.sweep_s) < useful_s:
+            useful_s -= sweep_s
         interval_s = max(PROBE_INTERVAL_S_MIN, min(useful_s, paying_s / USUAL_SHARE))
         return interval_s if self.has_savings else max(interval_s, paying_s / INCOME_SHARE_MAX)
