@@ -131,7 +131,7 @@ async def test_new_page_among_cached_ones_needs_one_request(origin: ScriptedOrig
     assert [origin.counts[target] for target in targets] == [2, 2, 2, 1, 1, 1]
 
 
-@pytest.mark.parametrize("status", [b"200 OK", b"403 Forbidden"])
+@pytest.mark.parametrize("status", [b"200 OK", b"403 Forbidden", b"500 Error"])
 async def test_wrong_guess_is_repeated_complete_and_not_made_again(
     origin: ScriptedOrigin, status: bytes
 ) -> None:
@@ -141,7 +141,7 @@ async def test_wrong_guess_is_repeated_complete_and_not_made_again(
     assert list_sent(origin, b"referer") == [None, b"/search", b"/search"]
 
 
-@pytest.mark.parametrize("status", [b"429 Too Many Requests", b"500 Internal Server Error"])
+@pytest.mark.parametrize("status", [b"429 Too Many Requests", b"503 Service Unavailable"])
 async def test_failed_reduced_request_is_not_repeated(
     origin: ScriptedOrigin, status: bytes
 ) -> None:
@@ -188,7 +188,7 @@ async def test_header_in_the_key_reaches_the_origin(origin: ScriptedOrigin) -> N
 
 async def test_stale_response_is_not_renewed_by_a_complete_request(origin: ScriptedOrigin) -> None:
     """A 304 can replace the stored headers."""
-    origin.gives(b"/", b"page", TEXT, b"Cache-Control: max-age=0", b'ETag: "1"')
+    origin.gives(b"/", b"page", TEXT, b"Cache-Control: no-cache", b'ETag: "1"')
     rules = TTL + 'mode = "override"\ncache_control = ["public, max-age=0"]'
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
         await edge.get(b"/")
@@ -203,6 +203,72 @@ async def test_stale_response_is_not_renewed_by_a_complete_request(origin: Scrip
         reply = await edge.get(b"/")
     assert (reply.body, reply.get(b"link")) == (b"page", b"</>")
     assert list_sent(origin, b"referer") == [None, b"/search", None]
+
+
+@pytest.mark.parametrize(
+    ("sent", "lines"),
+    [
+        ((), (b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT",)),
+        ((), (b"Cache-Control: max-age=0", b'ETag: "1"')),
+        (BROWSER, (b"Cache-Control: no-cache", b'ETag: "1"')),
+    ],
+)
+@pytest.mark.parametrize("later", [b"304 Not Modified", b"502 Bad Gateway"])
+async def test_response_without_a_ttl_does_not_return_after_a_304_or_in_an_outage(
+    origin: ScriptedOrigin, sent: tuple[bytes, ...], lines: tuple[bytes, ...], later: bytes
+) -> None:
+    origin.gives(b"/cart", b"secret", b"Content-Type: application/json", *lines)
+    async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
+        await edge.get(b"/cart", *sent)
+        origin.gives(b"/cart", b"", TEXT, status=later)
+        assert (await edge.get(b"/cart")).body == b""
+
+
+@pytest.mark.parametrize(
+    ("pattern", "lines"),
+    [
+        (b"/confirm/%d9f86d081884c", ()),
+        (b"/confirm/%d550e840-e29b-41d4-a716-446655440000/", ()),
+        (b"/confirm?token=%d", ()),
+        (b"/download?token=%d", (b"Range: bytes=0-",)),
+        (b"/qr.png?token=%d", ()),
+    ],
+)
+async def test_one_time_link_is_requested_once_after_cacheable_errors(
+    origin: ScriptedOrigin, pattern: bytes, lines: tuple[bytes, ...]
+) -> None:
+    echo(origin, b"x-none", TEXT)
+    async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
+        for number in range(5):
+            await get_twice(edge, pattern % number, *BROWSER)
+        echo(origin, b"referer", TEXT, NO_STORE)
+        assert (await edge.get(pattern % 9, *BROWSER, *lines)).body == b"/search"
+    assert origin.counts[pattern % 9] == 1
+
+
+async def test_refetch_is_not_stored_if_it_has_kept_a_header_in_vain(
+    origin: ScriptedOrigin,
+) -> None:
+    @origin.on(b"/")
+    async def respond(request: OriginRequest) -> None:
+        vary = [b"Vary: Referer"] if request.get(b"user-agent") == b"Rare/1" else []
+        await request.respond(request.get(b"referer") or b"", TEXT, *vary)
+
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        await edge.get(b"/", *BROWSER)
+        assert (await edge.get(b"/")).body == b""
+
+
+async def test_origin_that_rejects_reduced_requests_gets_few_of_them(
+    origin: ScriptedOrigin,
+) -> None:
+    @origin.on(b"/")
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(b"", TEXT, status=b"200 OK" if request.get(b"referer") else b"403 No")
+
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        assert [(await edge.get(b"/", *BROWSER)).status for _ in range(10)] == [200] * 10
+    assert list_sent(origin, b"referer").count(None) == 1
 
 
 async def test_background_revalidation_has_no_header_of_its_client(origin: ScriptedOrigin) -> None:

@@ -140,6 +140,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
         .proceed => {},
         .repeat => return reducing.repeat(miss, scratch),
         .withhold => return pass(miss, scratch, &response, .client_headers, false),
+        .reject => outcome = .{ .pass = .no_explicit_freshness },
     }
     switch (outcome) {
         .store => |*decided| {
@@ -244,7 +245,7 @@ fn reviewClientHeaders(
 ) Error!reducing.Action {
     var candidate = reducing.Candidate{
         .entry = if (outcome.* == .store) &outcome.store.entry else null,
-        .is_declared_public = response.is_declared_public,
+        .permission = response.permission,
     };
     const is_private = outcome.* == .pass and outcome.pass == .private;
     var request = miss.input.request;
@@ -349,6 +350,7 @@ fn pass(
     reason: Reason,
     is_hit_for_miss: bool,
 ) Error!void {
+    if (miss.background.refetch != null) reducing.recordRejectedRefetch(miss, reason);
     if (miss.input.is_background) return background.reject(miss, reason);
     if (try slicing.tryRefetch(miss, scratch, response, origin_request.send)) return;
     if (is_hit_for_miss) {
@@ -545,7 +547,7 @@ fn update(
     }
     const candidate = reducing.Candidate{
         .entry = if (is_storable) &updated.entry else null,
-        .is_declared_public = response.is_declared_public,
+        .permission = response.permission,
     };
     switch (try reducing.review(miss, scratch, candidate)) {
         .proceed => {},
@@ -553,6 +555,11 @@ fn update(
         .withhold => {
             const merged = updated.entry.headers;
             return sendWithoutUpdate(miss, scratch, response, merged, .client_headers);
+        },
+        .reject => {
+            deleteStale(&miss.input, &miss.cache);
+            const merged = updated.entry.headers;
+            return sendWithoutUpdate(miss, scratch, response, merged, .no_explicit_freshness);
         },
     }
     // An update describes the stored response itself, whichever client it is sent to. With a new

@@ -16,6 +16,7 @@
 const std = @import("std");
 const anonymity = @import("../../rules/origin/anonymity.zig");
 const background = @import("../background.zig");
+const cache_lock = @import("../../shared/cache_lock.zig");
 const evaluation = @import("../../http/caching/evaluation.zig");
 const http_headers = @import("../../http/headers.zig");
 const origin_request = @import("../origin_request.zig");
@@ -27,8 +28,11 @@ const Headers = http_headers.Headers;
 const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
 const Names = @import("../../http/caching/vary.zig").Names;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
+/// A shorter word is too easy to guess for a one-time link. The last group of a UUID has 12 digits.
+const token_bytes_min = 12;
 const if_range = http_headers.staticNames(&.{"if-range"});
 
 // ---------------------------------------------------------------- the request
@@ -38,7 +42,7 @@ pub fn chooseHeaders(miss: *Miss, scratch: *Scratch, planned: Headers) Error!Hea
     const input = &miss.input;
     const state = &miss.reduction;
     state.request = .{};
-    if (!input.request.may_share_by_rule or input.isOwnRequest()) return planned;
+    if (!input.request.may_share_by_rule or !hasClientHeaders(miss)) return planned;
 
     var message = input.request.message;
     message.headers = planned;
@@ -73,9 +77,17 @@ pub fn chooseHeaders(miss: *Miss, scratch: *Scratch, planned: Headers) Error!Hea
     return planned.replace(scratch, .{ .name = "Cookie", .value = input.request.all_cookies });
 }
 
+/// Whether a request derives from a client's. Python's do not, and a peer has reduced its own.
+fn hasClientHeaders(miss: *const Miss) bool {
+    if (miss.input.is_background) return miss.background.result_event == null;
+    return !(miss.input.isForPeer() and miss.input.isAnonymous());
+}
+
 /// Whether the request is a plain GET of an anonymous client, which may lose these headers.
 fn mayReduce(miss: *const Miss, removed: Names) bool {
     const request = &miss.input.request;
+    // background.zig has already removed what does not select the variant.
+    if (miss.input.is_background) return false;
     if (miss.reduction.is_repeated or !miss.cache.may_collapse) return false;
     if (request.message.isPersonal()) return false;
     // An unknown header may hold credentials.
@@ -85,35 +97,35 @@ fn mayReduce(miss: *const Miss, removed: Names) bool {
 /// Whether the URL, a rule for its path, or the other URLs in its directory suggest that a rule
 /// shares its response.
 fn isExpectedToBeShared(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
-    // The cache requests its own ranges of a file, and repeats the client's if that fails.
-    const is_for_slices = miss.slices.range != null or miss.slices.transfer != null;
+    if (miss.slices.transfer != null) return true;
     const table = &miss.loop().shared.shared_urls;
     const key = try makeKey(&miss.input, scratch);
     return switch (table.find(key)) {
         .shared => true,
         .shared_in_variants => miss.reduction.marker_names != null,
         .not_shared => false,
-        .unknown => is_for_slices or
-            anonymity.isSharedByPath(miss.input.snapshot.decision) or
-            table.isDirectoryShared(key),
+        .unknown => table.isDirectoryShared(key) or
+            (anonymity.isSharedByPath(miss.input.snapshot.decision) and !hasQuery(&miss.input)),
     };
 }
 
-/// Return the key of a URL. It has a directory only if the request may be a page view without a
-/// query. Digits do not count, so that `/2024/05/a/` and `/2025/11/b/` have the same directory.
+fn hasQuery(input: *const Input) bool {
+    return std.mem.indexOfScalar(u8, input.primaryKey(), '?') != null;
+}
+
+/// Return the key of a URL. Only files that a rule names and plain page views have a directory.
+/// Digits do not count, so that `/2024/05/a/` and `/2025/11/b/` have the same one.
 fn makeKey(input: *const Input, scratch: *Scratch) Scratch.Error!shared_urls.Key {
     var key = shared_urls.Key{ .url = input.event.event.hash[0], .directory = null };
-    const url = input.primaryKey();
-    const destination = input.request.message.headers.first("sec-fetch-dest") orelse "";
-    const is_script = std.mem.eql(u8, destination, "empty");
-    if (is_script or std.mem.indexOfAny(u8, url, "?#") != null) return key;
-
+    const url = std.mem.sliceTo(input.primaryKey(), '?');
     const authority_start = (std.mem.indexOf(u8, url, "://") orelse return key) + "://".len;
     const path_start = std.mem.indexOfScalarPos(u8, url, authority_start, '/') orelse return key;
     const path = std.mem.trimEnd(u8, url[path_start..], "/");
-    var name = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, url.len + 1));
-    // No URL starts with a space.
-    name.appendAssumeCapacity(' ');
+    const is_file = anonymity.isSharedByPath(input.snapshot.decision);
+    if (!is_file and !isPlainPageView(input, path)) return key;
+
+    var name = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, url.len + "files ".len));
+    name.appendSliceAssumeCapacity(if (is_file) "files " else "pages ");
     name.appendSliceAssumeCapacity(url[0..path_start]);
     for (path[0 .. std.mem.lastIndexOfScalar(u8, path, '/') orelse 0]) |byte| {
         if (!std.ascii.isDigit(byte)) name.appendAssumeCapacity(byte);
@@ -122,15 +134,42 @@ fn makeKey(input: *const Input, scratch: *Scratch) Scratch.Error!shared_urls.Key
     return key;
 }
 
+/// Whether a request comes from no script, and has no place for the token of a one-time link. The
+/// error pages for invalid tokens may well be cacheable.
+fn isPlainPageView(input: *const Input, path: []const u8) bool {
+    const request = input.request.message;
+    const destination = request.headers.first("sec-fetch-dest") orelse "";
+    if (request.has_implicit_vary or std.mem.eql(u8, destination, "empty")) return false;
+    if (hasQuery(input)) return false;
+    var words = std.mem.tokenizeAny(u8, path, "/-_.%");
+    while (words.next()) |word| {
+        if (word.len < token_bytes_min) continue;
+        for (word[1..]) |byte| {
+            if (!std.ascii.isLower(byte)) return false;
+        }
+    }
+    return true;
+}
+
 // ---------------------------------------------------------------- the response
 
 /// What the caching rules would store for a response.
 pub const Candidate = struct {
     /// Null if the response is not cacheable.
     entry: ?*const evaluation.Entry,
-    is_declared_public: bool,
+    permission: anonymity.Permission,
     /// Whether `entry` results only if a rule overrides `private`, which this request precludes.
     needs_anonymous_address: bool = false,
+
+    /// Whether the response is meant to be served to other clients. If not, the cache would keep it
+    /// only to revalidate it, and for outages.
+    fn isForOthers(self: Candidate) bool {
+        const freshness = (self.entry orelse return false).freshness;
+        return self.permission == .by_rule or
+            freshness.lifetime_s > 0 or
+            freshness.stale_while_revalidate_s > 0 or
+            freshness.stale_if_error_s > 0;
+    }
 };
 
 pub const Action = enum {
@@ -138,8 +177,10 @@ pub const Action = enum {
     proceed,
     /// Discard the response, and call `repeat`.
     repeat,
-    /// Serve the response to this client only.
+    /// Serve the response to this client only. Another fetch stores the copy for the others.
     withhold,
+    /// Treat the response as uncacheable.
+    reject,
 };
 
 /// Decide whether a response matches the way its request was sent, and record what it shows about
@@ -147,16 +188,20 @@ pub const Action = enum {
 pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action {
     if (!miss.input.request.may_share_by_rule) return .proceed;
     if (miss.cache.store_rejection == .client_headers) return .withhold;
-    const sent = miss.reduction.request;
     const table = &miss.loop().shared.shared_urls;
     const key = try makeKey(&miss.input, scratch);
     const kind = try classify(&miss.input, scratch, candidate);
 
-    if (sent.is_reduced and needsCompleteRequest(miss, candidate)) {
+    if (miss.reduction.request.is_reduced and needsCompleteRequest(miss, candidate)) {
         table.record(key, if (kind == .shared) .not_shared else kind);
-        // A second request would add to the load of an origin that is failing.
-        const status = miss.fetch.?.reading.head.status;
-        if (status < 500 and status != 429) return .repeat;
+        if (!isOverloaded(miss.fetch.?.reading.head.status)) return .repeat;
+    }
+    if (!candidate.isForOthers()) {
+        table.record(key, kind);
+        const entry = candidate.entry orelse return .proceed;
+        // A later 304 or an outage would hand out a response that nobody has declared public.
+        const is_unsafe = entry.freshness.may_serve_stale or mayDependOnClient(miss, candidate);
+        return if (is_unsafe) .reject else .proceed;
     }
     if (!mayDependOnClient(miss, candidate)) {
         table.record(key, kind);
@@ -165,12 +210,17 @@ pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action
     // An origin that has rejected a reduced request must first accept the refetch.
     if (table.find(key) == .unknown) table.record(key, kind);
     miss.cache.store_rejection = .client_headers;
-    if (isReusable(candidate.entry)) startRefetch(miss, candidate);
+    if (!miss.input.is_background) startRefetch(miss, candidate);
     return .withhold;
 }
 
+/// Whether a second request would only add to the load of an origin.
+fn isOverloaded(status: u16) bool {
+    return status == 429 or status > 500;
+}
+
 fn classify(input: *const Input, scratch: *Scratch, candidate: Candidate) Error!shared_urls.Kind {
-    if (!isReusable(candidate.entry) or candidate.is_declared_public) return .not_shared;
+    if (!candidate.isForOthers() or candidate.permission == .by_origin) return .not_shared;
     if (input.request.has_anonymous_address or candidate.needs_anonymous_address) {
         if (anonymity.mayOverridePrivate(input.snapshot.decision)) return .not_shared;
     }
@@ -185,30 +235,18 @@ fn classify(input: *const Input, scratch: *Scratch, candidate: Candidate) Error!
 
 /// Whether the response to a reduced request is not the one that all clients get for this request.
 fn needsCompleteRequest(miss: *const Miss, candidate: Candidate) bool {
-    return !isReusable(candidate.entry) or
+    return !candidate.isForOthers() or
         candidate.needs_anonymous_address or
         haveCommonName(miss.reduction.request.removed, candidate.entry.?.vary_names);
 }
 
-/// Whether other clients would get a cacheable response although its request has said more than
-/// its key.
+/// Whether the request for a cacheable response has said more, or less, than its key.
 fn mayDependOnClient(miss: *const Miss, candidate: Candidate) bool {
-    const entry = candidate.entry orelse return false;
     if (candidate.needs_anonymous_address) return true;
-    const sent = miss.reduction.request;
-    // The variant would be stored under headers that the origin did not get.
-    if (haveCommonName(sent.removed, entry.vary_names)) return true;
-    if (sent.has_ignored_cookies and entry.headers.hasMember("vary", "cookie")) return true;
-    if (candidate.is_declared_public or !isReusable(entry)) return false;
-    return sent.has_ignored_cookies or !http_headers.containsAll(entry.vary_names, sent.sent);
-}
-
-/// Whether a response could be served again without the origin's confirmation.
-fn isReusable(entry: ?*const evaluation.Entry) bool {
-    const freshness = (entry orelse return false).freshness;
-    return freshness.lifetime_s > 0 or
-        freshness.stale_while_revalidate_s > 0 or
-        freshness.stale_if_error_s > 0;
+    const request, const vary_names = .{ miss.reduction.request, candidate.entry.?.vary_names };
+    if (haveCommonName(request.removed, vary_names)) return true;
+    if (candidate.permission == .by_origin) return false;
+    return request.has_ignored_cookies or !http_headers.containsAll(vary_names, request.sent);
 }
 
 fn haveCommonName(names: Names, others: Names) bool {
@@ -220,6 +258,8 @@ fn haveCommonName(names: Names, others: Names) bool {
 
 /// Fetch the URL again for storage. The requests that wait for this miss then wait for that fetch.
 fn startRefetch(miss: *Miss, candidate: Candidate) void {
+    const locks = &miss.loop().shared.cache_locks;
+    if (locks.uncacheableForMs(refetchKeyOf(miss), miss.loop().now_ms) > 0) return;
     const refetch = background.start(miss, .fill) orelse return;
     refetch.background.refetch = .{
         .status = miss.fetch.?.reading.head.status,
@@ -227,6 +267,21 @@ fn startRefetch(miss: *Miss, candidate: Candidate) void {
         .keeps_address = !candidate.needs_anonymous_address,
     };
     miss.cache.passLock(&refetch.cache);
+}
+
+/// Record that the response to a refetch is not stored. If the origin is the cause, as with a
+/// firewall, requests for the URL neither collapse nor cause a refetch during a hit-for-miss.
+pub fn recordRejectedRefetch(miss: *Miss, reason: Reason) void {
+    const is_cache_busy = miss.cache.store_rejection != null and reason != .client_headers;
+    if (is_cache_busy or isOverloaded(miss.fetch.?.reading.head.status)) return;
+    const locks = &miss.loop().shared.cache_locks;
+    locks.rememberUncacheable(miss.cache.key, miss.loop().now_ms);
+    locks.rememberUncacheable(refetchKeyOf(miss), miss.loop().now_ms);
+    miss.releaseLock(.fetch_separately);
+}
+
+fn refetchKeyOf(miss: *const Miss) cache_lock.Key {
+    return .{ .url = miss.cache.key.url, .collapse = ~miss.cache.key.url };
 }
 
 /// Discard the response to a reduced request, and send the complete one.

@@ -191,14 +191,14 @@ pub const Transfer = struct {
                 self.input.request,
                 meta.vary_names,
             );
-            self.input.request = try request_rules.reduce(
-                scratch,
-                self.input.snapshot.site,
-                self.input.snapshot.decision,
-                self.input.request,
-                meta.vary_names,
-            );
         }
+        self.input.request = try request_rules.reduce(
+            scratch,
+            self.input.snapshot.site,
+            self.input.snapshot.decision,
+            self.input.request,
+            meta.vary_names,
+        );
         try self.input.keepRequest();
         // The open fetch has a body if the manifest was made from it.
         if (std.meta.eql(self.state.layout, self.file.layout)) {

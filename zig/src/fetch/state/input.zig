@@ -114,11 +114,6 @@ pub const Input = struct {
                 std.mem.eql(u8, &event.client_address, &address.bytes));
     }
 
-    /// Whether this node or a peer has made the request, and has removed any client's headers.
-    pub fn isOwnRequest(self: *const Input) bool {
-        return self.is_background or (self.isForPeer() and self.isAnonymous());
-    }
-
     /// Return the request headers and cookies behind `reason`, starting with the `unkeyed` headers.
     pub fn findCauses(self: *const Input, reason: Reason, unkeyed: []const []const u8) Causes {
         var causes = Causes{};

@@ -69,20 +69,30 @@ pub fn mayOverridePrivate(decision: *const Decision) bool {
     return false;
 }
 
-/// Whether the origin itself has allowed all clients to share a response, and no rule widens that.
-/// `rule` is the TTL rule that applies to it.
-pub fn isDeclaredPublic(
+/// Who has allowed the cache to share a response.
+pub const Permission = enum {
+    /// The origin has set a lifetime, and no rule widens its audience.
+    by_origin,
+    /// A rule replaces the origin's lifetime, possibly by 0.
+    by_rule,
+    /// Any lifetime is a default of the site, or a heuristic.
+    implied,
+};
+
+/// Return the permission for an origin's response. `rule` is the TTL rule that applies to it.
+pub fn findPermission(
     scratch: *Scratch,
     decision: *const Decision,
     rule: ?*const ttl.Rule,
     response: Headers,
     now_s: i64,
-) Scratch.Error!bool {
-    if (hasExtendingEdit(decision) or response.hasMember("vary", "cookie")) return false;
-    if (rule != null and rule.?.replacesLifetime()) return false;
+) Scratch.Error!Permission {
+    if (rule != null and rule.?.replacesLifetime()) return .by_rule;
+    if (hasExtendingEdit(decision) or response.hasMember("vary", "cookie")) return .implied;
     const origin = try cache_control.ofResponse(scratch, response, cache_control.default_targets);
-    if (origin.isUnqualified(.no_cache)) return false;
-    return (freshness.explicitLifetimeS(response, &origin, now_s) orelse 0) > 0;
+    if (origin.isUnqualified(.no_cache)) return .implied;
+    const lifetime_s = freshness.explicitLifetimeS(response, &origin, now_s) orelse 0;
+    return if (lifetime_s > 0) .by_origin else .implied;
 }
 
 fn hasExtendingEdit(decision: *const Decision) bool {
@@ -152,7 +162,7 @@ pub fn listClientHeaders(
     return (try NameSet.init(scratch, &.{found.items})).names;
 }
 
-/// Whether a client cannot put text of its own into a shared response with this header.
+/// Whether a header is needed in every request, and a client can choose only digits in it.
 fn isNeutral(site: *const Site, decision: *const Decision, line: Header) bool {
     if (line.is("host") or header_classes.isOverwritten(line.name)) return true;
     // Unless it lists only known media types, it selects a variant (implicit_vary.zig).

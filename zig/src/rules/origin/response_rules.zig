@@ -191,9 +191,8 @@ pub const Transformed = struct {
     /// If Set-Cookie was stripped, the cookies and the caching headers that go with them.
     unstripped: ?Headers,
     body: Body,
-    /// Whether the origin itself lets all clients share the response. It is computed only if a rule
-    /// may share it.
-    is_declared_public: bool = false,
+    /// Computed only if a rule may share the response.
+    permission: anonymity.Permission = .implied,
 
     /// Undo the stripping of Set-Cookie, for a response that turns out not to serve other clients.
     pub fn withCookies(self: Transformed, scratch: *Scratch) Scratch.Error!Transformed {
@@ -323,16 +322,15 @@ pub fn transform(
     if (is_lifetime_edited) {
         evaluated = try ttl.markEdited(scratch, original, evaluated, response.now_s);
     }
-    const is_declared_public = request.may_share_by_rule and try anonymity.isDeclaredPublic(
-        scratch,
-        decision,
-        ttl_rule,
-        (try response.complete(scratch, original)).headers,
-        response.now_s,
-    );
+    var permission = anonymity.Permission.implied;
+    if (request.may_share_by_rule) {
+        const sent = (try response.complete(scratch, original)).headers;
+        permission =
+            try anonymity.findPermission(scratch, decision, ttl_rule, sent, response.now_s);
+    }
     if (response.revalidated() == null) {
         evaluated = try addStorageVary(scratch, site, request.message.headers, response, evaluated);
-        const is_shared_by_rule = request.may_share_by_rule and !is_declared_public;
+        const is_shared_by_rule = request.may_share_by_rule and permission != .by_origin;
         if (is_shared_by_rule and request.message.headers.has("origin")) {
             evaluated = try vary.add(scratch, evaluated, &.{"Origin"});
         }
@@ -342,7 +340,7 @@ pub fn transform(
         .evaluated = evaluated,
         .unstripped = unstripped,
         .body = body,
-        .is_declared_public = is_declared_public,
+        .permission = permission,
     };
 }
 
