@@ -1,4 +1,5 @@
-"""Plone and django CMS are cached within 2 minutes of being added with the form's own choices.
+"""Plone and django CMS are cached within 2 minutes of being added with the form's own choices, and
+the site test selects the recipe of other applications.
 
 test_website_privacy.py adds the applications whose pages must not be shared.
 """
@@ -10,7 +11,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.applications import other_sites
+from neuro.cli.main import main
+from tests.applications import editors, other_sites
 from tests.applications.added_site import add_in_browser
 from tests.applications.deployment import Deployment, open_deployment
 from tests.applications.harness import is_hit
@@ -41,6 +43,20 @@ def check_hits(site: Deployment, paths: Sequence[str]) -> None:
     misses = [path for path in paths if not is_hit(site.view(path).raise_for_status())]
     print(f"{len(paths) - len(misses)} of {len(paths)} pages were hits; misses: {misses}")
     assert len(misses) <= (1 - HIT_SHARE_MIN) * len(paths)
+
+
+@pytest.mark.parametrize("name", ["wordpress", "ghost", "mediawiki", "wagtail", "static"])
+def test_application_gets_its_recipe(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    application: editors.Application = getattr(editors, name.upper())
+    recipe = "website" if name == "wagtail" else application.recipe
+    with open_deployment() as site:
+        application.install(site)
+        assert (
+            main(["config", "init", "-", f"--site={site.host}=http://127.0.0.1:{site.port}"]) == 0
+        )
+    written, result = capsys.readouterr()
+    print(result)
+    assert f'recipe = "{recipe}"' in written
 
 
 def test_plone_is_cached_before_its_first_visitor() -> None:

@@ -278,9 +278,7 @@ def test_config_init_keeps_the_sites_of_the_running_node(
         assert "a.test" not in run(capsys, "config", "init", "-", admin)[1]
         assert run(capsys, "config", "init", "mine.toml", "--from-node", admin)[0] == 0
     sites = tomllib.loads(Path("mine.toml").read_text())["site"]
-    assert sites == [
-        {"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"], "recipe": "website"}
-    ]
+    assert sites == [{"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"]}]
 
 
 def test_config_init_does_not_warn_about_the_saved_revision(
@@ -319,7 +317,6 @@ def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) ->
         "edge": {"threads": 2},
         "origin": {"url": "http://127.0.0.1:9"},
         "admin": {"bind": admin},
-        "site": [{"name": "default", "recipe": "website"}],
     }
     assert run(capsys, "config", "init", "--nonsense")[0] == exit_codes.USAGE
 

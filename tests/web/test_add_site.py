@@ -34,6 +34,7 @@ async def test_a_site_is_cached_with_the_preselected_recipe_and_one_click(tmp_pa
             result = await enter_site(page, HOST, origin.url)
             await expect(result).to_contain_text("0 of 3 tested pages will be cached")
             await expect(result).to_contain_text("Confirm only if")
+            await expect(result).to_contain_text("The test cannot see")
             first = page.get_by_role("radio").first
             await expect(first).to_be_checked()
             await expect(page.get_by_role("radiogroup")).to_contain_text("website (recommended)")
@@ -46,6 +47,7 @@ async def test_a_site_is_cached_with_the_preselected_recipe_and_one_click(tmp_pa
             await page.get_by_role("link", name="Add a site").click()
             result = await enter_site(page, "down.test", f"http://127.0.0.1:{reserve_port()}")
             await expect(result).to_contain_text("connection refused")
+            await expect(result).to_contain_text("No recipe is recommended")
             await add_site(page, "down.test")
             assert not errors
-        assert node.get_private_json("/api/v1/site?name=down.test")["recipe"] == "website"
+        assert node.get_private_json("/api/v1/site?name=down.test")["recipe"] is None

@@ -100,7 +100,7 @@ async def add_site(page: Page, cluster: Cluster) -> None:
     for origin, result in (
         ("/etc", "No page could be tested.*node.directories"),
         (f"http://127.0.0.1:{reserve_port()}", "No page could be tested.*refused"),
-        (cluster.origin.url, "The front page is not HTML"),
+        (cluster.origin.url, "No page could be tested.*is not HTML"),
     ):
         await page.get_by_label("Origin", exact=True).fill(origin)
         await press(page, "Test origin")

@@ -95,7 +95,8 @@ def init(
     Accepts every option of `neurocache serve` and writes it to the file. An existing file is never
     overwritten. Without `--from-node`, the settings of other nodes on this host are not read.
 
-    Each origin is tested, and its site gets the recommended recipe unless `--for` names one.
+    Each origin is tested. If its pages prove to be public, its site gets the recommended recipe,
+    unless `--for` names one.
     """
     if recipe is not None and recipe not in RECIPES:
         fail(f"unknown recipe `{recipe}`", f"`--for` with one of {', '.join(RECIPES)}")
@@ -156,7 +157,7 @@ def _test_sites(
         print(*format_site_test(site.title, test), sep="\n", file=sys.stderr)
     for site in sites[len(tests) :]:
         reason = f"one command tests at most {len(tests)} sites"
-        print(f"{site.title} was not tested: {reason}. Check its `recipe`.", file=sys.stderr)
+        print(f"{site.title} was not tested: {reason}. It has no recipe.", file=sys.stderr)
     return [choose_recipe(test) for test in tests]
 
 

@@ -166,11 +166,13 @@ def _describe_site_test(site: SiteConfig, test: SiteTest) -> Iterator[CheckResul
     if not test["pages"]:
         yield CheckResult("info", CACHING, text)
     elif cached and test["recipe"] and not site.recipe:
-        yield CheckResult("warn", CACHING, text, f'add `recipe = "{test["recipe"]}"` to the site')
+        action = f'add `recipe = "{test["recipe"]}"` to the site\n{test["limits"]}'
+        yield CheckResult("warn", CACHING, text, action)
     else:
         yield CheckResult("ok" if is_mostly_cached else "warn", CACHING, text)
     for finding in test["findings"]:
-        is_expected = is_mostly_cached and finding["cause"] != "personal" and not finding["fix"]
+        is_minor = is_mostly_cached or not test["pages"]
+        is_expected = is_minor and finding["cause"] != "shared" and not finding["fix"]
         fix = [finding["action"], *(finding["fix"]["lines"] if finding["fix"] else ())]
         text = f"site `{site.title}`: {describe_finding(finding)}"
         yield CheckResult("info" if is_expected else "warn", CACHING, text, "\n".join(fix))

@@ -165,6 +165,11 @@ def compare_pages(
     return Comparison(in_urls[:DIFFERENCES_MAX], page_bytes, is_restructured=True)
 
 
+def list_tokens(html: bytes) -> list[tuple[str, bytes]]:
+    """Return the comments, texts and tags of a page, each with the name of its region."""
+    return [(region.name.partition(b"/")[2].decode(), text) for region, text in _tokenize(html)]
+
+
 def _decode_page(body: bytes, coding: bytes | None) -> bytes:
     page = decode_start(body, coding, PAGE_BYTES_MAX + 1)
     if not 0 < len(page) <= PAGE_BYTES_MAX:

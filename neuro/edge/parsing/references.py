@@ -22,6 +22,7 @@ TASK_CPU_S_MAX: Final = {
     "feed": 3.0,
     "links": 2.0,
     "tokens": 2.0,
+    "difference": 3.0,
     "compare": 3.0,
 }
 """The same limit for the worker's other tasks. A sitemap with 50,000 URLs takes about 1.5 s."""

@@ -27,7 +27,7 @@ from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.html_references import Markup, find_references, parse_markup
 from neuro.edge.parsing.manifests import read_manifest
 from neuro.edge.parsing.page_regions import compare_pages
-from neuro.edge.parsing.page_tokens import find_tokens
+from neuro.edge.parsing.page_tokens import find_difference, find_tokens
 from neuro.edge.parsing.references import CPU_S_MAX, DOCUMENT_BYTES_MAX, TASK_CPU_S_MAX, References
 from neuro.edge.parsing.sitemap_listing import (
     list_feed,
@@ -51,6 +51,7 @@ _TASKS: Final[dict[str, Callable[..., object]]] = {
     "feed": list_feed,
     "links": list_links,
     "tokens": find_tokens,
+    "difference": find_difference,
     "compare": compare_pages,
 }
 

@@ -1,8 +1,8 @@
 """Fetches a site's front page and a few listed pages from its origin, as two anonymous visitors.
 
-The visitors have different addresses, and a second passes between their requests. A token that is
-derived from the address or the time therefore shows as a difference. The sandboxed worker parses
-all content.
+One visitor is on a public network and the other on a private one, and a second passes between their
+requests. A token that is derived from the address or the time therefore shows as a difference. The
+sandboxed worker parses all content.
 """
 
 from __future__ import annotations
@@ -13,16 +13,19 @@ import os
 import re
 import socket
 import ssl
+import time
 import zlib
 from enum import Enum, auto
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import neuro
 from neuro.config.sites.recipe_detection import suggest_recipe
-from neuro.edge.browser_headers import NAVIGATION_HEADERS, OWN_AGENT
+from neuro.edge.browser_headers import NAVIGATION_HEADERS
 from neuro.edge.origins.client import serialize_request
 from neuro.edge.origins.direct_request import DirectResponse, send_directly
-from neuro.edge.parsing.page_tokens import PAGE_BYTES_MAX, PageTokens
+from neuro.edge.parsing.page_regions import NAME_LENGTH_MAX
+from neuro.edge.parsing.page_tokens import PAGE_BYTES_MAX, PageTokens, keep_addresses
 from neuro.edge.parsing.sitemap_listing import BLOCK_BYTES_MAX, FileEntries, Url, split_url
 from neuro.edge.sitemap_files import REDIRECTS, REDIRECTS_MAX, Content, FileLoader, FileUnusable
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
@@ -48,16 +51,29 @@ COMPARISON_TIMEOUT_S: Final = 11
 INTERVAL_S: Final = 1.0
 """Between the two visitors, so that a timestamp in seconds differs."""
 _SITEMAPS_MAX: Final = 3
-_OTHER_ADDRESS: Final = "192.88.99.200"
-"""Unassigned, like `ANONYMOUS_ADDRESS`."""
+PUBLIC_ADDRESS: Final = ANONYMOUS_ADDRESS
+PRIVATE_ADDRESS: Final = "10.88.99.1"
+_VISITOR_AGENT: Final = b"Mozilla/5.0 (compatible; neurocache/%b)" % neuro.__version__.encode()
+"""It does not say `bot`, because applications such as phpBB give those no session."""
 _FORM_PATH: Final = re.compile(rb"[ck]onta[ck]t|log-?in|sign-?in|register|subscribe", re.IGNORECASE)
+_LOGIN_PATH: Final = re.compile(rb"(?i)(?<![a-z])(?:log[_-]?[io]n|sign[_-]?in|o?auth|sso)(?![a-z])")
+_HARMLESS_HEADER: Final = re.compile(
+    rb"age|cache-control|connection|content-(?:encoding|length|security-policy.*)|date|etag|expires"
+    rb"|keep-alive|last-modified|nel|report-to|server|server-timing|set-cookie|transfer-encoding"
+    rb"|vary|via|cf-ray|x-amz-(?:cf-id|id-2)|x-served-by|x-timer|x-varnish|x-vercel-id"
+    rb"|(?:.*-)?(?:cache|cache-hits|cache-status|duration|ratelimit.*|runtime|time)"
+    rb"|.*(?:correlation|request|trace)-?id|trace(?:parent|response)"
+)
+"""Headers that describe one exchange, or that the caching rules examine themselves."""
+_UNUSUAL_CHARACTER: Final = re.compile(r"[^\w/.#\[\]-]")
+_DENIALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 
 
 class Difference(Enum):
-    """What the content of a page depends on."""
+    """What a page depends on, apart from differences that are harmless."""
 
     NONE = auto()
-    TIME = auto()
+    REQUEST = auto()
     """It also changes for the same visitor."""
     ADDRESS = auto()
 
@@ -69,27 +85,46 @@ class ComparedPage(NamedTuple):
     responses: Sequence[Headers]
     """The headers that each visitor has received."""
     difference: Difference
+    place: str
+    """The header or the region of the first difference."""
     has_token: bool
 
     @property
     def is_personal(self) -> bool:
         """Whether one visitor's copy may be wrong or secret for another, if it is cached."""
-        # A rule that overrides `private` keeps the visitor's address from the origin.
-        depends_on_address = self.difference is Difference.ADDRESS
-        return self.has_token or (depends_on_address and not all(map(is_private, self.responses)))
+        if self.has_token or self.difference is Difference.REQUEST:
+            return True
+        # A rule overrides `private` only for a request without a visitor's address.
+        return self.difference is Difference.ADDRESS and not all(map(is_private, self.responses))
+
+
+class Visits(NamedTuple):
+    """The result of visiting some URLs."""
+
+    pages: list[ComparedPage]
+    restricted: list[Url]
+    """The URLs that a visitor was denied, or that have led the visitors to different places."""
 
 
 class FetchedPage(NamedTuple):
-    """The first visitor's response for a URL, after redirects within the site."""
+    """A visitor's response for a URL, after redirects within the site."""
 
     url: Url
     response: DirectResponse
+    redirect_problem: str = ""
+    """Why a redirect was not followed."""
 
     @property
     def is_html(self) -> bool:
         """Whether it is an HTML page with status 200."""
         is_ok = self.response.status == HTTPStatus.OK
         return is_ok and classify_type(self.response.headers) == "pages"
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether the status says nothing about the URL."""
+        status = self.response.status
+        return status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
 
     def suggest_recipe(self) -> str:
         """Return the recipe that suits the response, or an empty string."""
@@ -136,50 +171,52 @@ class PageFetcher:
         # An origin that does not get the site's host name uses its own in links.
         hosts = {self._front_page.host, origin.host.encode(), *map(str.encode, rules.hosts)}
         self._loader = FileLoader(hosts, parser, self._download)
+        self._turn = asyncio.Lock()
 
     async def fetch_front_page(self) -> FetchedPage:
         """Return the response for `/`. Raises FetchFailed."""
         try:
             async with asyncio.timeout(FRONT_PAGE_TIMEOUT_S):
-                return await self._follow_redirects(self._front_page)
+                return await self._follow_redirects(self._front_page, PUBLIC_ADDRESS)
         except TimeoutError:
             text = f"the origin did not respond within {FRONT_PAGE_TIMEOUT_S} s"
             raise NoResponse(text) from None
+
+    async def is_login(self, front_page: FetchedPage) -> bool:
+        """Whether the front page is a login form, or redirects to one. Raises FetchFailed."""
+        tokens = await self._find_tokens(front_page.response)
+        return tokens.has_password_field or bool(_LOGIN_PATH.search(front_page.url.target))
 
     async def list_pages(self, front_page: FetchedPage) -> Listing:
         """Return pages of the sitemap, or the front page's links if there is no sitemap.
 
         After a timeout or an unusable file, the listing is empty and has the problem `FAILED`.
         """
-        # Parse a page only to start the parser's process, which must not count toward the timeout.
-        with contextlib.suppress(FetchFailed):
-            await self._find_tokens(front_page.response)
         with contextlib.suppress(TimeoutError, FileUnusable):
             async with asyncio.timeout(LISTING_TIMEOUT_S):
                 return await self._list_pages(front_page)
         return Listing([], ListingProblem.FAILED)
 
-    async def compare_pages(
-        self, front_page: FetchedPage, urls: Sequence[Url]
-    ) -> list[ComparedPage]:
+    async def compare_pages(self, front_page: FetchedPage, urls: Sequence[Url]) -> Visits:
         """Compare the front page and a few of `urls`. Those that fail or are too slow are omitted.
 
         Raises:
-            FetchFailed: No page could be compared.
+            FetchFailed: The front page could not be compared.
         """
         others = [url for url in urls if url.target not in (b"/", front_page.url.target)]
         results = await asyncio.gather(
-            self._compare_in_time(front_page), *map(self._compare_in_time, _pick_pages(others))
+            self._compare_in_time(self._front_page, front_page),
+            *map(self._compare_in_time, _pick_pages(others)),
         )
-        pages = {each.url.target: each for each in results if isinstance(each, ComparedPage)}
-        if not pages:
+        if isinstance(results[0], str):
             raise FetchFailed(results[0])
-        return list(pages.values())
+        pages = {each.url.target: each for each in results if isinstance(each, ComparedPage)}
+        return Visits(list(pages.values()), [each for each in results if isinstance(each, Url)])
 
     # ------------------------------------------------------------- listing
 
     async def _list_pages(self, front_page: FetchedPage) -> Listing:
-        url, response = front_page
+        url, response, _ = front_page
         robots = await self._read_file(url._replace(target=b"/robots.txt"))
         if pages := await self._read_sitemaps(robots, url):
             return Listing(pages)
@@ -220,7 +257,7 @@ class PageFetcher:
 
     async def _download(self, url: bytes, headers: Headers) -> FetchResult:
         try:
-            response = await self._send(url, headers, ANONYMOUS_ADDRESS, DOWNLOAD_BYTES_MAX)
+            response = await self._send(url, headers, PUBLIC_ADDRESS, DOWNLOAD_BYTES_MAX)
         except FetchFailed:
             return FetchResult()
         return FetchResult(
@@ -233,66 +270,94 @@ class PageFetcher:
 
     # ---------------------------------------------------------- comparison
 
-    async def _compare_in_time(self, page: FetchedPage | Url) -> ComparedPage | str:
-        """Return a comparison, or the reason why there is none."""
+    async def _compare_in_time(
+        self, url: Url, first: FetchedPage | None = None
+    ) -> ComparedPage | Url | str:
+        """Return a comparison, the URL if it is restricted, or the reason why there is neither."""
         try:
             async with asyncio.timeout(COMPARISON_TIMEOUT_S):
-                if isinstance(page, Url):
-                    page = await self._follow_redirects(page)
-                return await self._compare(page)
+                first = first or await self._follow_redirects(url, PUBLIC_ADDRESS)
+                return await self._compare(url, first)
         except TimeoutError:
             return f"the origin did not repeat a page within {COMPARISON_TIMEOUT_S} s"
         except FetchFailed as error:
             return str(error)
 
-    async def _compare(self, page: FetchedPage) -> ComparedPage:
-        if not page.is_html:
-            raise FetchFailed("the response is not an HTML page")
-        url, first = page
+    async def _compare(self, url: Url, first: FetchedPage) -> ComparedPage | Url:
+        if first.response.status in _DENIALS:
+            return url
         await asyncio.sleep(INTERVAL_S)
-        second = await self._visit(url, _OTHER_ADDRESS)
-        if second.status != HTTPStatus.OK:
-            raise FetchFailed(f"the origin responded to a second request with {second.status}")
-        tokens = await self._find_tokens(first)
-        difference = await self._find_difference(url, first, second)
-        has_token = tokens.has_named_token
-        if difference is not Difference.NONE and await self._find_tokens(second) != tokens:
-            has_token = True
-        return ComparedPage(url, (first.headers, second.headers), difference, has_token)
+        second = await self._follow_redirects(url, PRIVATE_ADDRESS)
+        if first.is_failure or second.is_failure:
+            raise FetchFailed(f"the origin responded to a request with {second.response.status}")
+        is_same_status = first.response.status == second.response.status
+        if not is_same_status or (first.is_html and first.url != second.url):
+            return url
+        if not first.is_html:
+            raise FetchFailed("the response is not an HTML page")
+        responses = (first.response, second.response)
+        difference = Difference.NONE
+        if place := await self._find_difference(*responses):
+            difference = await self._explain_difference(first.url, *responses)
+        tokens = await self._find_tokens(first.response)
+        headers = [each.headers for each in responses]
+        return ComparedPage(first.url, headers, difference, place, tokens.has_named_token)
 
-    async def _find_difference(
+    async def _explain_difference(
         self, url: Url, first: DirectResponse, second: DirectResponse
     ) -> Difference:
-        if first.body == second.body:
-            return Difference.NONE
+        await asyncio.sleep(INTERVAL_S)
         # In this order, two workers that take turns do not look like an effect of the address.
-        for address, earlier in ((_OTHER_ADDRESS, second), (ANONYMOUS_ADDRESS, first)):
-            if (await self._visit(url, address)).body != earlier.body:
-                return Difference.TIME
-        return Difference.ADDRESS
+        if await self._find_difference(second, await self._visit(url, PRIVATE_ADDRESS)):
+            return Difference.REQUEST
+        last = await self._visit(url, PUBLIC_ADDRESS)
+        if not await self._find_difference(first, last):
+            return Difference.ADDRESS
+        # The first rendering can differ from all later ones, while it fills the origin's caches.
+        return Difference.REQUEST if await self._find_difference(second, last) else Difference.NONE
+
+    async def _find_difference(self, first: DirectResponse, second: DirectResponse) -> str:
+        """Return where two responses differ in a way that is not harmless, or an empty string."""
+        if first.status != second.status:
+            return "the status"
+        lines = _list_significant_headers(first) ^ _list_significant_headers(second)
+        if lines:
+            name, _ = min(lines)
+            return f"the header `{name[:NAME_LENGTH_MAX].decode('latin-1').replace('`', '')}`"
+        if first.body == second.body:
+            return ""
+        codings = [each.headers.get(b"content-encoding") for each in (first, second)]
+        data = bytes(first.body + second.body)
+        names = await self._parse("difference", data, len(first.body), codings, int(time.time()))
+        if not names:
+            return ""
+        return f"`{_UNUSUAL_CHARACTER.sub('', str(names[0]))[-NAME_LENGTH_MAX:] or 'html'}`"
 
     async def _find_tokens(self, response: DirectResponse) -> PageTokens:
         coding = response.headers.get(b"content-encoding")
+        return PageTokens(*await self._parse("tokens", bytes(response.body), coding))
+
+    async def _parse(self, task: str, data: bytes, *arguments: object) -> Any:
         try:
-            return PageTokens(*await self._parser.run_task("tokens", bytes(response.body), coding))
-        except (WorkerUnavailable, ValueError, TypeError) as error:
+            return await self._parser.run_task(task, data, *arguments)
+        except (WorkerUnavailable, ValueError) as error:
             raise FetchFailed(f"a page could not be parsed: {error}") from error
 
     # ------------------------------------------------------------ requests
 
-    async def _follow_redirects(self, url: Url) -> FetchedPage:
+    async def _follow_redirects(self, url: Url, address: str) -> FetchedPage:
         for _ in range(REDIRECTS_MAX + 1):
-            response = await self._visit(url, ANONYMOUS_ADDRESS)
+            response = await self._visit(url, address)
             if response.status not in REDIRECTS:
                 return FetchedPage(url, response)
             try:
                 url = self._loader.resolve(url, response.headers.get(b"location") or b"")
             except FileUnusable as error:
-                raise FetchFailed(error.problem.detail.removesuffix(".")) from error
-        raise FetchFailed("the origin redirects too often")
+                return FetchedPage(url, response, error.problem.detail.removesuffix("."))
+        return FetchedPage(url, response, "the origin redirects too often")
 
     async def _visit(self, url: Url, address: str) -> DirectResponse:
-        headers = NAVIGATION_HEADERS.append(b"User-Agent", OWN_AGENT)
+        headers = NAVIGATION_HEADERS.append(b"User-Agent", _VISITOR_AGENT)
         response = await self._send(url.base + url.target, headers, address, PAGE_BYTES_MAX)
         if not response.is_complete:  # The two responses may have been cut at different points.
             del response.body[PAGE_BYTES_MAX // 2 :]
@@ -317,6 +382,8 @@ class PageFetcher:
         options = (info.key, address.encode(), True, False)
         sent = decision.call("origin_headers", Headers(forwarded).extend(headers), options)
         target = self._rules.origin_target(info, is_cached=True)
+        async with self._turn:
+            await asyncio.sleep(INTERVAL_S / self._rules.config.checks.requests_per_s_max)
         try:
             request = serialize_request(b"GET", target, sent)
             return await send_directly(member.origin, request, bytes_max)
@@ -325,6 +392,16 @@ class PageFetcher:
         except OSError as error:
             text = f"the request to {member.origin.url} failed: {_describe_error(error)}"
             raise NoResponse(text) from error
+
+
+def _list_significant_headers(response: DirectResponse) -> set[tuple[bytes, bytes]]:
+    lines = set()
+    for name, value in response.headers:
+        if not _HARMLESS_HEADER.fullmatch(name.lower()):
+            lines.add((name.lower(), value))
+        elif name.lower() != b"set-cookie" and (addresses := keep_addresses(value)):
+            lines.add((name.lower(), addresses))
+    return lines
 
 
 def _is_application(member: OriginMember) -> bool:

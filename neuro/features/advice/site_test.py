@@ -3,6 +3,9 @@
 It needs no node. The dashboard, `ctl site add`, `config init`, `serve --origin` and `doctor` all
 call `run_site_test`.
 
+A recipe is selected only on positive evidence: the front page is public, the recipe caches a page
+that is the same for both visitors, and it would share no tested page that is not.
+
 The test sees only a few pages, so an offer must also be safe for all others. A token of a session
 comes with a session cookie, and no offer lets a response with such a cookie be stored. A token
 without a cookie shows only in the content. If a tested page has one, no offer may cache that page.
@@ -29,11 +32,13 @@ from neuro.features.advice import fixes, wording
 from neuro.features.advice.page_fetcher import (
     ComparedPage,
     Difference,
+    FetchedPage,
     FetchFailed,
     Listing,
     ListingProblem,
     NoResponse,
     PageFetcher,
+    Visits,
 )
 from neuro.features.advice.recipe_trial import Trial, list_candidates, may_add_recipe
 from neuro.features.advice.samples import is_private
@@ -43,6 +48,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from neuro.edge.parsing.parser import Parser
+    from neuro.edge.parsing.sitemap_listing import Url
     from neuro.edge.sites.site_rules import SiteRules
     from neuro.engine.settings import SiteSettings
     from neuro.features.advice.status import AdviceRule, SiteTest, SiteTestFinding
@@ -69,7 +75,19 @@ _NO_LISTING: Final = (
     "Only the front page was tested, because listing the others failed or took too long."
 )
 _REPEAT_TEST: Final = "Once the site is added, `neurocache doctor` repeats the test."
-_PERSONAL: Final = "have a CSRF token or depend on the visitor's address"
+_LIMITS: Final = (
+    "The test cannot see other pages, or what depends on a visitor's country or exact address, "
+    "such as prices or an allowlist. Add a bypass rule for such pages."
+)
+_NO_EVIDENCE: Final = "No recipe is recommended, because the test has seen no public page to cache."
+_OVERRULE: Final = (
+    "If all anonymous visitors may get the same pages, whatever their address, set "
+    '`recipe = "{recipe}"` for the site.'
+)
+_RETEST: Final = "Otherwise, correct the cause, and run `neurocache doctor` to repeat the test."
+_EXCLUDE: Final = (
+    "Otherwise, first add a bypass rule for all such pages, or mark them `private` in the origin."
+)
 
 
 class _Obstacle(NamedTuple):
@@ -94,41 +112,45 @@ async def run_site_test(settings: SiteSettings, parser: Parser) -> SiteTest:
     if (directory := origins[0].directory) is not None:
         reason = await asyncio.to_thread(directory.find_error)
         summary = "All visitors get the same files from a directory, so its pages will be cached."
-        return _report_untested(GENERAL_RECIPE, "" if reason else summary, error=reason or "")
-    report = await _test_application(settings, rules, parser)
-    report["recipe"] = rules.config.recipe or report["recipe"]
-    return report
+        recipe = rules.config.recipe or GENERAL_RECIPE
+        return _report_untested(recipe, "" if reason else summary, error=reason or "")
+    return await _test_application(settings, rules, parser)
 
 
 async def _test_application(settings: SiteSettings, rules: SiteRules, parser: Parser) -> SiteTest:
     fetcher = PageFetcher(settings, rules, parser)
+    suggested = ""
     try:
         front_page = await fetcher.fetch_front_page()
+        suggested = front_page.suggest_recipe()
+        await _require_public_page(fetcher, front_page, has_recipe=bool(rules.config.recipe))
+        listing = await fetcher.list_pages(front_page)
+        visits = await fetcher.compare_pages(front_page, listing.urls)
     except FetchFailed as error:
-        report = _report_untested(GENERAL_RECIPE, error=str(error))
+        report = _report_untested(rules.config.recipe or "", error=str(error))
         report["is_unreachable"] = isinstance(error, NoResponse)
+        if not rules.config.recipe:
+            report["findings"].append(_report_no_evidence(suggested or GENERAL_RECIPE))
         return report
-    suggested = front_page.suggest_recipe()
-    if (status := front_page.response.status) != HTTPStatus.OK:
-        reason = f"the origin responded to the front page with status {status}"
-        return _report_untested(_choose_untested_recipe(suggested, status), error=reason)
-    if not front_page.is_html:
-        return _report_untested(suggested, "The front page is not HTML, so no page was tested.")
-    listing = await fetcher.list_pages(front_page)
-    try:
-        pages = await fetcher.compare_pages(front_page, listing.urls)
-    except FetchFailed as error:
-        return _report_untested(suggested, error=str(error))
     own = await asyncio.to_thread(
         Trial, rules.config, make_policy(settings, rules), int(time.time())
     )
-    return await asyncio.to_thread(_evaluate, own, suggested, pages, listing)
+    return await asyncio.to_thread(_evaluate, own, suggested, visits, listing)
 
 
-def _choose_untested_recipe(suggested: str, status: int) -> str:
-    name = suggested or GENERAL_RECIPE
-    # The origin may admit only some addresses, whose pages a content recipe would share.
-    return "" if status == HTTPStatus.FORBIDDEN and RECIPES[name].purges else name
+async def _require_public_page(
+    fetcher: PageFetcher, front_page: FetchedPage, *, has_recipe: bool
+) -> None:
+    """Raise FetchFailed unless the front page is an HTML page for anonymous visitors."""
+    if front_page.redirect_problem:
+        raise FetchFailed(front_page.redirect_problem)
+    if (status := front_page.response.status) != HTTPStatus.OK:
+        raise FetchFailed(f"the origin responded to the front page with status {status}")
+    if not front_page.is_html:
+        raise FetchFailed("the front page is not HTML")
+    # This also starts the parser's process, which must not count toward the listing's timeout.
+    if await fetcher.is_login(front_page) and not has_recipe:
+        raise FetchFailed("the front page asks for a login")
 
 
 def _report_untested(recipe: str = "", summary: str = "", *, error: str = "") -> SiteTest:
@@ -137,19 +159,21 @@ def _report_untested(recipe: str = "", summary: str = "", *, error: str = "") ->
         "is_unreachable": False,
         "recipe": recipe,
         "summary": summary,
+        "limits": "",
         "pages": [],
         "findings": [],
     }
 
 
-def _evaluate(
-    own: Trial, suggested: str, pages: Sequence[ComparedPage], listing: Listing
-) -> SiteTest:
+def _evaluate(own: Trial, suggested: str, visits: Visits, listing: Listing) -> SiteTest:
+    pages = visits.pages
     trial = _choose_recipe(own, suggested, pages) if may_add_recipe(own.config) else own
-    personal = [page for page in _list_gained(own, trial, pages) if page.is_personal]
-    findings = list(_explain_uncached(trial, pages, offers_rules=not personal))
-    if personal:
-        findings.insert(0, _withhold_recipe(trial, personal))
+    objections = [] if trial is own else list(_object_to_recipe(own, trial, visits))
+    findings = objections + list(_explain_uncached(trial, pages, offers_rules=not objections))
+    if trial is not own and not objections and not _has_evidence(trial, pages, findings):
+        objections = [_report_no_evidence(trial.config.recipe or "")]
+        findings += objections
+    if objections:
         trial = own
     cached = [page for page in pages if _is_cached(trial, page)]
     findings += _warn_about_cached(cached)
@@ -162,9 +186,18 @@ def _evaluate(
         "is_unreachable": False,
         "recipe": trial.config.recipe or "",
         "summary": _summarize(own, trial, pages),
+        "limits": _LIMITS if trial.config.recipe else "",
         "pages": [{"path": _show(page), "is_cached": _is_cached(trial, page)} for page in pages],
         "findings": findings,
     }
+
+
+def _has_evidence(
+    trial: Trial, pages: Sequence[ComparedPage], findings: Sequence[SiteTestFinding]
+) -> bool:
+    """Whether a page is the same for both visitors, and is cached at least with an offered rule."""
+    has_offer = any(finding["fix"] for finding in findings)
+    return has_offer or any(_is_cached(trial, page) and not page.is_personal for page in pages)
 
 
 def _choose_recipe(own: Trial, suggested: str, pages: Sequence[ComparedPage]) -> Trial:
@@ -191,7 +224,11 @@ def _get_url(page: ComparedPage) -> bytes:
 
 
 def _show(page: ComparedPage) -> str:
-    return page.url.target[:SHOWN_LENGTH_MAX].decode().replace("`", "%60")
+    return _show_url(page.url)
+
+
+def _show_url(url: Url) -> str:
+    return url.target[:SHOWN_LENGTH_MAX].decode().replace("`", "%60")
 
 
 def _summarize(own: Trial, trial: Trial, pages: Sequence[ComparedPage]) -> str:
@@ -221,22 +258,39 @@ def _make_finding(
     }
 
 
-def _withhold_recipe(trial: Trial, personal: Sequence[ComparedPage]) -> SiteTestFinding:
+def _report_no_evidence(recipe: str) -> SiteTestFinding:
+    action = f"{_OVERRULE.format(recipe=recipe)} {_RETEST}"
+    return _make_finding("no-evidence", [], _NO_EVIDENCE, action)
+
+
+def _object_to_recipe(own: Trial, trial: Trial, visits: Visits) -> Iterator[SiteTestFinding]:
+    """Yield the signs that a recipe would share what belongs to one visitor or one network."""
     recipe = trial.config.recipe
-    text = f"No recipe is recommended, because `{recipe}` would share pages that {_PERSONAL}."
-    action = f"Add a bypass rule for all such pages, or mark them `private`. Then use `{recipe}`."
-    return _make_finding("personal", personal, text, action)
+    start = f"No recipe is recommended, because `{recipe}` would share pages that"
+    action = f"{_OVERRULE.format(recipe=recipe)} {_EXCLUDE}"
+    if restricted := [
+        url for url in visits.restricted if not trial.bypasses(url.base + url.target)
+    ]:
+        text = f"{start} the origin denies or redirects, maybe only for some networks."
+        finding = _make_finding("restricted", [], text, action)
+        yield finding | {"paths": [_show_url(url) for url in restricted]}
+    if personal := [page for page in _list_gained(own, trial, visits.pages) if page.is_personal]:
+        text = f"{start} {_describe_personal(personal[0])}."
+        yield _make_finding("personal", personal, text, action)
+
+
+def _describe_personal(page: ComparedPage) -> str:
+    if page.has_token:
+        return "have a CSRF token"
+    if page.difference is Difference.ADDRESS:
+        return f"depend on the visitor's address or network, in {page.place}"
+    return f"differ between requests in {page.place}, as with a session ID"
 
 
 def _warn_about_cached(cached: Sequence[ComparedPage]) -> Iterator[SiteTestFinding]:
     if personal := [page for page in cached if page.is_personal]:
-        text = f"Such pages will be shared although they {_PERSONAL}."
-        action = "Add a bypass rule for all such pages, or mark them `private`."
-        yield _make_finding("personal", personal, text, action)
-    changing = [page for page in cached if page.difference is Difference.TIME]
-    if changing := [page for page in changing if not page.is_personal]:
-        text = "Such pages will be cached although their content differed between requests."
-        yield _make_finding("changing", changing, text, wording.BYPASS_IF_PERSONAL)
+        text = f"Such pages will be shared although they {_describe_personal(personal[0])}."
+        yield _make_finding("shared", personal, text, wording.BYPASS_IF_PERSONAL)
 
 
 def _explain_uncached(
@@ -279,7 +333,7 @@ def _find_obstacle(trial: Trial, page: ComparedPage) -> _Obstacle:
     if any(map(is_private, page.responses)):
         return _Obstacle("private")
     cookies = select_blocking(b"set-cookie")
-    if cookies and page.has_token and page.difference is not Difference.NONE:
+    if cookies and page.difference is not Difference.NONE:
         return _Obstacle("unstable", cookies)
     if cookies:
         return _Obstacle("set-cookie", cookies)

@@ -18,8 +18,8 @@ def format_site_test(site: str, test: SiteTest) -> list[str]:
         lines.append(f"  {finding['action']}")
         if fix := finding["fix"]:
             lines += [f"    {line}" for line in fix["lines"]]
-    if test["error"] and test["recipe"]:
-        lines.append(f"The recipe `{test['recipe']}` is untested. Run `neurocache doctor` later.")
+    if test["limits"]:
+        lines.append(test["limits"])
     return lines
 
 

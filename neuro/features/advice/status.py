@@ -61,7 +61,8 @@ class SiteTestFinding(TypedDict):
     cause: Annotated[
         str,
         "`private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. "
-        "`personal`, `changing` and `no-sitemap` concern pages that would be cached. "
+        "`personal`, `restricted` and `no-evidence` say why no recipe is recommended. "
+        "`shared` and `no-sitemap` concern pages that will be cached. "
         "`no-listing` means that only the front page was tested",
     ]
     text: str
@@ -78,5 +79,6 @@ class SiteTest(TypedDict):
     is_unreachable: Annotated[bool, "Whether the origin gave no response for the front page"]
     recipe: Annotated[str, "The site's own recipe, or else the recommended one; may be empty"]
     summary: Annotated[str, "How many of the pages will be cached; empty after an error"]
+    limits: Annotated[str, "What the test cannot see, if a recipe will cache the tested pages"]
     pages: list[SiteTestPage]
     findings: list[SiteTestFinding]

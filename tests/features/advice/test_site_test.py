@@ -7,22 +7,19 @@ import json
 import secrets
 import time
 import tomllib
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from neuro.cli.main import main
-from neuro.config import load_config
-from neuro.config.sites.site_loader import read_sites
-from neuro.edge.parsing import worker
 from neuro.edge.parsing.page_tokens import PAGE_BYTES_MAX, find_tokens
-from neuro.edge.parsing.parser import Parser
-from neuro.engine.cpu_budget import CpuBudget
 from neuro.features.advice import page_fetcher
-from neuro.features.advice.site_test import run_site_test
-from neuro.server.edge_settings import make_edge_settings
+from tests.features.advice.site_test_runner import (
+    check_origin,
+    no_interval,  # noqa: F401  (a fixture)
+    read_address,
+)
 from tests.support.node_process import ServedNode, request, served, wait_until
 from tests.support.page_origin import HOST, PATHS, Render, start_page_origin
 from tests.support.ports import reserve_port
@@ -36,34 +33,10 @@ if TYPE_CHECKING:
 TOKEN = "9f8e7d6c5b4a39281706f5e4d3c2b1a0"
 FORM = '<form><input type="hidden" name="{}" value="{}"></form>'
 CURRENCY, NO_CACHE = "Set-Cookie: currency=EUR; Path=/", "Cache-Control: no-cache"
-CONFIG = load_config({}, {}).config
 _serials = itertools.count()
 
 
-class LocalParser(Parser):
-    """Runs the worker's tasks in this process, which saves its start."""
-
-    async def _run_job(self, header: bytes, body: bytes) -> bytes:
-        return worker.run_job(header, body)
-
-
-@pytest.fixture
-def no_interval(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(page_fetcher, "INTERVAL_S", 0)
-    for phase in ("FRONT_PAGE", "LISTING", "COMPARISON"):
-        monkeypatch.setattr(page_fetcher, f"{phase}_TIMEOUT_S", 60)
-
-
 pytestmark = pytest.mark.usefixtures("no_interval")
-
-
-async def check_origin(url: str, **settings: object) -> SiteTest:
-    sites, errors = read_sites(
-        [{"hosts": [HOST], "origins": [url], **settings}], lambda *_: "", Path
-    )
-    assert not errors
-    (site,) = make_edge_settings(replace(CONFIG, sites=sites), "test").sites
-    return await run_site_test(site, LocalParser(CpuBudget()))
 
 
 async def check(render: Render, paths: Sequence[str] = PATHS, **settings: object) -> SiteTest:
@@ -77,10 +50,6 @@ def list_cached(test: SiteTest) -> list[str]:
 
 def list_offers(test: SiteTest) -> list[Any]:
     return [finding["settings"] for finding in test["findings"] if finding["fix"]]
-
-
-def read_address(sent: RecordedRequest) -> str:
-    return (sent.get(b"x-forwarded-for") or b"").decode()
 
 
 async def test_plain_pages_get_the_general_recipe_from_anonymous_requests() -> None:
@@ -136,8 +105,9 @@ async def test_identical_pages_get_no_unsafe_rule(line: str, cause: str, text: s
         return ["page", line.format(random=secrets.token_hex(), **values)]
 
     test = await check(render, paths=())
-    (finding,) = test["findings"]
+    finding, verdict = test["findings"]
     assert (list_cached(test), finding["cause"], finding["fix"]) == ([], cause, None)
+    assert (test["recipe"], verdict["cause"]) == ("", "no-evidence")
     assert text in finding["text"] + finding["action"]
 
 
@@ -150,13 +120,6 @@ async def test_the_offered_rule_caches_the_pages(line: str) -> None:
     assert finding["fix"] and tomllib.loads("\n".join(finding["fix"]["lines"]))["site"] == settings
     fixed = await check(lambda _: ["page", line], recipe=test["recipe"], **settings)
     assert list_cached(fixed) == list(PATHS)
-
-
-async def test_site_that_rejects_unknown_addresses_gets_no_recipe() -> None:
-    with start_page_origin(lambda _: ["page"]) as origin:
-        origin.responses[b"/"] = lambda sent: sent.respond(b"denied", status=b"403 Forbidden")
-        test = await check_origin(origin.url)
-    assert test["recipe"] == "" and "403" in test["error"]
 
 
 async def test_endless_headers_end_the_test_at_the_limit() -> None:
@@ -179,7 +142,7 @@ async def test_one_personal_page_withholds_whatever_would_share_it(kind: str, li
     test = await check(lambda sent: [PERSONAL[kind](sent) if sent.target == b"/b" else "", line])
     assert not list_cached(test) and not list_offers(test)
     assert "/b" in str(test["findings"])
-    assert test["recipe"] == ("website" if line in (CURRENCY, NO_CACHE) else "")
+    assert test["recipe"] == ""
 
 
 async def test_a_form_with_its_own_cookie_leaves_the_other_pages_cached() -> None:
@@ -202,10 +165,10 @@ async def test_a_recipe_that_hides_the_address_may_cache_pages_that_show_it() ->
 
 
 async def test_cached_pages_that_differ_get_a_warning() -> None:
-    test = await check(lambda _: [f"<!-- {next(_serials)} -->"])
-    assert (test["recipe"], test["findings"][0]["cause"]) == ("website", "changing")
+    test = await check(lambda _: [f"<p>{next(_serials)}</p>"], recipe="website")
+    assert "`p/#text`" in test["findings"][0]["text"]
     test = await check(lambda sent: [read_address(sent)], recipe="website")
-    assert (list_cached(test), test["findings"][0]["cause"]) == (list(PATHS), "personal")
+    assert (list_cached(test), test["findings"][0]["cause"]) == (list(PATHS), "shared")
 
 
 @pytest.mark.slow
@@ -239,7 +202,7 @@ async def test_rules_of_the_site_apply_to_the_requests() -> None:
 
 async def test_failures_and_limits_end_the_test(monkeypatch: pytest.MonkeyPatch) -> None:
     test = await check_origin(f"http://127.0.0.1:{reserve_port()}")
-    assert test["is_unreachable"] and test["recipe"] == "website" and "refused" in test["error"]
+    assert test["is_unreachable"] and not test["recipe"] and "refused" in test["error"]
     with start_page_origin(lambda _: ["x" * 2 * PAGE_BYTES_MAX], paths=()) as origin:
         assert list_cached(await check_origin(origin.url)) == ["/"]
         for response, text in (

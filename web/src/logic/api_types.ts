@@ -1753,13 +1753,15 @@ export interface SiteTest {
   recipe: string;
   /** How many of the pages will be cached; empty after an error */
   summary: string;
+  /** What the test cannot see, if a recipe will cache the tested pages */
+  limits: string;
   pages: SiteTestPage[];
   findings: SiteTestFinding[];
 }
 
 /** Why some of the tested pages will not be cached, or should not be. */
 export interface SiteTestFinding {
-  /** `private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. `personal`, `changing` and `no-sitemap` concern pages that would be cached. `no-listing` means that only the front page was tested */
+  /** `private`, `set-cookie`, `unstable`, `no-ttl`, `vary`, `csp-nonce` or `bypass`. `personal`, `restricted` and `no-evidence` say why no recipe is recommended. `shared` and `no-sitemap` concern pages that will be cached. `no-listing` means that only the front page was tested */
   cause: string;
   text: string;
   paths: string[];

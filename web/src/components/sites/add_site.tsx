@@ -100,7 +100,7 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
           <SiteTestResult test={test} accepted={listAccepted(test)} onAccept={recipe ? (causes) => setAccepted({ test, causes }) : undefined} />
           <h3>Recipe</h3>
           {!recipe && <p className="notice warning">{NO_RECIPE_NOTE}</p>}
-          <RecipeChoice recipes={recipes} value={recipe} first={recommended} isRecommended={Boolean(first && !first.error)} onChange={chooseRecipe} />
+          <RecipeChoice recipes={recipes} value={recipe} first={recommended} isRecommended={Boolean(first?.recipe && !first.error)} onChange={chooseRecipe} />
           {starterKeys.length > 0 && (
             <Suspense>
               <p>This recipe needs the following settings. Replace the sample values with yours.</p>
@@ -125,7 +125,7 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
 
 /** Repeat the test's result for the review, whose dialog covers the form. */
 function describeOutcome({ error, summary, findings }: SiteTest, recipe: string, acceptedCount: number): string {
-  if (error) return `No page could be tested: ${error}.`;
+  if (error) return `No page could be tested: ${error}.${recipe ? "" : ` ${NO_RECIPE_NOTE}`}`;
   if (!recipe) return NO_RECIPE_NOTE;
   if (acceptedCount > 0) return `${summary} ${RULE_NOTE}`;
   if (findings.some(({ fix }) => fix)) return `${summary} The form offers a rule that caches more of them.`;

@@ -8,7 +8,7 @@ import { Diff } from "../config_diff.tsx";
 import { Prose } from "../prose.tsx";
 
 export const RULE_NOTE = "The selected rule caches more of them.";
-const UNTESTED: SiteTest = { error: "", is_unreachable: false, recipe: "", summary: "", pages: [], findings: [] };
+const UNTESTED: SiteTest = { error: "", is_unreachable: false, recipe: "", summary: "", limits: "", pages: [], findings: [] };
 
 /** Runs each distinct test once. `find` returns null while a test runs, and undefined before. */
 export function useSiteTests() {
@@ -33,7 +33,7 @@ function chooseTone({ error, pages, findings }: SiteTest): string {
   if (error) return "error";
   const cached = pages.filter((page) => page.is_cached).length;
   const isMostlyCached = pages.length === 0 || 2 * cached > pages.length;
-  return isMostlyCached && !findings.some(({ cause }) => cause === "personal") ? "good" : "warning";
+  return isMostlyCached && !findings.some(({ cause }) => ["shared", "personal", "restricted"].includes(cause)) ? "good" : "warning";
 }
 
 interface Props {
@@ -61,6 +61,7 @@ export function SiteTestResult({ test, accepted, onAccept }: Props) {
           {finding.fix && onAccept ? <Offer finding={finding} accepted={accepted} onAccept={onAccept} /> : !finding.fix && <p className="muted"><Prose text={finding.action} /></p>}
         </div>
       ))}
+      {test.limits && <p className="muted">{test.limits}</p>}
     </section>
   );
 }
