@@ -220,6 +220,8 @@ class Site(Installation):
 
     def cached(self, path: str, **headers: str) -> set[str]:
         """Return the bodies that clients get, and check that repeated requests are hits."""
+        # The second visit waits for any copy that the first has caused the node to fetch.
+        self.visit(path, **headers)
         self.visit(path, **headers)
         responses = self.visit(path, **headers)
         for response in responses:

@@ -81,7 +81,8 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
         "the category is current",
         poll_s=SLOW_POLL_S,
     )
-    others = (*pages, CATEGORY, "/wp-json/")
+    others = (*pages, CATEGORY)
+    assert "First name" in site.unshared("/wp-json/")
     assert all("First name" in site.shared(path) for path in others)
     await alice.goto("/wp-admin/options-general.php")
     await alice.fill("#blogname", "Second name")

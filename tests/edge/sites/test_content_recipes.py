@@ -219,7 +219,8 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
 ) -> None:
     @origin.on(target.partition(b"?")[0])
     async def _(request: OriginRequest) -> None:
-        await request.respond(request.get(b"if-none-match") or b"none", b'ETag: "1"')
+        feed = b"Content-Type: application/rss+xml"
+        await request.respond(request.get(b"if-none-match") or b"none", feed, b'ETag: "1"')
 
     async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
         await edge.get(target)
