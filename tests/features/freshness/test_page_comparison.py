@@ -136,7 +136,9 @@ async def test_edit_between_two_renderings_does_not_hide_the_next_one(
 def test_region_is_tested_daily_within_the_limit() -> None:
     site, found = volatile_regions.VolatileRegions(), compare(ARTICLE + b"1", ARTICLE + b"2")
     for _ in range(2):
-        site.learn_pair(found, 0)
+        site.learn_pair(found, (), 0)
+    assert site.needs_test(found, 1)
+    site.learn_pair(found, {found.differences[0].region}, 0)
     later_s = volatile_regions.RETEST_S + 1
     assert (site.needs_test(found, 1), site.needs_test(found, later_s)) == (False, True)
     assert sum(site.admit_second_rendering(later_s) for _ in range(100)) == SECOND_RENDERINGS_MAX

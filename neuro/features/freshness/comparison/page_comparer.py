@@ -216,7 +216,8 @@ class PageComparer(Service):
         if first is None:
             site.learn_repeated(comparison, last.hidden_regions, now_s)
         else:
-            site.learn_pair(self._exclude_edits(comparison, first, report), now_s)
+            unedited = self._exclude_edits(comparison, first, report)
+            site.learn_pair(unedited, first.ignored_regions, now_s)
             has_ignored_edit = site.forget_constant(first.ignored_regions, comparison, now_s)
         ignored = site.list_ignored(comparison, includes_visible=fetch.has_checks)
         if comparison.differences or first is None:

@@ -87,12 +87,16 @@ class VolatileRegions:
             if each.is_hidden and each.region in earlier and each.region not in self._regions:
                 self._add(each, now_s)
 
-    def learn_pair(self, comparison: Comparison, now_s: float) -> None:
-        """Learn from two immediate renderings."""
+    def learn_pair(self, comparison: Comparison, tested: Collection[int], now_s: float) -> None:
+        """Learn from two immediate renderings.
+
+        They confirm only the `tested` regions, which were known before the first one. One edit can
+        fall between the renderings of several pages (seed 1998 of the simulator).
+        """
         is_minor = is_small(comparison.differences, comparison) and not comparison.is_restructured
         for each in comparison.differences:
             if is_minor or each.is_hidden:
-                self._add(each, now_s)
+                self._add(each, now_s, is_confirmed=each.region in tested)
             if each.has_varying_url:
                 put_newest(self.url_regions, each.region, None, DIFFERENCES_MAX)
 
@@ -118,14 +122,15 @@ class VolatileRegions:
         known = self._regions.get(region)
         return known is not None and (not known.is_confirmed or now_s > known.seen_s + RETEST_S)
 
-    def _add(self, difference: Difference, now_s: float) -> None:
+    def _add(self, difference: Difference, now_s: float, *, is_confirmed: bool = False) -> None:
         count = difference.changed_count
         if 2 * count > difference.total_count:
             count = TOKENS_MAX  # Most of the region differs, so all of it may.
         known = self._regions.get(difference.region)
         if known is not None:
             count = max(count, known.changed_count_max)
-        volatility = _Volatility(count, now_s, known is not None, difference.has_other_asset_name)
+            is_confirmed = is_confirmed or known.is_confirmed
+        volatility = _Volatility(count, now_s, is_confirmed, difference.has_other_asset_name)
         put_newest(self._regions, difference.region, volatility, DIFFERENCES_MAX)
 
 

@@ -21,6 +21,20 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.real_deadlines
 
 SEEDS_PER_TEST = 50
+SPECIAL_CASES = {
+    62: "a cached redirect at an unlisted URL",
+    110: "a new stylesheet in a region whose version is the time",
+    178: "a withdrawal during a failover",
+    201: "a withdrawal during a restart",
+    246: "a failed check amid forged saves",
+    559: "slow searches on a site without a sitemap",
+    884: "slow probes for forged saves",
+    1_054: "a front page that is invalidated during each probe",
+    1_083: "an invented port after a restart",
+    1_469: "an edit between two renderings, after their limit",
+    1_998: "one edit between the renderings of two pages",
+}
+"""The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
 
 
 def expect_promise(seeds: Iterable[int]) -> None:
@@ -38,6 +52,12 @@ def test_promise_holds(seed: int) -> None:
 @pytest.mark.parametrize("first", range(0, 6 * SEEDS_PER_TEST, SEEDS_PER_TEST))
 def test_promise_holds_for_many_seeds(first: int) -> None:
     expect_promise(range(first, first + SEEDS_PER_TEST))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SPECIAL_CASES)
+def test_promise_holds_in_a_special_case(seed: int) -> None:
+    expect_promise([seed])
 
 
 @pytest.mark.slow
