@@ -342,6 +342,8 @@ class SitePlan:
         """Record that a page differs, and return whether that is more than noise."""
         if page.checked_s > min(self.sweeps.change_sign_s, now_s - REPEATED_CHANGE_S):
             page.changes_in_a_row += 1
+        else:  # A page that is rarely checked can have a real change at each check.
+            page.changes_in_a_row = 1
         is_change = page.is_stable and not fetched.is_recurring
         page.differed_s = now_s
         if is_change:

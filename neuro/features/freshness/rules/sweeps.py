@@ -29,7 +29,9 @@ this long is always complete, and no later one interrupts it.
 UNCHANGED_MAX: Final = 30
 """Unchanged pages in a row that end a sweep, unless it is complete."""
 SAMPLED_MAX: Final = 4
-"""The same after a recurring difference, which matters only if all pages have it."""
+"""The same for a sweep that looks only for a change of all pages: after a recurring difference,
+and as the repeat of a sweep that its account cannot easily pay.
+"""
 COMPLETE_SWEEPS_MIN: Final = 4
 """A longer sweep is complete if its account could pay for this many."""
 SPENT_SHARE: Final = 0.3
@@ -228,7 +230,8 @@ class Sweeps:
         if not self.is_affordable(cause):
             spent_s = SPENT_SHARE * max(0.0, self._accounts.find_level_s(cause))
             del pages[max(UNCHANGED_MAX, int(spent_s / self._pages.cost_s)) :]
-            unchanged_max = inf if signs.is_site_wide else UNCHANGED_MAX
+            if not signs.is_site_wide:
+                unchanged_max = SAMPLED_MAX if signs.phase == _Phase.REPEAT else UNCHANGED_MAX
         if cause == Cause.RECURRING:
             pages = [page for page in pages if page.state == State.CACHED and page.key != signs.key]
             unchanged_max = SAMPLED_MAX
