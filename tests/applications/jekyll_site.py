@@ -25,8 +25,17 @@ layout: page
 ---
 {% for post in site.posts limit: 10 %}<a href="{{ post.url }}">{{ post.title }}</a>
 {% endfor %}"""
-_LIBRARIES = ("usr/lib/ruby/[0-9]*", "usr/lib/*/ruby/[0-9]*", "usr/lib/ruby/vendor_ruby", "usr/lib/*/ruby/vendor_ruby/*")
-_GEMS = ("usr/lib/ruby/gems/*", "usr/share/rubygems-integration/*", "usr/lib/*/rubygems-integration/*")
+_LIBRARIES = (
+    "usr/lib/ruby/[0-9]*",
+    "usr/lib/*/ruby/[0-9]*",
+    "usr/lib/ruby/vendor_ruby",
+    "usr/lib/*/ruby/vendor_ruby/*",
+)
+_GEMS = (
+    "usr/lib/ruby/gems/*",
+    "usr/share/rubygems-integration/*",
+    "usr/lib/*/rubygems-integration/*",
+)
 
 
 class JekyllSite:

@@ -33,6 +33,7 @@ SPECIAL_CASES = {
     1_083: "an invented port after a restart",
     1_469: "an edit between two renderings, after their limit",
     1_998: "one edit between the renderings of two pages",
+    2_206: "slow probes amid a sweep of 40 s",
 }
 """The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
 
