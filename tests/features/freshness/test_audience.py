@@ -68,6 +68,7 @@ def test_sitemap_that_contradicts_the_visitors_decides_for_good() -> None:
     visit(base, b"http://localhost:8080", range(1), 0)
     base.record_listed(CONFIGURED)
     assert visit(base, b"http://other.invalid", range(100)) == CONFIGURED
+    base = BaseUrl(CONFIGURED, b"", [8080])
     assert visit(base, CONFIGURED + b":81", range(100)) == CONFIGURED + b":81"
     base.record_listed(CONFIGURED)
     assert visit(base, CONFIGURED + b":81", range(100), 2 * LATER_S) == CONFIGURED
