@@ -85,8 +85,9 @@ def test_uploaded_file_is_shared_and_cannot_run(instance: Instance) -> None:
     assert headers["content-security-policy"].startswith("default-src 'none'")
 
 
-def test_deleted_post_is_cached(instance: Instance) -> None:
-    instance.web.responses[b"/@alice/1"] = build_response(b"", status=b"410 Gone")
+def test_deleted_post_is_cached_for_the_time_that_mastodon_sets(instance: Instance) -> None:
+    ttl = b"Cache-Control: max-age=180, public"
+    instance.web.responses[b"/@alice/1"] = build_response(b"", ttl, status=b"410 Gone")
     assert [instance.send("/@alice/1")[0] for _ in range(2)] == [410, 410]
     assert instance.web.count(b"/@alice/1") == 1
 

@@ -58,10 +58,10 @@ async def test_sessions_are_isolated_and_anonymous_clients_share_the_cache(
     for name, page in people.items():
         await send(page, "name", name)
         assert any(name in file.read_text() for file in site.folder.glob("sess_*"))
-        for path in ("/?page=1", "/avatar.php"):
+        for path, read_as_guest in (("/?page=1", site.shared), ("/avatar.php", site.unshared)):
             await page.goto(path)
             assert name in await page.content()
-            assert "anonymous" in site.shared(path)
+            assert "anonymous" in read_as_guest(path)
     assert "a cart" in site.unshared("/cart.php")
 
     await send(people["alice"], "text", "second words")
