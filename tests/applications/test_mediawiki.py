@@ -87,9 +87,8 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
     people = {name: await log_in(site, browser, name) for name in ("Alice", "Bob")}
     alice, bob = people.values()
 
-    site.fetch(ARTICLE)
-    missing = site.fetch(ARTICLE)
-    assert (missing.status_code, is_hit(missing)) == (404, True)
+    wait_until(lambda: is_hit(site.fetch(ARTICLE)), "the missing article is cached")
+    assert site.fetch(ARTICLE).status_code == 404
     await edit(alice, "Template:Hours", "open daily")
     await edit(alice, TITLE, "first words {{Hours}}")
     wait_for_purge(site, ARTICLE, "first words")

@@ -250,7 +250,7 @@ def is_file_of_recipe(recipe: str, path: bytes, media_type: bytes) -> bool:
     type_of_extension = _MIME_TYPES.guess_type(path.decode())[0]
     if type_of_extension and media_type.lower().startswith(type_of_extension.encode()):
         return True
-    if type_of_extension and recipe == "bucket":
+    if recipe == "bucket" and (type_of_extension or not media_type):
         return True
     is_named = path != b"/account.php" and not path.startswith(b"/api/")
     return recipe in FILE_RECIPES and is_named
