@@ -370,6 +370,7 @@ class EdgeService(Service):
         """Activate a compiled site table. Cannot fail."""
         self._health.configure(settings.sites)
         self._resize_pools(settings)
+        self.engine.control(Control.SET_LOCAL_ALIAS, table.local_alias)
         self.engine.set_sites(table.encode(self._text_every))
         self.sites, self.settings, self._checked = table, settings, table
         if table.has_changed_sites:

@@ -56,6 +56,7 @@ Control = IntEnum(
         "SET_ACME_TARGET",
         "SET_CHALLENGE_KEYS",
         "SET_GEO_DATABASE",
+        "SET_LOCAL_ALIAS",
         "CHECK_CREDENTIALS",
         "START_BACKGROUND",
         "SET_HIT_COUNT",

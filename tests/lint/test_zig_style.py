@@ -33,6 +33,7 @@ UNCOUNTED_MEMORY = {
     "downstream/thread_state.zig": "one receive buffer per thread",
     "http3/endpoint.zig": "tables that the connection limit bounds",
     "net/geo_database.zig": "configuration",
+    "net/local_alias.zig": "configuration",
     "net/struct_pool.zig": "a record is charged while it is in use",
     "proxy/event_loop_context.zig": "the rings of a thread",
     "rules/site_table.zig": "configuration",

@@ -51,3 +51,15 @@ async def test_a_site_is_cached_with_the_preselected_recipe_and_one_click(tmp_pa
             await add_site(page, "down.test")
             assert not errors
         assert node.get_private_json("/api/v1/site?name=down.test")["recipe"] is None
+
+
+async def test_site_for_localhost_adopts_the_host_of_its_sitemap(tmp_path: Path) -> None:
+    with start_page_origin(lambda _: ["page"]) as origin, served(tmp_path) as node:
+        async with web.open_browser() as browser:
+            page = await open_form(browser, node)
+            result = await enter_site(page, "localhost", origin.url)
+            await expect(result).to_contain_text(f"The site names http://{HOST} as its URL")
+            await add_site(page, HOST)
+            await expect(page.get_by_label("Get a cache hit")).to_contain_text("http://localhost:")
+        site = node.get_private_json(f"/api/v1/site?name={HOST}")
+        assert (site["hosts"], site["public_url"]) == ([HOST, "localhost"], f"http://{HOST}")

@@ -27,7 +27,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 30u
+#define NC_ABI_VERSION 31u
 
 uint32_t nc_abi_version(void);
 
@@ -1168,6 +1168,7 @@ enum {
     NC_CONTROL_SET_ACME_TARGET,      /* key: a request target; number: whether its challenge is pending */
     NC_CONTROL_SET_CHALLENGE_KEYS,   /* key: 3 keys of 16 bytes, newest first (challenge.zig) */
     NC_CONTROL_SET_GEO_DATABASE,     /* key: a MaxMind DB file; number: 0 for countries, 1 for ASNs */
+    NC_CONTROL_SET_LOCAL_ALIAS,      /* key: the URL that `localhost` stands for (local_alias.zig) */
     NC_CONTROL_CHECK_CREDENTIALS,    /* returns -1 if nc_engine_set_credentials would reject `key` */
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */

@@ -109,6 +109,9 @@ def add(
     test = _run_site_test(node, site, "" if recipe == _NO_RECIPE else recipe)
     stream = sys.stderr if output in ("json", "jsonl") else sys.stdout
     print(*format_site_test(site["hosts"][0], test), sep="\n", file=stream)
+    if adoption := test["adoption"]:
+        site["hosts"] = adoption["hosts"]
+        site["public_url"] = adoption["public_url"]
     recipe = recipe or choose_recipe(test)
     offered = [finding["settings"] for finding in test["findings"] if finding["fix"]]
     if recipe and recipe != _NO_RECIPE:

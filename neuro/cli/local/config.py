@@ -42,6 +42,8 @@ from neuro.features.advice.site_test_output import choose_recipe, format_site_te
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from neuro.features.advice.status import SiteTest
+
 
 _HEADER: Final = """\
 # NeuroCache configuration. Commented-out settings show their default; uncomment one to change it.
@@ -118,11 +120,11 @@ def init(
         print("warning: the file omits settings or sites of the running node", file=sys.stderr)
     values = running.loaded.values
     chosen = {item.option.path: item.value for item in values if item.source.startswith("--")}
-    recipes = _test_sites(running.loaded, chosen, recipe)
+    tests = _test_sites(running.loaded, chosen, recipe)
     if recipe:
-        text = render_recipe(recipe, chosen)
+        text = render_recipe(recipe, chosen, _render_public_url(tests[0] if tests else None))
     else:
-        text = render_file(chosen, wants_all=wants_all) + _render_sites(running.flags, recipes)
+        text = render_file(chosen, wants_all=wants_all) + _render_sites(running.flags, tests)
     if str(file) == "-":
         sys.stdout.write(text)
         return
@@ -141,8 +143,8 @@ def _load_flags(args: Sequence[str]) -> RunningConfig:
 
 def _test_sites(
     loaded: LoadedConfig, chosen: Mapping[str, object], recipe: str | None
-) -> list[str]:
-    """Print the site test of each `--site` and then of `--origin`, and return their recipes."""
+) -> list[SiteTest]:
+    """Run and print the site test of each `--site`, and then that of `--origin`."""
     origin = {path: chosen.get(path) for path in _SITE_KEYS}
     sites = join_sites(origin, () if recipe else loaded.local.argument_sites)
     if recipe:
@@ -158,20 +160,35 @@ def _test_sites(
     for site in sites[len(tests) :]:
         reason = f"one command tests at most {len(tests)} sites"
         print(f"{site.title} was not tested: {reason}. It has no recipe.", file=sys.stderr)
-    return [choose_recipe(test) for test in tests]
+    return tests
 
 
-def _render_sites(flags: Mapping[str, str], recipes: Sequence[str]) -> str:
-    """Render the sites of `--site` and `--origin`, each with its recipe if it has one."""
+def _render_sites(flags: Mapping[str, str], tests: Sequence[SiteTest]) -> str:
+    """Render the sites of `--site` and `--origin`, each with the settings that its test chose."""
     values = flags[SITE_FLAG].split("\n") if SITE_FLAG in flags else []
     tables = []
-    for value, recipe in zip_longest(values, recipes):
-        rules = render_recipe_use(recipe) if recipe else ""
+    for value, test in zip_longest(values, tests):
+        rules = _render_public_url(test)
+        if test is not None and (recipe := choose_recipe(test)):
+            rules += render_recipe_use(recipe)
         if value is not None:
-            tables.append(render_sites({SITE_FLAG: value}, rules))
-        elif recipe:
+            tables.append(render_sites({SITE_FLAG: _adopt_hosts(value, test)}, rules))
+        elif rules:
             tables.append(_DEFAULT_SITE + rules)
     return "".join(tables)
+
+
+def _render_public_url(test: SiteTest | None) -> str:
+    if test is None or test["adoption"] is None:
+        return ""
+    return f"public_url = {json.dumps(test['adoption']['public_url'])}\n"
+
+
+def _adopt_hosts(value: str, test: SiteTest | None) -> str:
+    """Return a value of `--site` with the hosts that its test has chosen."""
+    if test is None or test["adoption"] is None:
+        return value
+    return f"{','.join(test['adoption']['hosts'])}={value.partition('=')[2]}"
 
 
 def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
@@ -199,8 +216,8 @@ def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
     return "\n".join(lines)
 
 
-def render_recipe(name: str, chosen: Mapping[str, object]) -> str:
-    """Render a file with the site of a recipe and the `chosen` options."""
+def render_recipe(name: str, chosen: Mapping[str, object], site_lines: str = "") -> str:
+    """Render a file with the site of a recipe, its further lines and the `chosen` options."""
     site = {"origin.url": json.dumps(_SAMPLES["origin.url"])}
     sections: dict[str, list[str]] = {}
     for option in OPTIONS:
@@ -211,6 +228,7 @@ def render_recipe(name: str, chosen: Mapping[str, object]) -> str:
             sections.setdefault(option.section, []).append(line)
     tables = [f"[{section}]\n{''.join(lines)}" for section, lines in sections.items()]
     keys = "".join(f"{_SITE_KEYS[path].format(value)}\n" for path, value in site.items())
+    keys += site_lines
     return "\n".join([*tables, f'[[site]]\nhosts = ["*"]\n{keys}{render_recipe_use(name)}'])
 
 

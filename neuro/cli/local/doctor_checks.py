@@ -7,6 +7,7 @@ that they write is a temporary one for measuring disk latency.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import resource
 import shlex
@@ -170,6 +171,10 @@ def _describe_site_test(site: SiteConfig, test: SiteTest) -> Iterator[CheckResul
         yield CheckResult("warn", CACHING, text, action)
     else:
         yield CheckResult("ok" if is_mostly_cached else "warn", CACHING, text)
+    if adoption := test["adoption"]:
+        hosts, url = json.dumps(adoption["hosts"]), json.dumps(adoption["public_url"])
+        text = f"site `{site.title}`: {adoption['text']}"
+        yield CheckResult("info", CACHING, text, f"set `hosts = {hosts}` and `public_url = {url}`")
     for finding in test["findings"]:
         is_minor = is_mostly_cached or not test["pages"]
         is_expected = is_minor and finding["cause"] != "shared" and not finding["fix"]

@@ -7,6 +7,7 @@ requests.
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, fields
 from fnmatch import fnmatchcase
@@ -57,7 +58,7 @@ from neuro.config.sites.rules import (
     StaleRule,
     TtlRule,
 )
-from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN, OriginEntry, array
+from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN, SITE_URL, OriginEntry, array
 from neuro.config.sites.wildcard_values import (
     ALLOWED_COOKIE_PATTERN,
     ALLOWED_HEADER_PATTERN,
@@ -357,6 +358,15 @@ class SiteConfig(OriginsConfig, _CachesProperties):
         effect=CacheEffect.NONE,
         is_public=True,
     )
+    public_url: str = option(
+        SITE_URL,
+        "Scheme and host under which the site is published, such as `https://www.example.org`. "
+        "Background checks request it. If the site also serves `localhost`, a request for that is "
+        "handled as one for this URL, so that you can try the site on the node's host",
+        default="",
+        effect=CacheEffect.NONE,
+        is_public=True,
+    )
     # These two have no effect of their own: `recipe_merge` turns them into other members.
     recipe: str | None = option(
         choice(*RECIPES),
@@ -494,6 +504,10 @@ class SiteConfig(OriginsConfig, _CachesProperties):
         if any(directory_of(each.url) for each in self.shield):
             yield "shield", "expected other nodes, found a directory; move it to `origins`"
         yield from self.checks.find_host_errors(self.hosts)
+        if self.public_url and self.hosts:
+            host = re.sub(r":\d+$", "", self.public_url.partition("://")[2])
+            if not any(host == each or fnmatchcase(host, each) for each in self.hosts):
+                yield "public_url", f"`{host}` is not in the site's `hosts`; add it there"
         yield from self._find_unkeyed_conditions()
         if (size := self._count_added_header_bytes()) > ADDED_HEADER_BYTES_MAX:
             text = f"the rules add up to {size} bytes of headers to a response, and the limit is"

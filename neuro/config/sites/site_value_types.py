@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from neuro.config.value_types import (
     ITEMS_MAX,
     ORIGIN_OR_DIRECTORY,
+    PUBLIC_URL,
     ArrayType,
     ValueType,
     describe_toml_type,
@@ -433,3 +434,17 @@ MEDIA_TYPE = ValueType(
     _by_pattern(re.compile(r"[a-z0-9.+-]+/(\*|[a-z0-9.+-]+)"), "a media type in lower case"),
     str,
 )
+
+LOCAL_HOSTS = ("localhost", "127.0.0.1", "[::1]")
+"""The hosts that stand for a site's `public_url`. Mirrored in zig/src/net/local_alias.zig."""
+
+
+def _parse_site_url(text: str) -> str:
+    """Return a public URL as it starts a cache key, or an empty string."""
+    if not text:
+        return ""
+    url: str = PUBLIC_URL.parse(text)
+    return url.removesuffix(":443" if url.startswith("https:") else ":80")
+
+
+SITE_URL = ValueType("URL", "a URL like `https://example.org`", "URL", _parse_site_url, str)

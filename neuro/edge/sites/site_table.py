@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.file_snapshot import config_files
 from neuro.config.sites.schema import SITE_FILE_KEYS, SiteConfig
-from neuro.edge.sites.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites
+from neuro.config.sites.site_value_types import LOCAL_HOSTS
+from neuro.edge.sites.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites, host_of
 from neuro.edge.sites.site_identity import SiteIdentity, assign_ids
 from neuro.edge.sites.site_policy_builder import make_rules
 from neuro.engine.cache.key import (
@@ -48,6 +49,7 @@ _PER_SITE_SETTINGS: Final[dict[str, Any]] = {
     "hosts": (),
     "origin_host": None,
     "name": "alike",
+    "public_url": "",
 }
 """Settings that may differ between sites that share engine rules, with neutral values. Their
 origins may differ too, but rules depend on whether there are any.
@@ -131,6 +133,8 @@ class SiteTable:
                 self.compiled_count += 1
             self._sites.append(site)
         self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
+        self.local_alias = self._find_local_alias()
+        """The public URL for which the engine serves requests to `localhost`, or nothing."""
         self._titled = {site.title: site for site in self._sites}
         self.titles = self._titled.keys()
         self.rows: dict[str, int] = dict(active.rows) if active else {"": 0}
@@ -169,6 +173,7 @@ class SiteTable:
 
     def normalize_selector(self, selector: Selector) -> Selector:
         """Normalize a purge selector by its site's key rules. Object API keys are unchanged."""
+        selector = self._apply_local_alias(selector)
         if selector.kind is SelectorKind.PREFIX and selector.text.startswith(SITE_PREFIX):
             return Selector(SelectorKind.PREFIX, normalize_prefix(selector.text))
         if selector.kind is not SelectorKind.URL or not selector.text.startswith(SITE_PREFIX):
@@ -179,6 +184,26 @@ class SiteTable:
             return selector
         target = target_of(selector.text)
         return Selector(SelectorKind.URL, site.rules.table.make_key(b"http", authority, target))
+
+    def _find_local_alias(self) -> bytes:
+        for host in LOCAL_HOSTS:
+            site = self._hosts.find(host.encode())
+            config = None if site is None else site.settings.rules
+            if config is not None and config.public_url:
+                return config.public_url.encode()
+        return b""
+
+    def _apply_local_alias(self, selector: Selector) -> Selector:
+        """Replace a local host as zig/src/net/local_alias.zig does for requests."""
+        if not self.local_alias or selector.kind in (SelectorKind.TAG, SelectorKind.ALL):
+            return selector
+        is_host = selector.kind is SelectorKind.HOST
+        local = selector.text if is_host else split_key(selector.text).authority
+        public = split_key(self.local_alias).authority
+        is_same_site = self._hosts.find(local) is self._hosts.find(public)
+        if host_of(local).decode("latin-1") not in LOCAL_HOSTS or not is_same_site:
+            return selector
+        return Selector(selector.kind, selector.text.replace(local, public, 1))
 
     def find_title(self, authority: bytes) -> str:
         """Return the name of the site that serves a host, or an empty string. Thread-safe."""
@@ -201,6 +226,7 @@ class SiteTable:
             "hosts": list(site.hosts),
             "origins": list(dict.fromkeys(site.list_origin_urls())),
             "recipe": None if config is None else config.recipe,
+            "public_url": "" if config is None else config.public_url,
             "has_checks": config is not None and config.has_checks,
         }
 

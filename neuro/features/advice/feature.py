@@ -76,6 +76,8 @@ class AdviceFeature(Feature):
         lines = format_site_test(config.origin.url, test)
         if test["pages"] and test["recipe"] and not site.recipe:
             lines.append("This node has no recipe. `neurocache config init --from-node` saves one.")
+        elif test["adoption"]:
+            lines.append("`neurocache config init --from-node` saves that setting.")
         return ["\n".join(lines)]
 
     def list_alerts(self, _status: object) -> list[Alert]:

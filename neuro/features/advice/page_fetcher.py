@@ -37,6 +37,7 @@ from neuro.util.worker_process import WorkerUnavailable
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from pathlib import Path
 
     from neuro.edge.parsing.parser import Parser
     from neuro.edge.sites.site_rules import SiteRules
@@ -146,6 +147,7 @@ class Listing(NamedTuple):
 
     urls: Sequence[Url]
     problem: ListingProblem = ListingProblem.NONE
+    has_sitemap: bool = False
 
 
 class FetchFailed(Exception):
@@ -159,28 +161,49 @@ class NoResponse(FetchFailed):
 class PageFetcher:
     """The requests of one site test."""
 
-    def __init__(self, settings: SiteSettings, rules: SiteRules, parser: Parser) -> None:
+    def __init__(
+        self, settings: SiteSettings, rules: SiteRules, parser: Parser, public_url: bytes
+    ) -> None:
+        """Create the fetcher. Without `public_url`, it requests the site's first host."""
+        self.named_base = b""
+        """The first base URL on another host that a redirect or a sitemap has named."""
         self._settings = settings
         self._rules = rules
         self._parser = parser
         origin = settings.list_origins()[0]
         host = rules.hosts[0]
         authority = origin.authority if host == "*" else host.replace("*", "www").encode()
-        base = (b"https://" if settings.redirects_to_https else b"http://") + authority
+        scheme = b"https://" if settings.redirects_to_https else b"http://"
+        base = public_url or scheme + authority
         self._front_page = split_url(base) or Url(base, authority, b"/")
         # An origin that does not get the site's host name uses its own in links.
-        hosts = {self._front_page.host, origin.host.encode(), *map(str.encode, rules.hosts)}
-        self._loader = FileLoader(hosts, parser, self._download)
+        self._hosts = {self._front_page.host, origin.host.encode(), *map(str.encode, rules.hosts)}
+        self._loader = FileLoader(self._hosts, parser, self._download)
         self._turn = asyncio.Lock()
 
     async def fetch_front_page(self) -> FetchedPage:
         """Return the response for `/`. Raises FetchFailed."""
         try:
             async with asyncio.timeout(FRONT_PAGE_TIMEOUT_S):
-                return await self._follow_redirects(self._front_page, PUBLIC_ADDRESS)
+                page = await self._follow_redirects(self._front_page, PUBLIC_ADDRESS)
         except TimeoutError:
             text = f"the origin did not respond within {FRONT_PAGE_TIMEOUT_S} s"
             raise NoResponse(text) from None
+        if page.redirect_problem:
+            self._record_location(page.response.headers)
+        return page
+
+    async def read_directory(self, path: Path) -> None:
+        """Set `named_base` from the sitemap of a directory origin."""
+        with contextlib.suppress(OSError, FileUnusable):
+            body = await asyncio.to_thread(_read_start, path / "sitemap.xml")
+            content = Content(self._front_page, body, None, None)
+            self.named_base = (await self._loader.parse("sitemap", content, b"", None)).foreign_base
+
+    def _record_location(self, headers: Headers) -> None:
+        target = split_url(headers.get(b"location") or b"")
+        if target is not None and target.host not in self._hosts:
+            self.named_base = self.named_base or target.base
 
     async def is_login(self, front_page: FetchedPage) -> bool:
         """Whether the front page is a login form, or redirects to one. Raises FetchFailed."""
@@ -219,20 +242,23 @@ class PageFetcher:
         url, response, _ = front_page
         robots = await self._read_file(url._replace(target=b"/robots.txt"))
         if pages := await self._read_sitemaps(robots, url):
-            return Listing(pages)
+            return Listing(pages, has_sitemap=True)
         page = Content(url, bytes(response.body), response.headers.get(b"content-encoding"), None)
         arguments = (url.base + url.target, robots.body, robots.coding)
         links = _decode_pages(await self._loader.parse("links", page, *arguments))
-        if "*" in self._rules.hosts[0]:
-            return Listing(links)  # The sitemap may list a name that only the visitors will show.
+        if self.named_base and "*" in self._rules.hosts[0]:
+            return Listing(links)  # The node may serve the host that the sitemap names.
         return Listing(links, ListingProblem.NO_SITEMAP)
 
     async def _read_sitemaps(self, robots: Content, front_page: Url) -> list[Url]:
         """Return the first pages of a few files, because an index has one file for each type."""
+        robots_base = b""
         if configured := self._rules.config.checks.sitemap:
             files = [self._loader.resolve(robots.url, configured.encode())]
         else:
-            named = _decode_sitemaps(await self._loader.parse("robots", robots, robots.url.base))
+            entries = await self._loader.parse("robots", robots, robots.url.base)
+            named = _decode_sitemaps(entries)
+            robots_base = entries.foreign_base
             usual = (b"/sitemap.xml", b"sitemap.xml")
             files = named or list(
                 dict.fromkeys(self._loader.resolve(front_page, each) for each in usual)
@@ -246,6 +272,8 @@ class PageFetcher:
                 entries = await self._loader.parse("sitemap", content, robots.body, robots.coding)
                 files += _decode_sitemaps(entries)
                 pages += _decode_pages(entries)
+                self.named_base = self.named_base or entries.foreign_base
+        self.named_base = self.named_base or robots_base  # The file may be hosted elsewhere.
         return pages
 
     async def _read_file(self, url: Url) -> Content:
@@ -260,6 +288,8 @@ class PageFetcher:
             response = await self._send(url, headers, PUBLIC_ADDRESS, DOWNLOAD_BYTES_MAX)
         except FetchFailed:
             return FetchResult()
+        if response.status in REDIRECTS:
+            self._record_location(response.headers)
         return FetchResult(
             outcome=FetchOutcome.DOWNLOADED,
             status=response.status,
@@ -402,6 +432,18 @@ def _list_significant_headers(response: DirectResponse) -> set[tuple[bytes, byte
         elif name.lower() != b"set-cookie" and (addresses := keep_addresses(value)):
             lines.add((name.lower(), addresses))
     return lines
+
+
+def find_survey_s_max() -> float:
+    """Return the time for the front page and the listing, however many base URLs are tried."""
+    return FRONT_PAGE_TIMEOUT_S + LISTING_TIMEOUT_S
+
+
+def _read_start(file: Path) -> bytes:
+    if not file.is_file():
+        return b""
+    with file.open("rb") as stream:
+        return stream.read(DOWNLOAD_BYTES_MAX)
 
 
 def _is_application(member: OriginMember) -> bool:

@@ -6,6 +6,8 @@ call `run_site_test`.
 A recipe is selected only on positive evidence: the front page is public, the recipe caches a page
 that is the same for both visitors, and it would share no tested page that is not.
 
+A site without a host name of its own adopts the public URL that its sitemap or a redirect names.
+
 The test sees only a few pages, so an offer must also be safe for all others. A token of a session
 comes with a session cookie, and no offer lets a response with such a cookie be stored. A token
 without a cookie shows only in the content. If a tested page has one, no offer may cache that page.
@@ -14,6 +16,8 @@ without a cookie shows only in the content. If a tested page has one, no offer m
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import re
 import time
 from collections import defaultdict
 from http import HTTPStatus
@@ -23,8 +27,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.config.sites.recipe_detection import GENERAL_RECIPE
 from neuro.config.sites.recipe_merge import PLACEHOLDER_KEYS
 from neuro.config.sites.recipes import RECIPES
+from neuro.config.sites.schema import DEFAULT_HOST
 from neuro.config.sites.site_loader import read_sites
+from neuro.config.sites.site_value_types import LOCAL_HOSTS
 from neuro.edge.parsing.sitemap_listing import SHOWN_LENGTH_MAX
+from neuro.edge.sites.host_routing import host_of
 from neuro.edge.sites.site_policy_builder import make_policy, make_rules
 from neuro.engine.http.headers import Headers
 from neuro.errors import ConfigError
@@ -39,19 +46,23 @@ from neuro.features.advice.page_fetcher import (
     NoResponse,
     PageFetcher,
     Visits,
+    find_survey_s_max,
 )
 from neuro.features.advice.recipe_trial import Trial, list_candidates, may_add_recipe
 from neuro.features.advice.samples import is_private
 from neuro.telemetry.miss_causes import list_causes
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from neuro.config.sites.schema import SiteConfig
     from neuro.edge.parsing.parser import Parser
     from neuro.edge.parsing.sitemap_listing import Url
     from neuro.edge.sites.site_rules import SiteRules
     from neuro.engine.settings import SiteSettings
     from neuro.features.advice.status import AdviceRule, SiteTest, SiteTestFinding
+    from neuro.util.served_directory import ServedDirectory
 
 _CACHEABLE: Final = Headers([(b"Content-Type", b"text/html"), (b"Cache-Control", b"max-age=60")])
 _KEY_COOKIES: Final = (
@@ -75,6 +86,15 @@ _NO_LISTING: Final = (
     "Only the front page was tested, because listing the others failed or took too long."
 )
 _REPEAT_TEST: Final = "Once the site is added, `neurocache doctor` repeats the test."
+_PUBLIC_BASE: Final = re.compile(
+    rb"https?://(?=.{1,100}\Z)(?:[a-z0-9-]{1,63}\.)+(?!localhost\b|localdomain\b)[a-z][a-z0-9-]+"
+    rb"(?::[1-5]?[0-9]{1,4})?"
+)
+"""A base URL whose host is a domain name, and neither an address nor a name for this host."""
+_ADOPTION: Final = (
+    "The site names {url} as its URL. With that as its `public_url`, `localhost` shows the cached "
+    "pages of that URL. Absolute links in them still lead there."
+)
 _LIMITS: Final = (
     "The test cannot see other pages, or what depends on a visitor's country or exact address, "
     "such as prices or an allowlist. Add a bypass rule for such pages."
@@ -88,6 +108,14 @@ _RETEST: Final = "Otherwise, correct the cause, and run `neurocache doctor` to r
 _EXCLUDE: Final = (
     "Otherwise, first add a bypass rule for all such pages, or mark them `private` in the origin."
 )
+
+
+class _Survey(NamedTuple):
+    """The front page and the listed pages under one base URL, or why they cannot be tested."""
+
+    front_page: FetchedPage | None
+    listing: Listing
+    error: FetchFailed | None
 
 
 class _Obstacle(NamedTuple):
@@ -109,33 +137,85 @@ async def run_site_test(settings: SiteSettings, parser: Parser) -> SiteTest:
     origins = settings.list_origins()
     if not origins or origins[0].bucket.is_enabled:
         return _report_untested(summary="The site has no application to test.")
+    fetcher = PageFetcher(settings, rules, parser, rules.config.public_url.encode())
     if (directory := origins[0].directory) is not None:
-        reason = await asyncio.to_thread(directory.find_error)
-        summary = "All visitors get the same files from a directory, so its pages will be cached."
-        recipe = rules.config.recipe or GENERAL_RECIPE
-        return _report_untested(recipe, "" if reason else summary, error=reason or "")
-    return await _test_application(settings, rules, parser)
+        return await _test_directory(rules.config, directory, fetcher)
+    deadline_s = asyncio.get_running_loop().time() + find_survey_s_max()
+    survey = await _survey_site(fetcher, rules.config)
+    if not survey.listing.has_sitemap and _may_adopt(rules.config, fetcher.named_base):
+        public_fetcher = PageFetcher(settings, rules, parser, fetcher.named_base)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline_s):
+                public = await _survey_site(public_fetcher, rules.config)
+            # Another site's address, such as that of a login server, makes nothing work better.
+            if public.error is None and (survey.error or public.listing.has_sitemap):
+                assert public.front_page is not None
+                report = await _test_pages(settings, rules, public_fetcher, public)
+                return _adopt(report, rules.config, public.front_page.url.base)
+    return await _test_pages(settings, rules, fetcher, survey)
 
 
-async def _test_application(settings: SiteSettings, rules: SiteRules, parser: Parser) -> SiteTest:
-    fetcher = PageFetcher(settings, rules, parser)
-    suggested = ""
+async def _test_directory(
+    config: SiteConfig, directory: ServedDirectory, fetcher: PageFetcher
+) -> SiteTest:
+    recipe = config.recipe or GENERAL_RECIPE
+    if reason := await asyncio.to_thread(directory.find_error):
+        return _report_untested(recipe, error=reason)
+    summary = "All visitors get the same files from a directory, so its pages will be cached."
+    await fetcher.read_directory(Path(directory.path))
+    return _adopt(_report_untested(recipe, summary), config, fetcher.named_base)
+
+
+def _may_adopt(config: SiteConfig, base: bytes) -> bool:
+    """Whether a site has no name of its own yet, and `base` has a public one."""
+    is_unnamed = set(config.hosts) <= {DEFAULT_HOST, *LOCAL_HOSTS} and not config.public_url
+    return is_unnamed and _PUBLIC_BASE.fullmatch(base) is not None
+
+
+def _adopt(report: SiteTest, config: SiteConfig, base: bytes) -> SiteTest:
+    """Add the settings with which `localhost` shows the site at `base`, if that is allowed."""
+    if not _may_adopt(config, base):
+        return report
+    host = host_of(split_key(base).authority).decode()
+    hosts = [*config.hosts] if config.is_default else [host, *config.hosts]
+    text = _ADOPTION.format(url=base.decode())
+    return report | {"adoption": {"text": text, "hosts": hosts, "public_url": base.decode()}}
+
+
+async def _survey_site(fetcher: PageFetcher, config: SiteConfig) -> _Survey:
+    front_page = None
     try:
         front_page = await fetcher.fetch_front_page()
-        suggested = front_page.suggest_recipe()
-        await _require_public_page(fetcher, front_page, has_recipe=bool(rules.config.recipe))
-        listing = await fetcher.list_pages(front_page)
-        visits = await fetcher.compare_pages(front_page, listing.urls)
+        await _require_public_page(fetcher, front_page, has_recipe=bool(config.recipe))
     except FetchFailed as error:
-        report = _report_untested(rules.config.recipe or "", error=str(error))
-        report["is_unreachable"] = isinstance(error, NoResponse)
-        if not rules.config.recipe:
-            report["findings"].append(_report_no_evidence(suggested or GENERAL_RECIPE))
-        return report
+        return _Survey(front_page, Listing([]), error)
+    return _Survey(front_page, await fetcher.list_pages(front_page), None)
+
+
+async def _test_pages(
+    settings: SiteSettings, rules: SiteRules, fetcher: PageFetcher, survey: _Survey
+) -> SiteTest:
+    front_page, listing, error = survey
+    suggested = "" if front_page is None else front_page.suggest_recipe()
+    if error is not None:
+        return _report_failure(rules.config, suggested, error)
+    assert front_page is not None
+    try:
+        visits = await fetcher.compare_pages(front_page, listing.urls)
+    except FetchFailed as failure:
+        return _report_failure(rules.config, suggested, failure)
     own = await asyncio.to_thread(
         Trial, rules.config, make_policy(settings, rules), int(time.time())
     )
     return await asyncio.to_thread(_evaluate, own, suggested, visits, listing)
+
+
+def _report_failure(config: SiteConfig, suggested: str, error: FetchFailed) -> SiteTest:
+    report = _report_untested(config.recipe or "", error=str(error))
+    report["is_unreachable"] = isinstance(error, NoResponse)
+    if not config.recipe:
+        report["findings"].append(_report_no_evidence(suggested or GENERAL_RECIPE))
+    return report
 
 
 async def _require_public_page(
@@ -160,6 +240,7 @@ def _report_untested(recipe: str = "", summary: str = "", *, error: str = "") ->
         "recipe": recipe,
         "summary": summary,
         "limits": "",
+        "adoption": None,
         "pages": [],
         "findings": [],
     }
@@ -187,6 +268,7 @@ def _evaluate(own: Trial, suggested: str, visits: Visits, listing: Listing) -> S
         "recipe": trial.config.recipe or "",
         "summary": _summarize(own, trial, pages),
         "limits": _LIMITS if trial.config.recipe else "",
+        "adoption": None,
         "pages": [{"path": _show(page), "is_cached": _is_cached(trial, page)} for page in pages],
         "findings": findings,
     }

@@ -18,6 +18,8 @@ def format_site_test(site: str, test: SiteTest) -> list[str]:
         lines.append(f"  {finding['action']}")
         if fix := finding["fix"]:
             lines += [f"    {line}" for line in fix["lines"]]
+    if adoption := test["adoption"]:
+        lines.append(adoption["text"])
     if test["limits"]:
         lines.append(test["limits"])
     return lines

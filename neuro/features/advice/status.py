@@ -72,6 +72,14 @@ class SiteTestFinding(TypedDict):
     settings: Annotated[dict[str, Any], "That rule as keys for the table of a new site"]
 
 
+class SiteAdoption(TypedDict):
+    """The settings for a site whose sitemap or redirect names a public host."""
+
+    text: str
+    hosts: Annotated[list[str], "The site's hosts, which now cover the public one"]
+    public_url: str
+
+
 class SiteTest(TypedDict):
     """The result of testing a site against its origin."""
 
@@ -80,5 +88,6 @@ class SiteTest(TypedDict):
     recipe: Annotated[str, "The site's own recipe, or else the recommended one; may be empty"]
     summary: Annotated[str, "How many of the pages will be cached; empty after an error"]
     limits: Annotated[str, "What the test cannot see, if a recipe will cache the tested pages"]
+    adoption: Annotated[SiteAdoption | None, "Only if the site's hosts are `*` or `localhost`"]
     pages: list[SiteTestPage]
     findings: list[SiteTestFinding]

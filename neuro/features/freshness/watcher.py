@@ -195,6 +195,8 @@ class SiteWatcher:
     # ------------------------------------------------------------- the plan
 
     def _find_configured_base(self) -> bytes:
+        if public_url := self.site.rules.config.public_url:
+            return self._normalize_base(public_url.encode())
         host = next((each.encode() for each in self.site.rules.hosts if "*" not in each), b"")
         if not host:
             return b""

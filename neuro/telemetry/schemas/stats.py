@@ -96,6 +96,7 @@ class Site(TypedDict):
         list[str], "Origin URLs as in the status document; other sites may use the same origins"
     ]
     recipe: str | None
+    public_url: Annotated[str, "The setting of this name; may be empty"]
     has_checks: Annotated[bool, "Whether background checks are on"]
 
 

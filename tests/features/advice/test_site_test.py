@@ -232,7 +232,7 @@ def test_config_init_writes_the_recipe_that_doctor_asks_for(
         main(["doctor", "--origin", origin.url, *node])
         assert 'add `recipe = "website"`' in capsys.readouterr().out
         assert main(["config", "init", "--origin", origin.url, *node]) == 0
-        assert "With the recipe `website`, 1 of 1" in capsys.readouterr().err
+        assert "With the recipe `website`, 3 of 3" in capsys.readouterr().err
         main(["doctor", "--json"])
     (result,) = (row for row in json.loads(capsys.readouterr().out) if row["subject"] == "caching")
     assert result["level"] == "ok"

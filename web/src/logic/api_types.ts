@@ -1596,8 +1596,18 @@ export interface Site {
   /** Origin URLs as in the status document; other sites may use the same origins */
   origins: string[];
   recipe: string | null;
+  /** The setting of this name; may be empty */
+  public_url: string;
   /** Whether background checks are on */
   has_checks: boolean;
+}
+
+/** The settings for a site whose sitemap or redirect names a public host. */
+export interface SiteAdoption {
+  text: string;
+  /** The site's hosts, which now cover the public one */
+  hosts: string[];
+  public_url: string;
 }
 
 /** One reason why pages or assets of a site are not cached. The numbers are estimates. */
@@ -1755,6 +1765,8 @@ export interface SiteTest {
   summary: string;
   /** What the test cannot see, if a recipe will cache the tested pages */
   limits: string;
+  /** Only if the site's hosts are `*` or `localhost` */
+  adoption: SiteAdoption | null;
   pages: SiteTestPage[];
   findings: SiteTestFinding[];
 }

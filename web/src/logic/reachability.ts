@@ -137,7 +137,8 @@ function replaceFlags(args: string[], flags: Record<string, string>): string[] {
 }
 
 /** Return the scheme and authority that visitors probably use. The port is part of a cache key. */
-export function guessBaseUrl({ hosts }: Site, { listeners, public_hosts, has_proxy, redirects_to_https }: Reachability, status: Status): string {
+export function guessBaseUrl({ hosts, public_url }: Site, { listeners, public_hosts, has_proxy, redirects_to_https }: Reachability, status: Status): string {
+  if (public_url) return public_url;
   const names = [...public_hosts.map(({ name }) => name), ...hosts];
   const host = names.find((name) => !name.includes("*")) ?? (names[0] === "*" ? "localhost" : names[0]!.replace("*", "www"));
   const isPublic = public_hosts.length > 0;
@@ -149,7 +150,9 @@ export function guessBaseUrl({ hosts }: Site, { listeners, public_hosts, has_pro
 
 /** Return a request that reaches the site on this node before its DNS records exist. */
 export function makeTestCommand(site: Site, report: Reachability, status: Status): string {
-  const base = guessBaseUrl(site, report, status);
+  // `localhost` stands for the public URL, and needs no certificate.
+  const isTrial = site.public_url && !hasTrustedSource(status) && site.hosts.some((host) => host === "localhost" || host === "*");
+  const base = isTrial ? `http://localhost:${report.listeners[0]!.port}` : guessBaseUrl(site, report, status);
   const url = status.https?.source === "off" ? base.replace("https:", "http:") : base;
   const trust = url.startsWith("https:") && describeCertificate(site, status.https).text === "local CA" ? `--cacert ${quote(report.ca_file)} ` : "";
   return `curl -sSD - -o /dev/null ${trust}--connect-to ${quote(`::${toDestination(status.edge.address)}`)} ${quote(`${url}/`)}`;

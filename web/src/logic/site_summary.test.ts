@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { AdviceList, PageViewReport, Site, SiteChecks, Status } from "./api_types.ts";
 import { findNextStep, listMeasures, type SiteFacts } from "./site_summary.ts";
 
-const site = { name: "blog", hosts: ["blog.test"], origins: ["http://origin"], recipe: "website", has_checks: true } as Site;
+const site = { name: "blog", hosts: ["blog.test"], origins: ["http://origin"], recipe: "website", public_url: "", has_checks: true } as Site;
 const status = { origins: [], members: [] } as unknown as Status;
 const advice: AdviceList = { advice: [], warnings: [], gaps: [] };
 const healthy = { state: "running", sitemap: "found", sitemap_pages: 20, pages: 20, cached: 20, due: 0, skipped: [], skipped_count: 0, changes: [], probed_at: 90, probe_interval_s: 10 };

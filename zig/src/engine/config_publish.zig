@@ -13,6 +13,7 @@ const site_table = @import("../rules/site_table.zig");
 const certificate_table = @import("../tls/certificate_table.zig");
 const cluster = @import("../shared/cluster.zig");
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
+const LocalAlias = @import("../net/local_alias.zig").Alias;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Thread = @import("event_loop.zig").Thread;
 const Engine = @import("engine.zig").Engine;
@@ -30,9 +31,17 @@ pub fn setGeoDatabase(engine: *Engine, index: u64, file: []const u8) !void {
     wakeAll(engine);
 }
 
-/// Load the newest site table, and then the databases, which Python publishes before it.
+/// Publish the URL for which requests to `localhost` are served. It may be empty.
+pub fn setLocalAlias(engine: *Engine, url: []const u8) error{ Invalid, OutOfMemory }!void {
+    engine.local_alias.publish(try LocalAlias.create(url));
+    wakeAll(engine);
+    _ = release(engine, &engine.local_alias, localAliasSeenBy);
+}
+
+/// Load the newest site table, and then the other tables, which Python publishes before it.
 pub fn takeSites(engine: *const Engine, loop: *LoopContext) void {
     loop.sites = engine.sites.take(&loop.sites_seen);
+    loop.local_alias = engine.local_alias.take(&loop.local_alias_seen);
     for (&loop.geo, &engine.geo, &loop.geo_seen) |*own, *published, *seen| {
         own.* = published.take(seen);
     }
@@ -121,6 +130,10 @@ fn release(engine: *Engine, tables: anytype, comptime seenBy: fn (*const Thread)
 
 fn sitesSeenBy(thread: *const Thread) u64 {
     return thread.worker.loop.sites_seen.load(.acquire);
+}
+
+fn localAliasSeenBy(thread: *const Thread) u64 {
+    return thread.worker.loop.local_alias_seen.load(.acquire);
 }
 
 fn countriesSeenBy(thread: *const Thread) u64 {

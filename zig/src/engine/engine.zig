@@ -36,6 +36,7 @@ const Listener = @import("../disk/io_threads.zig").Listener;
 const Pools = @import("../upstream/pool.zig").Pools;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 const GeoDatabase = @import("../net/geo_database.zig").Database;
+const LocalAlias = @import("../net/local_alias.zig").Alias;
 const Published = @import("../shared/rcu.zig").Published;
 const Command = @import("../shared/python_command.zig").Command;
 const CommandKind = @import("../shared/python_command.zig").Kind;
@@ -64,6 +65,7 @@ pub const Engine = struct {
     cluster: Published(shared_cluster.Table),
     /// By `geo_database.Kind`.
     geo: [2]Published(GeoDatabase) = undefined,
+    local_alias: Published(LocalAlias) = undefined,
     pools: Pools = .{},
     access_log: ?*LogWriter = null,
     /// Created by the first dry run; see dry_run.zig.
@@ -128,6 +130,8 @@ pub const Engine = struct {
         errdefer self.geo[0].deinit();
         self.geo[1] = .init(GeoDatabase.create(.asn, null) catch return error.NoMemory);
         errdefer self.geo[1].deinit();
+        self.local_alias = .init(LocalAlias.create("") catch return error.NoMemory);
+        errdefer self.local_alias.deinit();
         try self.pools.init();
         errdefer self.pools.deinit();
         if (!server_connection.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
@@ -358,6 +362,7 @@ pub const Engine = struct {
         self.credentials.deinit();
         self.cluster.deinit();
         for (&self.geo) |*database| database.deinit();
+        self.local_alias.deinit();
         self.peer_credentials.deinit();
         if (self.dry_run_worker) |worker| sys.allocator.destroy(worker);
         sys.allocator.free(self.threads.ptr[0..count]);

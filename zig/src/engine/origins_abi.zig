@@ -217,6 +217,7 @@ pub export fn nc_engine_control(
         .set_challenge_keys => shared.challenge_keys.set(text) catch return -1,
         .check_credentials => config_publish.checkCredentials(engine, text) catch return -1,
         .set_geo_database => config_publish.setGeoDatabase(engine, number, text) catch return -1,
+        .set_local_alias => config_publish.setLocalAlias(engine, text) catch return -1,
         .start_background => return startBackground(engine, number, text),
         .release_image_bytes => return @bitCast(budget.image_bytes.fetchSub(number, .monotonic)),
         .set_hit_count => return setLearned(engine, &learned.hit_counts, text, number),

@@ -14,6 +14,7 @@ const authority = @import("../http/authority.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 const Scheme = @import("../http/request_semantics.zig").Scheme;
 const Exchange = @import("exchange.zig").Exchange;
+const LocalAlias = @import("../net/local_alias.zig").Alias;
 const Slab = @import("../slab/slab.zig").Slab;
 const Table = @import("../rules/site_table.zig").Table;
 const Address = remote_address.Address;
@@ -41,6 +42,17 @@ pub fn identify(
     // Browsers send Sec-Fetch-Dest over TLS, where they would have negotiated HTTP/2.
     exchange.may_be_proxied = is_relayed or request.has(.proxy) or request.has(.cdn_loop) or
         (peer.protocol == .http1 and request.has(.sec_fetch_dest));
+}
+
+/// Give a request for a local host the public URL, if the same site serves both. Returns whether it
+/// has done so.
+pub fn applyAlias(alias: *const LocalAlias, sites: *const Table, request: *Request) bool {
+    const local = request.authority.slice();
+    if (!alias.covers(local) or sites.isObjectPath(local, request.target)) return false;
+    if (sites.findHost(local).owner != sites.findHost(alias.authority.slice()).owner) return false;
+    request.scheme = alias.scheme;
+    request.authority = alias.authority;
+    return true;
 }
 
 fn applyForwarded(

@@ -21,6 +21,7 @@ const thread_pool = @import("../shared/thread_pool.zig");
 const AccessLogQueue = @import("../access_log/records.zig").Queue;
 const ClusterView = @import("../shared/cluster.zig").View;
 const Link = @import("../net/transport_interface.zig").Link;
+const LocalAlias = @import("../net/local_alias.zig").Alias;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
@@ -75,6 +76,8 @@ pub const LoopContext = struct {
     cluster: *const ClusterView = &.{},
     geo: geo_database.Databases = geo_database.no_databases,
     geo_seen: [2]std.atomic.Value(u64) = @splat(.init(0)),
+    local_alias: *const LocalAlias = &.{},
+    local_alias_seen: std.atomic.Value(u64) = .init(0),
     /// Whether TLS clients must present a certificate.
     requires_certificate: bool = false,
     /// The Alt-Svc header line; empty if HTTP/3 is disabled.

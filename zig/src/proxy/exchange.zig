@@ -60,6 +60,8 @@ pub const Exchange = struct {
     is_relayed: bool = false,
     /// Whether the request shows a sign of any proxy, trusted or not.
     may_be_proxied: bool = false,
+    /// Whether the request was for `localhost`, and has got a public URL; see local_alias.zig.
+    has_local_alias: bool = false,
     /// Set if the client has no pass for a challenge, and may get only this kind of response.
     cookieless: ?CookielessKind = null,
     /// Set if the policies of this site's pages decide about peer redirects.

@@ -191,6 +191,9 @@ pub const Writer = struct {
                 self.confirmed,
             );
         }
+        if (exchange.has_local_alias) {
+            self.length = loop.local_alias.shortenLocation(self.buffer[0..self.length]);
+        }
         if (exchange.page_policy) |entry| {
             entry.observe(self.buffer[0..self.length], exchange.is_navigation);
         }

@@ -76,6 +76,7 @@ pub const ControlOperation = enum(u32) {
     set_acme_target = c.NC_CONTROL_SET_ACME_TARGET,
     set_challenge_keys = c.NC_CONTROL_SET_CHALLENGE_KEYS,
     set_geo_database = c.NC_CONTROL_SET_GEO_DATABASE,
+    set_local_alias = c.NC_CONTROL_SET_LOCAL_ALIAS,
     check_credentials = c.NC_CONTROL_CHECK_CREDENTIALS,
     start_background = c.NC_CONTROL_START_BACKGROUND,
     set_hit_count = c.NC_CONTROL_SET_HIT_COUNT,

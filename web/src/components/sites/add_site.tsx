@@ -70,7 +70,8 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
   const submit = () => review(`Add ${getSiteName({ hosts })}`, async () => {
     const { name, result } = await runTests();
     const rules = name ? result.findings.filter(({ cause }) => listAccepted(result).includes(cause)) : [];
-    const site = Object.assign(fromForm(schema, { hosts, origins, recipe: name || undefined, ...getStarter(name) }, {}), ...rules.map(({ settings }) => settings));
+    const adopted = result.adoption && { hosts: result.adoption.hosts, public_url: result.adoption.public_url };
+    const site = Object.assign(fromForm(schema, { hosts, origins, ...adopted, recipe: name || undefined, ...getStarter(name) }, {}), ...rules.map(({ settings }) => settings));
     const { stable } = await callApi<Revisions>("config/history");
     const request = { base: stable, site, files: draft.files, ...(result.is_unreachable && { canary_s: 0 }) };
     return { request, cacheNote: describeOutcome(result, name, rules.length) };

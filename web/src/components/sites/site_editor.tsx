@@ -17,7 +17,7 @@ import { useDraft } from "./use_draft.ts";
 const SchemaForm = lazy(() => import("./schema_form.tsx"));
 /** The last tab offers every key of the schema that no other tab has. */
 const TABS = [
-  { name: "", title: "General", keys: ["hosts", "origins", "recipe", "public_paths"] },
+  { name: "", title: "General", keys: ["hosts", "origins", "recipe", "public_url", "public_paths"] },
   { name: "ttl", title: "TTLs", keys: ["ttl", "cache"] },
   { name: "bypass", title: "Bypasses", keys: ["bypass"] },
   { name: "redirect", title: "Redirects", keys: ["redirect"] },

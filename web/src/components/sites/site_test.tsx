@@ -8,7 +8,7 @@ import { Diff } from "../config_diff.tsx";
 import { Prose } from "../prose.tsx";
 
 export const RULE_NOTE = "The selected rule caches more of them.";
-const UNTESTED: SiteTest = { error: "", is_unreachable: false, recipe: "", summary: "", limits: "", pages: [], findings: [] };
+const UNTESTED: SiteTest = { error: "", is_unreachable: false, recipe: "", summary: "", limits: "", adoption: null, pages: [], findings: [] };
 
 /** Runs each distinct test once. `find` returns null while a test runs, and undefined before. */
 export function useSiteTests() {
@@ -61,6 +61,7 @@ export function SiteTestResult({ test, accepted, onAccept }: Props) {
           {finding.fix && onAccept ? <Offer finding={finding} accepted={accepted} onAccept={onAccept} /> : !finding.fix && <p className="muted"><Prose text={finding.action} /></p>}
         </div>
       ))}
+      {test.adoption && <p><Prose text={test.adoption.text} /></p>}
       {test.limits && <p className="muted">{test.limits}</p>}
     </section>
   );
