@@ -376,15 +376,18 @@ class PageFetcher:
     # ------------------------------------------------------------ requests
 
     async def _follow_redirects(self, url: Url, address: str) -> FetchedPage:
-        for _ in range(REDIRECTS_MAX + 1):
-            response = await self._visit(url, address)
-            if response.status not in REDIRECTS:
-                return FetchedPage(url, response)
+        response = await self._visit(url, address)
+        redirect_count = 0
+        while response.status in REDIRECTS:
+            if redirect_count == REDIRECTS_MAX:
+                return FetchedPage(url, response, "the origin redirects too often")
             try:
                 url = self._loader.resolve(url, response.headers.get(b"location") or b"")
             except FileUnusable as error:
                 return FetchedPage(url, response, error.problem.detail.removesuffix("."))
-        return FetchedPage(url, response, "the origin redirects too often")
+            response = await self._visit(url, address)
+            redirect_count += 1
+        return FetchedPage(url, response)
 
     async def _visit(self, url: Url, address: str) -> DirectResponse:
         headers = NAVIGATION_HEADERS.append(b"User-Agent", _VISITOR_AGENT)
