@@ -70,7 +70,7 @@ def test_documented_make_targets_exist() -> None:
     for target, script in (("bench", "bench/run.sh"), ("soak", "tests/soak/run.sh")):
         names = re.findall(r"^([a-z-]+)\)", (ROOT / script).read_text(), re.MULTILINE)
         verbs.update(f"{target} NAME={name}" for name in names)
-    verbs.update(f"sim NAME={path.parent.name}" for path in (ROOT / "tests").glob("*/sim"))
+    verbs.update(f"sim NAME={path.parent.name}" for path in (ROOT / "tests").glob("**/sim"))
     unknown = {
         f"{name_of(document)}: make {verb}"
         for document in DOCUMENTS

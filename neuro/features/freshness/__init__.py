@@ -18,7 +18,7 @@ is a request for a page for which no client waits. A site with `[site.checks]` f
 
 The parts are:
 
-- `rules` has these modules, and `audience`, which chooses the host and the variant. They do no I/O.
+- `rules` has the five rules, and `audience`, which chooses the host and variant. It does no I/O.
 - `watching` runs them. One node of each region has a site's `watcher`. The owner of a page's key
   executes its check in `checker`. `observer` turns each node's requests and fetches into
   `messages`, and `relay` carries those and the watcher's orders.
@@ -26,9 +26,9 @@ The parts are:
 - `comparison` decides whether the content of a page has changed.
 - `sending` is the one path of all background requests, also those of prediction. They wait in their
   site's `queue`, are paid from its `budget`, and obey the origin's `pace` and `origin_load`.
-- `reports` measures the effect on visitors, and describes the checks.
 
-`feature` connects all this to a node, and needs no other feature but purging. `routes` serves the
-admin API in the schemas of `status`. tests/features/freshness/sim holds all parts to the promise of
+`feature` connects all this to a node, and needs no other feature but purging. `page_views`
+measures the effect on visitors, and `routes` serves the admin API in the schemas of `status`.
+tests/features/freshness/sim holds all parts to the promise of
 docs/guides/caching/background-checks.md.
 """

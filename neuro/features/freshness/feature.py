@@ -17,13 +17,13 @@ from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.comparison.fetch_results import US_PER_S, FetchResults
 from neuro.features.freshness.comparison.page_comparer import PageComparer
-from neuro.features.freshness.reports.page_views import PageViewCounter
-from neuro.features.freshness.reports.site_report import describe_site
+from neuro.features.freshness.page_views import PageViewCounter
 from neuro.features.freshness.sending.origin_load import is_refusal
 from neuro.features.freshness.sending.queue import Reason
 from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.status import NodePageViews, sum_by_site
 from neuro.features.freshness.watching.serving import StaleServer
+from neuro.features.freshness.watching.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
 from neuro.telemetry.alerts import make_alerts
 from neuro.util.key_parts import split_key

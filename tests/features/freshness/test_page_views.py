@@ -8,7 +8,7 @@ import pytest
 
 from neuro.cli.ctl.page_view_report import describe
 from neuro.features.freshness.feature import FreshnessFeature
-from neuro.features.freshness.reports.page_views import COPIES_MAX, _Interval, _Page, _SiteCounts
+from neuro.features.freshness.page_views import COPIES_MAX, _Interval, _Page, _SiteCounts
 from neuro.features.freshness.status import PageViewReport, sum_by_site
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import run_cluster

@@ -9,11 +9,11 @@ import pytest
 
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy, ChangeRates
 from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Opened, Outcome, View
-from neuro.features.freshness.rules.accounts import Accounts, Cause
 from neuro.features.freshness.rules.pages import LISTED_MAX, UNLISTED_MAX, PageAllowance, Pages
 from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, WAITING_MAX, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
 from neuro.features.freshness.rules.sweeps import UNCHANGED_MAX
+from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.queue import Reason, Request, RequestQueue
 from neuro.features.freshness.sitemaps.sitemap import Sitemap

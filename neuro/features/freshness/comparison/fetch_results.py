@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.features.freshness.comparison.page_comparer import Fetch, PageTraits
-from neuro.features.freshness.watching.stored_copies import remove_other_variants
+from neuro.features.freshness.stored_copies import remove_other_variants
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:

@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.features.freshness.messages import Action, Decision, Order, Outcome
-from neuro.features.freshness.rules.accounts import Accounts, Cause
 from neuro.features.freshness.rules.pages import CHECK_INTERVAL_S_MAX, State
 from neuro.features.freshness.rules.probes import Probes
 from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S, Sweeps
-from neuro.features.freshness.rules.validators import ValidatorHistory
+from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import COST_S_MIN
 from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, RESERVES, Reason, Request
+from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence

@@ -13,12 +13,12 @@ from enum import Enum, auto
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from neuro.features.freshness.rules.accounts import Cause
 from neuro.features.freshness.rules.pages import State
+from neuro.features.freshness.sending.accounts import Cause
 
 if TYPE_CHECKING:
-    from neuro.features.freshness.rules.accounts import Accounts
     from neuro.features.freshness.rules.pages import Page, Pages
+    from neuro.features.freshness.sending.accounts import Accounts
 
 SETTLE_S: Final = 30.0
 """How long after a sign the origin may still be changing, as with a job queue or an upload."""

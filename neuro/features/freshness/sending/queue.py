@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from neuro.engine.background_fetches import FetchResult
-    from neuro.features.freshness.rules.accounts import Cause
+    from neuro.features.freshness.sending.accounts import Cause
     from neuro.features.freshness.sending.budget import OriginBudget
 
 

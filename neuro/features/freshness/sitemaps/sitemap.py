@@ -38,7 +38,6 @@ from neuro.edge.sitemap_files import (
     describe_problem,
     format_url,
 )
-from neuro.features.freshness.rules.validators import ValidatorHistory
 from neuro.features.freshness.sitemaps.listed_pages import (
     KEY_BYTES_MAX,
     URLS_MAX,
@@ -47,6 +46,7 @@ from neuro.features.freshness.sitemaps.listed_pages import (
     PageDecoder,
     adopt_base,
 )
+from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
     from collections.abc import Collection

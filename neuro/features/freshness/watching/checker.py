@@ -18,7 +18,7 @@ from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step
 from neuro.features.freshness.sending.sender import RETRY_S
-from neuro.features.freshness.watching.stored_copies import (
+from neuro.features.freshness.stored_copies import (
     hash_tags,
     read_copy,
     read_digest,
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.messages import Check
-    from neuro.features.freshness.watching.stored_copies import Copy
+    from neuro.features.freshness.stored_copies import Copy
 
 WAIT_S: Final = scale_deadline(10.0)
 """The time limit for a client's fetch of the same page, and for the comparison."""

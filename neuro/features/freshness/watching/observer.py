@@ -14,9 +14,9 @@ from neuro.engine.fetch_report import Finding
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
+from neuro.features.freshness.stored_copies import find_file_key, read_copy, read_digest
 from neuro.features.freshness.watching.checker import describe_fetch
 from neuro.features.freshness.watching.served_keys import ServedKeys
-from neuro.features.freshness.watching.stored_copies import find_file_key, read_copy, read_digest
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
 from neuro.util.key_parts import split_key
 

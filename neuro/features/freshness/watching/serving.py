@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.features.freshness.messages import Decision, ExpiredCopy
-from neuro.features.freshness.watching.stored_copies import find_copy
+from neuro.features.freshness.stored_copies import find_copy
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:

@@ -16,17 +16,17 @@ from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_keeper
 from neuro.features.freshness.messages import Action, Decision, Gap, Hint, Outcome
-from neuro.features.freshness.reports.site_report import describe_check
-from neuro.features.freshness.watching.checker import Checker
-from neuro.features.freshness.watching.observer import Observer
-from neuro.features.freshness.watching.relay import Relay
-from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
-from neuro.features.freshness.watching.stored_copies import (
+from neuro.features.freshness.stored_copies import (
     expire_copies,
     expire_file,
     hash_tags,
     remove_other_copies,
 )
+from neuro.features.freshness.watching.checker import Checker
+from neuro.features.freshness.watching.observer import Observer
+from neuro.features.freshness.watching.relay import Relay
+from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
+from neuro.features.freshness.watching.site_report import describe_check
 from neuro.features.freshness.watching.watcher import SiteWatcher, WatcherParts
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key

@@ -19,9 +19,9 @@ from neuro.engine.fetch_report import Finding
 from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.comparison.fetch_results import FetchResults
 from neuro.features.freshness.comparison.page_comparer import PageComparer
-from neuro.features.freshness.reports.site_report import describe_site
 from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.watching.serving import StaleServer
+from neuro.features.freshness.watching.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
 from tests.features.freshness.sim.cache import PEER_S, Engine, Slab
 from tests.features.freshness.sim.origin import HOST

@@ -146,7 +146,7 @@ async def test_rejected_background_requests_do_not_affect_clients(
     async def respond(request: Any) -> None:
         lines = (b"Cache-Control: max-age=%d" % TTL_S,)
         if request.get(OWN[0]) is not None:
-            await request.respond(b"no", *lines, b"Retry-After: 60", status=b"503 Busy")
+            await request.respond(b"no", *lines, b"Retry-After: 60", status=b"429 Busy")
         else:
             await request.respond(b"page", *lines)
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.edge.parsing.sitemap_listing import SKIPPED_MAX
 from neuro.engine.cache.key import url_of
-from neuro.features.freshness.rules.accounts import Cause
 from neuro.features.freshness.rules.pages import State
 from neuro.features.freshness.rules.plan import CHECKS
 from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S
+from neuro.features.freshness.sending.accounts import Cause
 
 if TYPE_CHECKING:
     from neuro.features.freshness.status import CheckState, SiteChecks, SkippedPage

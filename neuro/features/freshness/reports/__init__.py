@@ -1,1 +1,0 @@
-"""What the admin API shows about page views and checks."""
