@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.config.sites.conditions import find_geo_conditions
-from neuro.config.sites.origins import OriginsConfig, directory_of
+from neuro.config.sites.origins import OriginsConfig
+from neuro.config.value_types import directory_of
 from neuro.edge.sites.application_tags import make_all_tag, make_overflow_tag
 from neuro.edge.sites.compiler import Tag, compile_rules
 from neuro.edge.sites.rule_table import (

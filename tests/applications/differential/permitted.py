@@ -93,7 +93,7 @@ def is_reduced_request(received: Received) -> bool:
     return (
         received.method == "GET"
         and _CLIENT_HEADERS.isdisjoint(received.headers)
-        and not re.search("_ga=|_fbp=|session=", cookies)
+        and not re.search("_ga=|_fbp=", cookies)
     )
 
 

@@ -205,8 +205,8 @@ async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrig
         await request.respond(request.get(b"if-modified-since") or b"none", *WIKI)
 
     async with run_edge(origin.url, rules=read_site('recipe = "mediawiki"')) as edge:
-        for _ in range(2):  # The second request waits until the copy is stored.
-            await edge.get(b"/wiki/A")
+        await edge.get(b"/wiki/A")
+        await edge.get(b"/wiki/A")  # This waits until the copy is stored.
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
         edge.service.queries.register("serve-stale", lambda query: query.reply())
         reply = await edge.get(b"/wiki/A")

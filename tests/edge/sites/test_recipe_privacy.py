@@ -169,6 +169,7 @@ class Visits:
 
     async def check(self, target: bytes, first: Visitor) -> bool:
         """Let `first` and a stranger request a URL, and return whether they share a response."""
+        is_shared = False
         for visitor in (first, STRANGER):
             reply = await self.request(target, visitor)
             case = (target, self._headers_by_target[target], first, reply)
@@ -284,7 +285,7 @@ async def test_identity_that_an_api_issues_is_not_shared(
                     target = b"%b?n=%d" % (path, next(serials))
                     typed = (b"Content-Type: " + media_type,) if media_type else ()
                     headers_by_target[target] = (*typed, *lines)
-                    identities = []
+                    identities: list[str] = []
                     for visitor in (BROWSER, STRANGER, BROWSER):
                         client.send(b"GET", target, visitor.lines)
                         reply = await client.read()
