@@ -67,7 +67,11 @@ def _make_site(scenario: Scenario) -> Any:
     hosts = ["*" if scenario.has_wildcard_host else HOST]
     checks = ChecksConfig(origin_percent=ORIGIN_PERCENT, requests_per_s_max=REQUESTS_PER_S)
     config = SimpleNamespace(
-        hosts=hosts, checks=checks, peer_scope="region", stale=(StaleRule(outdated_max=1_000),)
+        hosts=hosts,
+        checks=checks,
+        peer_scope="region",
+        public_url="",
+        stale=(StaleRule(outdated_max=1_000),),
     )
     table = SimpleNamespace(make_key=lambda *parts: b"%b://%b%b" % parts)
     member = SimpleNamespace(origin=SimpleNamespace(directory=None))
