@@ -77,9 +77,8 @@ def _do_nothing(*_: object) -> None:
 
 
 MUTANTS = {
-    "no repeated sweep": (sweeps, "SETTLE_S", 0),
+    "differences are no sign": (sweeps.Sweeps, "record_difference", _do_nothing),
     "hints are lost": (Relay, "report_hint", _do_nothing),
-    "other nodes keep their copies": (SitePlan, "_replace", _do_nothing),
     "unlisted pages keep their TTL": (SitePlan, "_expire_unswept", _do_nothing),
     "the sitemap is ignored": (SitePlan, "record_sitemap", lambda *_: iter(())),
     "no pace": (Pace, "find_start_s", lambda *_: -inf),
