@@ -43,6 +43,7 @@ class Site:
         self.origin_url = f"http://127.0.0.1:{ports[0]}"
         self.pass_cookie = ""
         replaced = {"hosts": [self.host], "name": f"site-{number}", "shield": [shield]}
+        replaced["public_url"] = f"https://{self.host}"
         for table in (self.table, self.written):
             for owner in (table, *table.get("route", ())):
                 owner["origins"] = [
