@@ -6,7 +6,7 @@
 #     packaging/test_programs.sh [buckets|kubernetes|release]   # NAME adds the programs of `make test-NAME`
 set -euo pipefail
 
-# program or library | Debian package | what is not tested without it
+# program, library or absolute path | Debian package | what is not tested without it
 programs=(
     "curl|curl|the README's commands, and 100-continue with a real client"
     "openssl|openssl|TLS with a real client, and certificates of other authorities"
@@ -76,10 +76,11 @@ export PATH="$PATH:/usr/sbin:/sbin"
 conda_root=$(cd "$(dirname "$0")/.." && pwd)/build/out/programs
 
 missing_rows() {
-    local row libraries
+    local row name libraries
     libraries=$(ldconfig -p 2>/dev/null || true)
     for row in "${programs[@]}"; do
-        [[ $libraries == *$'\t'"${row%%|*}"\ * ]] || command -v "${row%%|*}" >/dev/null || printf '%s\n' "$row"
+        name=${row%%|*}
+        [[ $libraries == *$'\t'"$name "* || ($name == /* && -e $name) ]] || command -v "$name" >/dev/null || printf '%s\n' "$row"
     done
 }
 
