@@ -86,7 +86,8 @@ async def test_advice_for_vary_cookie_makes_clients_share_the_response(
     file.write_text("\n".join(["[[site]]", 'hosts = ["*"]', f'origins = ["{origin.url}"]', *lines]))
     (site,) = load_config({}, {}, config_file=file).config.sites
     async with run_edge(origin.url, rules=site) as advised:
-        await advised.get(b"/a", b"Cookie: _ga=1")
+        for _ in range(2):  # The second request waits until the copy is stored.
+            await advised.get(b"/a", b"Cookie: _ga=1")
         assert b"; hit" in (await advised.get(b"/a", b"Cookie: _ga=2")).cache_status
         assert b"bypass" in (await advised.get(b"/a", b"Cookie: session=1")).cache_status
         assert explain(advised, b"/a")["advice"] is None
