@@ -15,6 +15,7 @@ from bench.simulation.log_clients import LogClients
 from neuro.features.learning.sessions.access_log_parser import AccessRecord
 
 
+@pytest.mark.slow
 def test_checks_avoid_first_waits_and_follow_edits_that_a_plugin_misses() -> None:
     recorded = json.loads(run.EDITS_FILE.read_text())["twentytwentyone"]
     site = skip_warm_up(apply_edits(make_site(generated(60), None), recorded, 30, 0))

@@ -78,6 +78,7 @@ def draining_node() -> Iterator[FixedResponseServer]:
     response.close()
 
 
+@pytest.mark.slow
 def test_help_lists_every_command_and_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([]) == main(["--help"]) == exit_codes.OK
     text = capsys.readouterr().out

@@ -85,6 +85,7 @@ def test_cluster_of_three_nodes_survives_the_first_node(
         assert origin.count(b"/before") == 2
 
 
+@pytest.mark.slow
 def test_detectable_errors_do_not_consume_a_join_token(
     new_host: Callable[[], Host],
     clock: Path,  # noqa: F811

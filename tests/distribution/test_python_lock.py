@@ -18,6 +18,7 @@ import python_packages
 from tests.support.repository import ROOT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", ["runtime", "dev"])
 def test_lock_satisfies_every_direct_and_indirect_requirement(group: str) -> None:
     pins = python_packages.select(group)

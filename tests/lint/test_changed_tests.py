@@ -33,6 +33,7 @@ def test_change_selects_its_area(change: str, expected: set[str]) -> None:
     assert set(select_tests([change])) == expected
 
 
+@pytest.mark.slow
 def test_changed_module_selects_tests_of_other_areas_that_import_it() -> None:
     assert "tests/testbed/test_local_cluster.py" in select_tests(["tests/web/browser.py"])
     assert "tests/distribution/test_demo.py" not in select_tests(["neuro/features/dns/zone.py"])

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import tomllib
 
+import pytest
+
 from tests.support.repository import ROOT, name_of, sources
 
 PATHS = [file.relative_to(ROOT).parts for file in sources(".py", ".pyx", ".pxi", ".zig")]
@@ -28,6 +30,7 @@ def test_no_file_name_lists_its_contents() -> None:
     assert not [parts for parts in PATHS if "_and_" in parts[-1]]
 
 
+@pytest.mark.slow
 def test_no_module_imports_a_test_module() -> None:
     statement = re.compile(r"^ *(from|import) (tests)?\..*\btest_", re.MULTILINE)
     assert not [name_of(file) for file in sources(".py") if statement.search(file.read_text())]

@@ -107,6 +107,7 @@ def test_reload_drops_and_adds_origin_cas(node: ServedNode, directory: Path, nam
         assert get_statuses(node, f"{name}.test") == {status}
 
 
+@pytest.mark.slow
 def test_reload_rejects_a_corrupt_ca_file(node: ServedNode, directory: Path) -> None:
     assert get_statuses(node, "own.test") == {200}
     before = (directory / "own.pem").read_bytes()

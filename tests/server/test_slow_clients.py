@@ -195,6 +195,7 @@ def test_one_body_and_one_client_leave_space_for_others(site: Site, kind: str) -
         assert_body(read_body(first), len(DATA))
 
 
+@pytest.mark.slow
 def test_failed_writes_lose_no_bytes(site: Site) -> None:
     pid, errors = site.node.process.worker_pid, site.read_metric("spill_errors_total")
     limits = resource.prlimit(pid, resource.RLIMIT_FSIZE)

@@ -60,6 +60,7 @@ def send_while_blocking(port: int, target: bytes, *lines: bytes, waits: bool = T
     return connections
 
 
+@pytest.mark.slow
 async def test_burst_of_hits_is_learned_in_slices(edge: Any, meter: Meter) -> None:
     meter.watch(edge.service.prediction.predictor.objects, "read")
     for connection in send_while_blocking(edge.service.port, b"/page?%d", AGENT):

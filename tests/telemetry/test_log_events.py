@@ -18,6 +18,7 @@ def calls() -> list[LogCall]:
     return log_events.find_log_calls()
 
 
+@pytest.mark.slow
 def test_every_log_call_has_a_constant_event_text(calls: list[LogCall]) -> None:
     assert len(calls) > 100
     variable = [f"{call.file}:{call.line}" for call in calls if call.event is None]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -41,6 +42,7 @@ def test_the_smaller_half_is_forgotten_where_there_are_too_many() -> None:
 # -- Space-Saving: what comes often is never missed, and no count is too low.
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 40).map(str), max_size=400), st.integers(1, 20))
 def test_the_bounds_of_the_paper_hold(stream: list[str], capacity: int) -> None:
     hitters, truth = HeavyHitters(capacity), Counter(stream)

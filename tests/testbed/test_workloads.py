@@ -56,6 +56,7 @@ def test_a_seed_repeats_a_workload(name: str) -> None:
         assert one.order != make_workload(name, seed=4, has_demo_origin=True).order
 
 
+@pytest.mark.slow
 def test_zipf_has_a_popular_head_and_a_long_tail() -> None:
     counts = Counter(make_workload("zipf", seed=1, has_demo_origin=True).order)
     assert counts.most_common(1)[0][0] == 0

@@ -32,6 +32,7 @@ class Log:
         return found
 
 
+@pytest.mark.slow
 def test_a_session_keeps_results_up_to_a_bound_in_bytes() -> None:
     log = Log()
     log.run(Op.PUT, "k", VALUE, 0)

@@ -189,6 +189,7 @@ COMMANDS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(COMMANDS, max_size=30), st.integers(1, 70_000))
 @settings(deadline=None)
 def test_a_restored_state_goes_on_like_the_one_it_was_taken_of(

@@ -43,6 +43,7 @@ def keep(steps: list[tuple[int, bytes]]) -> list[bytes]:
     return [data for _, data in kept]
 
 
+@pytest.mark.slow
 @given(STEPS, st.integers(0, 30), st.integers(1, 5_000))
 @settings(deadline=None)
 def test_every_member_keeps_the_same_newest_batches_also_after_a_snapshot(

@@ -82,6 +82,7 @@ def list_servers(node: ServedNode) -> list[int]:
     return list_children(node.process.worker_pid)
 
 
+@pytest.mark.slow
 def test_file_is_compressed_and_cached_for_clients_with_cookies(
     node: ServedNode, www: Path
 ) -> None:

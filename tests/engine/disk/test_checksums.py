@@ -107,6 +107,7 @@ def test_checksums_cover_a_body_written_in_unaligned_parts(path: str) -> None:
     assert_detected(path, body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault", ["missing", "outdated", pytest.param("host-crash", marks=pytest.mark.slow)]
 )

@@ -126,6 +126,7 @@ def test_content_range_is_a_span_within_its_total(value: bytes) -> None:
         assert total is None or span.end <= total
 
 
+@pytest.mark.slow
 @given(VALUES, st.integers(min_value=0, max_value=100))
 def test_a_range_lies_within_the_representation(value: bytes, total: int) -> None:
     span = parse_range(b"bytes=" + value, total)

@@ -104,6 +104,7 @@ def test_members_of_a_list_hold_no_outer_blanks_and_are_not_empty(data: bytes) -
     assert all(member and member == member.strip(b" \t") for member in members)
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         st.sampled_from([b"max-age", b"s-maxage", b"min-fresh", b"stale-if-error"]),
@@ -140,6 +141,7 @@ def test_a_span_lies_within_the_representation(ranges: bytes, total: int) -> Non
         assert parse_content_range(span.content_range(total)) == (span, total)
 
 
+@pytest.mark.slow
 @given(fields_of)
 def test_equal_requests_always_choose_the_same_variant(request: Headers) -> None:
     chosen = (b"a", b"accept-encoding", b"b")

@@ -71,6 +71,7 @@ def next_request(driver: EngineDriver, client: QuicClient) -> RequestEvent:
     return wait_for(driver, client, RequestEvent)
 
 
+@pytest.mark.slow
 def test_hits_of_any_size_ranges_heads_and_validations(
     driver: EngineDriver, client: QuicClient
 ) -> None:

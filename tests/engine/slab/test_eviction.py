@@ -174,6 +174,7 @@ def test_a_new_upload_outlasts_a_scan_of_the_same_size(slab: Slab) -> None:
     assert count_cached(slab, [b"upload"]) == 1
 
 
+@pytest.mark.slow
 def test_the_sample_in_the_simulator_has_the_hit_ratio_of_the_slab(
     slab: Slab, weights: bytes | None
 ) -> None:

@@ -118,6 +118,7 @@ def read_alerts(node: ServedNode) -> str:
     return str(node.get_json("/api/v1/status")[1]["alerts"])
 
 
+@pytest.mark.slow
 def test_cookies_without_effect_are_reported_and_their_rule_gives_hits(
     cluster: Cluster, node: ServedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -68,6 +68,7 @@ def start_site(base: str, sign: str) -> RecordingOrigin:
     return origin
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sign", ["sitemap", "robots", "index", "redirect"])
 async def test_public_url_is_adopted(sign: str) -> None:
     bases = (PUBLIC, "http://www.example.org:8000")

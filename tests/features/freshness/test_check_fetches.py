@@ -207,6 +207,7 @@ async def test_one_check_serves_all_browsers_and_leaves_no_old_variant(
         assert (await edge.get(b"/a")).body == NEW
 
 
+@pytest.mark.slow
 async def test_unrequested_pages_displace_nothing_and_are_evicted_first(
     origin: ScriptedOrigin,
 ) -> None:
@@ -242,6 +243,7 @@ async def test_only_the_owner_checks_at_the_origin(origin: ScriptedOrigin) -> No
             assert origin.counts[b"/a"] == count
 
 
+@pytest.mark.slow
 async def test_reports_of_checks_are_not_rate_limited(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"a", PAGE[1])
     async with run_checked_edge(origin.url) as edge:

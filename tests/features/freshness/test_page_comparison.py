@@ -71,6 +71,7 @@ def compare(old: bytes, new: bytes) -> Comparison:
     return compare_pages(old + new, len(old), None, None)
 
 
+@pytest.mark.slow
 async def test_volatile_regions_are_known_before_the_first_edit(origin: ScriptedOrigin) -> None:
     blog = Blog(origin, HIDDEN + VISIBLE + b"<p>Rendered in RANDOM ms</p>")
     async with run_checked_edge(origin.url) as edge:
@@ -84,6 +85,7 @@ async def test_volatile_regions_are_known_before_the_first_edit(origin: Scripted
     assert {"body/#comment", "body/form/input[ak_js]", "body/aside.tip/a"} < set(ignored)
 
 
+@pytest.mark.slow
 async def test_without_checks_only_repeated_hidden_differences_are_ignored(
     origin: ScriptedOrigin,
 ) -> None:
@@ -96,6 +98,7 @@ async def test_without_checks_only_repeated_hidden_differences_are_ignored(
             assert await crawl(edge) == ({Finding.CHANGED}, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [300, PAGE_BYTES_MAX])
 async def test_large_volatile_region_is_a_change(origin: ScriptedOrigin, size_bytes: int) -> None:
     Blog(origin, b"<div>RANDOM" + b"x" * size_bytes)
@@ -189,6 +192,7 @@ PIECES = (
 MARKUP = st.lists(st.sampled_from([*PIECES, b" "])).map(b"".join)
 
 
+@pytest.mark.slow
 @given(MARKUP, MARKUP, MARKUP)
 def test_fuzzed_pages_differ_in_a_region_exactly_if_their_bytes_do(
     start: bytes, old: bytes, new: bytes
@@ -201,6 +205,7 @@ def test_fuzzed_pages_differ_in_a_region_exactly_if_their_bytes_do(
     assert page_comparer.decode_comparison(found) == found
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(*[st.sampled_from([-1, 1, 1 << 40, True, "a", "\n", None])] * 11)))
 def test_malformed_comparison_is_a_value_error(value: Any) -> None:
     with contextlib.suppress(ValueError):

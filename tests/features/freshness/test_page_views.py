@@ -69,6 +69,7 @@ async def test_copy_from_a_peer_is_not_a_wait(origin: ScriptedOrigin) -> None:
         await wait_for(lambda: count(other) == [(1, 1, None)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vary", [b"A: 1", b"Vary: Cookie"])
 async def test_stale_view_of_a_changed_page_is_outdated(
     origin: ScriptedOrigin, vary: bytes

@@ -159,6 +159,7 @@ def test_listed_pages_are_cached_before_their_first_view_and_after_a_purge(
     assert not blog.has_had_concurrent_checks
 
 
+@pytest.mark.slow
 def test_page_view_without_a_host_raises_no_exception(tmp_path: Path, blog: Blog) -> None:
     (config := tmp_path / "site.toml").write_text((CONFIG % blog.url).replace("site.test", "*"))
     blog.texts["/about"] = "old"

@@ -275,6 +275,7 @@ async def test_feed_replaces_a_missing_sitemap(files: Files) -> None:
     assert not (await files.read(is_complete=True)).has_changed
 
 
+@pytest.mark.slow
 async def test_unusable_sitemap_lists_nothing_and_says_why(files: Files) -> None:
     for state, detail, status, body, *lines in (
         ("missing", "status 404", 404, b""),
@@ -363,6 +364,7 @@ def test_fuzzed_files_list_only_pages_of_the_site(data: bytes, rules: bytes) -> 
                 assert len([*DECODER.decode(block)]) == len(lines)
 
 
+@pytest.mark.slow
 @given(st.lists(st.none() | st.binary() | TEXT.map(b"1 ".__add__).map(zlib.compress)))
 def test_malformed_listing_cannot_break_a_request_line(blocks: Any) -> None:
     with contextlib.suppress(ValueError):

@@ -48,6 +48,7 @@ def wait_for_hit(site: ImageSite, path: str, accept: str = AVIF, **more: str) ->
     return int(site.get(path, accept, **more)[0]["cache-status"].partition("ttl=")[2])
 
 
+@pytest.mark.slow
 def test_hundred_spellings_of_accept_cause_three_conversions(site: ImageSite) -> None:
     forms = {
         "image/webp, IMAGE/AVIF ; Q=0.{n}": "AVIF",

@@ -354,6 +354,7 @@ def test_member_serves_neither_an_aborted_file_nor_without_its_revision(cluster:
     assert read_versions(cluster) == {"1"} and read_file_error(cluster)
 
 
+@pytest.mark.slow
 def test_restored_site_is_down_until_it_has_its_secret_files(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

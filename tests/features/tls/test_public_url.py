@@ -56,6 +56,7 @@ async def test_public_url_needs_a_valid_certificate_or_a_proxy(
         assert (find_public_url_problem(config, certificates) == "") == is_usable
 
 
+@pytest.mark.slow
 def test_node_warns_of_a_public_url_without_a_certificate(tmp_path: Path) -> None:
     with served(tmp_path, "--set", "sharing.public_url=https://node.example") as node:
         assert "public_url_unusable" in node.get_json("/readyz")[1]["warnings"]

@@ -72,6 +72,7 @@ async def test_scripts_are_compressed_if_the_client_accepts_it(admin: Admin) -> 
 # -- Files generated from the OpenAPI schema are up to date.
 
 
+@pytest.mark.slow
 def test_the_dashboards_types_and_the_manual_are_up_to_date() -> None:
     assert admin_api.TYPES.read_text(encoding="utf-8") == admin_api.render_types(), HINT
     page = admin_api.PAGE.read_text(encoding="utf-8")

@@ -233,6 +233,7 @@ STAFF = BROWSER_HEADERS.without(b"accept-encoding").extend(
 UNLISTED = ("/s/Qx7mK2pL9vRt4Zw", "/about?chosen=1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unlisted", UNLISTED)
 async def test_counts_add_no_page_that_is_not_linked(
     origin: Any, start_edge: Any, unlisted: str
@@ -343,6 +344,7 @@ async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cach
         assert await view(edge, 22, "/shared", "/to-shared") == ["/shared"]
 
 
+@pytest.mark.slow
 async def test_learning_begins_with_repeated_requests_under_load(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

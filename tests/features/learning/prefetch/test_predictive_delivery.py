@@ -243,6 +243,7 @@ def set_lifetime(edge: Any, key: bytes, born_s: float, expires_s: float) -> None
     stored.release()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("budget", ["", 'stale = [{ outdated_max = "1/1000" }]'])
 async def test_rules_follow_the_state_of_a_linked_page_with_one_dry_run(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, budget: str

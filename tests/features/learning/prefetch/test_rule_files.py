@@ -128,6 +128,7 @@ async def test_another_variant_does_not_get_the_cached_rules(edge: Any) -> None:
     assert await count_queries(edge, range(61, 62)) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "header", [{"Cookie": "sid=1"}, {"Save_Data": "on"}, {"User_Agent": "bot"}]
 )

@@ -95,6 +95,7 @@ async def trusting(origin: ScriptedOrigin, **options: Any) -> AsyncIterator[Edge
         yield edge
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tag", [True, False])
 async def test_stale_hit_is_immediate_and_revalidation_counts_outdated_responses(
     origin: ScriptedOrigin, has_tag: bool
@@ -353,6 +354,7 @@ async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Scri
         assert not was_served_stale
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
 async def test_budget_of_the_owner_covers_clients_of_a_peer(origin: ScriptedOrigin) -> None:
     page = Page(origin, b"/a")
