@@ -310,7 +310,10 @@ def test_flood_of_unique_urls_neither_stops_hits_nor_mixes_bodies(start_target: 
 
 @pytest.mark.slow
 def test_out_of_memory_for_readers_of_many_large_objects_is_no_failure(start_target: Start) -> None:
-    """Attack 46: slow readers pin all memory, and other responses pass through uncached."""
+    """Attack 46: clients that do not read pin all memory, and other clients get their responses.
+
+    The node disconnects the former until they pin at most a quarter of the cache.
+    """
     with start_target("--memory", "8MiB", "--set", "cache.object_bytes_max=2MiB") as target:
         target.origin.default = lambda request: request.send(
             build_response(big_body(request.target), FRESH)
@@ -323,9 +326,12 @@ def test_out_of_memory_for_readers_of_many_large_objects_is_no_failure(start_tar
         for number in range(12):
             path = b"/passed-%d" % number
             assert target.get(path).body == big_body(path)
+        complete_count = 0
         for number, client in enumerate(slow):
-            assert client.read_response().body == big_body(b"/pinned-%d" % number)
-            client.close()
+            with contextlib.closing(client), contextlib.suppress(ConnectionResetError):
+                assert client.read_response().body == big_body(b"/pinned-%d" % number)
+                complete_count += 1
+        assert complete_count > 0
         path = b"/after"
         target.get(path)
         wait_until(lambda: is_hit(target.get(path)), "space is free again")
