@@ -30,7 +30,7 @@ Listen 127.0.0.1:{port}
 PidFile {folder}/pid
 DefaultRuntimeDir {folder}
 ErrorLog {folder}/error.log
-CustomLog {folder}/access.log "%>s %U"
+CustomLog {folder}/access.log "%>s %U %{{User-Agent}}i"
 User nobody
 Group nogroup
 LoadModule mpm_event_module {modules}/mod_mpm_event.so
@@ -47,7 +47,7 @@ NGINX = """
 daemon off; master_process off; pid {folder}/pid; error_log {folder}/error.log;
 events {{ }}
 http {{
-  log_format short "$status $uri"; access_log {folder}/access.log short;
+  log_format short "$status $uri $http_user_agent"; access_log {folder}/access.log short;
   client_body_temp_path {folder}/body; proxy_temp_path {folder}/p;
   fastcgi_temp_path {folder}/f; uwsgi_temp_path {folder}/u; scgi_temp_path {folder}/s;
   types {{ text/html html; }}
@@ -110,8 +110,9 @@ def visit_until(node: ServedNode, is_done: Callable[[], bool]) -> None:
         time.sleep(VIEW_INTERVAL_S)
 
 
-def read_statuses(folder: Path) -> set[int]:
-    return {int(line.split()[0]) for line in (folder / "access.log").read_text().splitlines()}
+def read_check_statuses(folder: Path) -> set[int]:
+    lines = (folder / "access.log").read_text().splitlines()
+    return {int(line.split()[0]) for line in lines if line.endswith("(bot)")}
 
 
 @pytest.mark.parametrize(
@@ -157,7 +158,7 @@ def test_warming_and_a_sweep_cause_no_error(tmp_path: Path, server: Server, refu
         visit_until(node, has_new_pages)
         for path in PATHS:
             assert b"second" in request(node.edge, "GET", path, headers=BROWSER)[2]
-        assert refusal not in read_statuses(folder)
+        assert read_check_statuses(folder) == {200, 404}  # The site has no robots.txt.
 
         def is_refused() -> bool:
             headers = {"X-Forwarded-For": "192.0.2.1"}
