@@ -92,6 +92,14 @@ async def test_likeliest_prefetch_goes_first_once_and_in_time(origin: ScriptedOr
     assert unlikely.was_dropped
 
 
+async def test_retry_below_the_resolution_of_timers_stays_due(origin: ScriptedOrigin) -> None:
+    async with run_sender(origin) as (sender, _):
+        sender._retry_within(0.0001)
+        sender._retry_within(60)
+        await asyncio.sleep(0)
+        assert sender._timer is None
+
+
 async def test_retry_after_of_a_check_pauses_prefetches_and_warming(
     origin: ScriptedOrigin,
 ) -> None:

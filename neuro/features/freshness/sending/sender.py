@@ -151,7 +151,8 @@ class Sender(Service):
         self._origins: dict[str, Origin] = {}
         self._waiting: dict[RequestQueue, set[str]] = {}
         """The queues with jobs, in the order of their turns, and the origins of those jobs."""
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.Handle | None = None
+        self._timer_due_s = 0.0  # For a delay below 1 ms, uvloop returns a handle without `when`.
         self._is_stopped = False
         self._jobs_yield_until_s = -inf
         """A check that waits for the node's limits goes before all jobs."""
@@ -365,11 +366,12 @@ class Sender(Service):
 
     def _retry_within(self, delay_s: float) -> None:
         loop = asyncio.get_running_loop()
+        due_s = loop.time() + delay_s
         if self._timer is not None:
-            if self._timer.when() <= loop.time() + delay_s:
+            if self._timer_due_s <= due_s:
                 return
             self._timer.cancel()
-        self._timer = loop.call_later(delay_s, self._retry)
+        self._timer, self._timer_due_s = loop.call_later(delay_s, self._retry), due_s
 
     def _start(self, request: Request, origin: Origin) -> None:
         assert request.job is not None
