@@ -14,7 +14,7 @@ from fnmatch import fnmatchcase
 from functools import cached_property
 from glob import escape
 from pathlib import Path
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 from neuro.config.option_declaration import (
     CacheEffect,
@@ -505,7 +505,7 @@ class SiteConfig(OriginsConfig, _CachesProperties):
             yield "shield", "expected other nodes, found a directory; move it to `origins`"
         yield from self.checks.find_host_errors(self.hosts)
         if self.public_url and self.hosts:
-            host = re.sub(r":\d+$", "", self.public_url.partition("://")[2])
+            host = re.sub(r":\d+$", "", urlsplit(self.public_url).netloc)
             if not any(host == each or fnmatchcase(host, each) for each in self.hosts):
                 yield "public_url", f"`{host}` is not in the site's `hosts`; add it there"
         yield from self._find_unkeyed_conditions()
