@@ -148,6 +148,7 @@ serve: ## run the demo with three nodes, or with ORIGIN=URL one node in front of
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native dashboard
 	@exec $(BIN)/neurocache $(if $(ORIGIN),serve --origin '$(ORIGIN)' --data build/out/node,test start --demo) $(SERVE_ARGS)
 
+test: export NEUROCACHE_DRAFT := 1
 test: ## build, then run the quick suite: the fast tests, those of access control and privacy, and a few of whole nodes
 	@$(RUN_TESTS) quick
 

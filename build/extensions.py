@@ -46,8 +46,9 @@ COMPILE_FLAGS = (
     *("-fstack-protector-strong", "-fvisibility=hidden", "-ffile-prefix-map=.=neurocache"),
 )
 IS_DRAFT = os.environ.get("NEUROCACHE_DRAFT") == "1"
-"""Set by `make serve` to compile missing extensions without optimization, in 1/3 of the time. Hits
-are unaffected, because they run entirely in Zig. Any other build replaces these extensions.
+"""Set by `make serve` and `make test` to compile missing extensions without optimization, in 1/3 of
+the time. Hits are unaffected, because they run entirely in Zig. Any other build replaces these
+extensions.
 """
 VERSION_SCRIPT = ROOT / "build" / "exports.map"
 """Version script that exports only PyInit_*."""
