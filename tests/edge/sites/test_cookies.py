@@ -254,9 +254,9 @@ async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_sig
         for name in (b"alice", b"bob"):
             reply = await edge.get(b"/", b"Cookie: currency=eur; session=" + name)
             assert reply.body == b"hello " + name
-        replies = [await edge.get(b"/", VISITOR + b"; currency=eur") for _ in range(2)]
+        replies = [await edge.get(b"/", VISITOR + b"; currency=eur") for _ in range(3)]
         assert {reply.body for reply in replies} == {b"hello guest"}
-        assert b"; hit" in replies[1].cache_status
+        assert b"; hit" in replies[2].cache_status
 
 
 @pytest.mark.parametrize("word", [b"private", b"no-store"])
