@@ -78,6 +78,7 @@ def test_comments_stay_with_their_rules(changes: dict[str, Any]) -> None:
         assert "Prices" not in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RECIPES)
 def test_any_site_can_be_edited_into_another(name: str) -> None:
     one, other = (f'[[site]]\nhosts = ["a"]\n{RECIPES[each].rules}' for each in (name, "mastodon"))

@@ -36,6 +36,7 @@ def complete_example(block: str, directory: Path) -> str:
     return SITE + text if "[site." in text and "[[site]]" not in text else text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
 def test_toml_examples_load(document: Path, tmp_path: Path) -> None:
     file = tmp_path / "neurocache.toml"

@@ -25,6 +25,7 @@ def test_every_log_call_has_a_constant_event_text(calls: list[LogCall]) -> None:
     assert variable == [], "pass one string literal, and put variables into `extra`"
 
 
+@pytest.mark.slow
 def test_no_field_collides_with_a_standard_field(calls: list[LogCall]) -> None:
     """`logging` raises KeyError for its own attributes, and a JSON record would lose a value."""
     reserved = {*vars(logging.makeLogRecord({})), "message", "asctime"}

@@ -129,6 +129,7 @@ def is_complete(node: ServedNode, path: str, headers: dict[str, str]) -> bool:
     return status == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["identity", "gzip"])
 @pytest.mark.parametrize("caching", ["store", "pass"])
 @pytest.mark.parametrize(

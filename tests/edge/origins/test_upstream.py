@@ -115,6 +115,7 @@ async def test_body_until_close_is_complete_at_close_and_not_reused(
     assert origin_stats(edge)["connections_idle"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "response",
     [

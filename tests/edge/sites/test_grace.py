@@ -20,6 +20,7 @@ def rule(mode: str = "cap", **grace: Any) -> Any:
     return site(ttl=(TtlRule(ttl_ms=60_000, mode=mode, **grace),))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["default", "cap", "override"])
 @pytest.mark.parametrize(
     ("control", "status"),

@@ -203,6 +203,7 @@ async def test_variants_of_a_long_url_are_stored_and_revalidated(
         assert (b"fwd=stale" in reply.cache_status) == (index == 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("new", [500, 502, 503, 504])
 @pytest.mark.parametrize("stored", [200, 404, 500, 502, 503])
 async def test_stale_response_replaces_an_error_unless_it_is_one_itself(

@@ -144,6 +144,7 @@ def test_cookies_without_effect_are_reported_and_their_rule_gives_hits(
     assert [each.method for each in received] == [b"POST"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cookie", VETOES)
 def test_cookie_that_the_origin_may_need_gets_no_rule(node: ServedNode, cookie: str) -> None:
     site = f"veto{list(VETOES).index(cookie)}"

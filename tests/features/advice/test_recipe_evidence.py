@@ -141,6 +141,7 @@ def assert_no_recipe(test: SiteTest) -> None:
     assert not any(finding["fix"] for finding in test["findings"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_harmless_noise_gets_a_recipe_and_its_limits(seed: int) -> None:
     test = await check_flawed(b"/", lambda _: "<p>", seed)

@@ -44,6 +44,7 @@ def run_seed(seed: int) -> Counter[str]:
     return report.counters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed_count", [3, pytest.param(SEED_COUNT, marks=pytest.mark.slow)])
 def test_fresh_seeds_pass(seed_count: int) -> None:
     counters: Counter[str] = Counter()

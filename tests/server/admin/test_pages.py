@@ -87,6 +87,7 @@ async def test_a_node_describes_every_path_that_it_serves(admin: Admin) -> None:
     assert set(document["paths"]) == {each.path for each in admin_api.describe_api()[0]}
 
 
+@pytest.mark.slow
 def test_cli_expects_the_response_types_that_the_endpoints_declare() -> None:
     declared = {
         (route.path, f"Endpoint[{body if get_args(body) else body.__name__}]")

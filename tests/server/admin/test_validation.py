@@ -74,6 +74,7 @@ async def test_authorization_comes_first(route: AdminRoute) -> None:
         assert (await send(route, {}, content=body, params={"x": 1})).status_code == 403
 
 
+@pytest.mark.slow
 @for_each(ROUTES)
 async def test_size_is_limited_before_parsing(route: AdminRoute) -> None:
     async def send_chunks() -> AsyncIterator[bytes]:  # Without `Content-Length`.
@@ -83,6 +84,7 @@ async def test_size_is_limited_before_parsing(route: AdminRoute) -> None:
     await assert_rejected(route, "request body too large", 413, content=send_chunks())
 
 
+@pytest.mark.slow
 @for_each(route for route in ROUTES if route.path.startswith("/api/"))
 async def test_unknown_repeated_or_invalid_parameters_are_rejected(route: AdminRoute) -> None:
     await assert_rejected(route, "unknown parameter `typo`", params={"typo": 1})
@@ -95,6 +97,7 @@ async def test_unknown_repeated_or_invalid_parameters_are_rejected(route: AdminR
             await assert_rejected(route, f"invalid parameter `{name}`", params={name: value})
 
 
+@pytest.mark.slow
 @for_each(route for route in ROUTES if route.body_type is not bytes)
 async def test_unknown_fields_or_malformed_bodies_are_rejected(route: AdminRoute) -> None:
     await assert_rejected(route, "unknown field `typo`", json={"typo": 1})
@@ -102,6 +105,7 @@ async def test_unknown_fields_or_malformed_bodies_are_rejected(route: AdminRoute
         await assert_rejected(route, "invalid request body", content=body)
 
 
+@pytest.mark.slow
 @for_each(route for route in ROUTES if route.body_type not in (None, bytes))
 async def test_wrong_types_or_missing_fields_are_rejected(route: AdminRoute) -> None:
     assert issubclass(route.body_type, RequestModel)
