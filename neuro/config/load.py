@@ -80,6 +80,7 @@ _ENVIRONMENT_PREFIX = "NEUROCACHE_"
 _FOREIGN_VARIABLE = re.compile(r"NEUROCACHE_(SERVICE_(HOST|PORT).*|PORT|PORT_[0-9]+_(TCP|UDP).*)")
 # These are read only by `neurocache ctl`, which may run in the same shell.
 _CTL_VARIABLES = (
+    "NEUROCACHE_DRAFT",
     "NEUROCACHE_ENDPOINTS",
     "NEUROCACHE_TLS",
     "NEUROCACHE_TLS_CA",
