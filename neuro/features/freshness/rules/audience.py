@@ -76,7 +76,7 @@ class BaseUrl:
         # Some applications list whatever host a request names, which proves nothing.
         if _split_authority(base)[0] != _split_authority(self.value)[0]:
             self._is_host_fixed = True
-        if not self._is_usual(self.value) and self.value != base:  # Strangers may have chosen it.
+        if not self._is_usual(self.value) and self.value != base:  # A client may have chosen it.
             self._has_usual_visitors = True
             self._majority = Majority()
         self._named = base
