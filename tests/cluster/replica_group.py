@@ -159,6 +159,10 @@ class ListLog:
     async def wait_removal(self) -> None:
         await asyncio.Event().wait()
 
+    @property
+    def has_peers(self) -> bool:
+        return True
+
     async def wait_for_peers(self) -> None:
         pass
 

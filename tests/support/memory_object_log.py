@@ -64,7 +64,7 @@ class NodeLog:
         self.content_address = f"node-{node}"
         self.rewind_alert = RewindAlert()
         self.machine = SimpleNamespace(objects=ObjectTable())
-        self.objects = ObjectLog(cast("Any", self), ControlPlaneSettings())
+        self.objects = ObjectLog(cast("Any", self), cast("Any", self), ControlPlaneSettings())
         self.is_lagging = False
         """If set, the node applies commands only when it commits one itself."""
         self.has_quorum = True
@@ -82,6 +82,10 @@ class NodeLog:
     @property
     def cache_nodes(self) -> set[int]:
         return set(self._shared.members)
+
+    @property
+    def has_peers(self) -> bool:
+        return bool(self._shared.members - {self.node})
 
     @property
     def left_nodes(self) -> set[int]:
@@ -130,6 +134,10 @@ class NodeLog:
 
     async def wait_current(self) -> None:
         await self._is_current.wait()
+
+    async def wait_for_lease(self) -> bool:
+        await asyncio.sleep(ControlPlaneSettings().propose_ms / 1_000)
+        return self.node in self._shared.members
 
     async def propose(self, op: Op, epoch: int, body: bytes, *, timeout_ms: int) -> dict[str, Any]:
         assert op is Op.OBJECTS

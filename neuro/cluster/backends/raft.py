@@ -96,6 +96,11 @@ class RaftLog(Service):
         learners = self._replica.configuration().learners
         return self._records.list_left(self.machine).intersection(learners)
 
+    @property
+    def has_peers(self) -> bool:
+        """Whether the cluster has a second member. A single node needs no lease."""
+        return len(self._replica.configuration().members()) > 1
+
     def list_forgotten(self) -> set[int]:
         """Return the learners that have left or were forgotten, and have not registered again."""
         learners = self._replica.configuration().learners
@@ -112,9 +117,9 @@ class RaftLog(Service):
             await watcher.wait(is_busy=not status.leader.node)
 
     async def wait_for_peers(self) -> None:
-        """Wait until the cluster has a second member. A single node needs no lease."""
+        """Wait until the cluster has a second member."""
         watcher = Watcher(self._log_changes, MEMBERSHIP_POLL_S)
-        while len(self._replica.configuration().members()) < 2:
+        while not self.has_peers:
             await watcher.wait()
 
     async def wait_current(self) -> None:

@@ -73,12 +73,17 @@ class ReplicatedLog(Protocol):
         """IDs of the nodes that have left at their shutdown, and that no operator has removed."""
         ...
 
+    @property
+    def has_peers(self) -> bool:
+        """Whether other nodes exist or could join unnoticed, so this node must register."""
+        ...
+
     async def wait_removal(self) -> None:
         """Wait until this node is known to have been permanently removed from the cluster."""
         ...
 
     async def wait_for_peers(self) -> None:
-        """Wait until other nodes exist or could join unnoticed, so this node must register."""
+        """Wait until `has_peers` is true."""
         ...
 
     async def wait_current(self) -> None:

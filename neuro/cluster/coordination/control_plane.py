@@ -74,7 +74,7 @@ class ClusterControlPlane(Service):
             log, self.calls, self.responsiveness, self._settings, self._on_nodes_changed
         )
         self.purges = ClusterPurgeLog(log, self.member, self.calls, self._settings)
-        self.objects = ObjectLog(log, self._settings)
+        self.objects = ObjectLog(log, self.member, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
         self.system = ClusterTable(log, propose_ms=self._settings.propose_ms)
         self.rewind_alert = RewindAlert()

@@ -141,12 +141,13 @@ class NodeRegistration(Service):
             self._has_lease.clear()
             self._is_due.set()
 
-    async def wait_for_lease(self) -> None:
-        """Register without further delay, and wait for that as long as one attempt may take."""
+    async def wait_for_lease(self) -> bool:
+        """Register without further delay, and return whether one attempt has been enough."""
         self._is_due.set()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._settings.propose_ms / 1_000):
                 await self._has_lease.wait()
+        return self._has_lease.is_set()
 
     # ------------------------------------------------------------- tasks
 

@@ -15,18 +15,20 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterable
 
     from neuro.cluster.backends.replicated_log import ReplicatedLog
-    from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+    from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
     from neuro.cluster.metadata.object_table import Decision, ObjectTable
 
 
 class ObjectLog(Service):
     """Reads the local replica of the object table, and commits messages to it."""
 
-    def __init__(self, log: ReplicatedLog, settings: ControlPlaneSettings) -> None:
+    def __init__(
+        self, log: ReplicatedLog, member: NodeRegistration, settings: ControlPlaneSettings
+    ) -> None:
         self._log = log
+        self._member = member
         self._batcher = CommandBatcher(log, Op.OBJECTS, settings)
         self.node = log.node
-        self.wait_current = log.wait_current
 
     @property
     def table(self) -> ObjectTable:
@@ -42,6 +44,17 @@ class ObjectLog(Service):
     def left_nodes(self) -> Collection[int]:
         """IDs of the nodes that have left at their shutdown, and may return with their copies."""
         return self._log.left_nodes
+
+    async def wait_current(self) -> None:
+        """Wait until the local replica has caught up once, and the other nodes know this one.
+
+        A write neither waits for a node that has never registered, nor reports it as pending. Such
+        a node could therefore serve a version that an acknowledged write has replaced.
+        """
+        await self._log.wait_current()
+        is_known = not self._log.has_peers or self.node in self._log.cache_nodes
+        while not is_known:
+            is_known = await self._member.wait_for_lease()
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever the table may have changed, until the result is called."""

@@ -238,8 +238,7 @@ class ClusterPurgeLog(Service):
 
     async def _become_current(self) -> None:
         await self._log.wait_current()
-        peers = set(self._log.cache_nodes) - {self._log.node}
-        if peers:
+        if self._log.has_peers:
             await self._member.wait_for_lease()  # Until then, purges do not wait for this node.
         self.on_applied()  # Makes the identity final before `is_current` is set.
         if self.position > self.last_sequence:

@@ -99,6 +99,10 @@ class Member:
     def cache_nodes(self) -> set[int]:
         return self.cluster.cache_nodes
 
+    @property
+    def has_peers(self) -> bool:
+        return len(self.cluster.members) > 1
+
     def is_member(self, node: int) -> bool:
         return node in self.cluster.members
 
@@ -130,8 +134,8 @@ class Member:
     def renewed_at_boot_s(self) -> float:
         return read_boot_time_s() - (now_s() - self.renewed_at_s)
 
-    async def wait_for_lease(self) -> None:
-        await self.has_lease.wait()
+    async def wait_for_lease(self) -> bool:
+        return await self.has_lease.wait()
 
     # -- The transport.
 

@@ -170,7 +170,7 @@ async def test_waiting_for_the_lease_skips_the_retry_delay(channel: RecordingCha
         await run_ready_tasks()
         assert not channel.epoch
         started_s = now_s()
-        await member.wait_for_lease()
+        assert await member.wait_for_lease()
         assert (member.epoch, now_s()) == (1, started_s)
 
 
@@ -180,7 +180,7 @@ async def test_waiting_for_a_new_lease_ends_after_one_attempt(
     channel.latency_s = 1_000
     member.lose_lease(1)
     started_s = now_s()
-    await member.wait_for_lease()
+    assert not await member.wait_for_lease()
     assert now_s() - started_s == pytest.approx(SETTINGS.propose_ms / 1_000)
 
 

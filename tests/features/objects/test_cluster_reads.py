@@ -324,3 +324,21 @@ async def test_stop_ends_the_copies_in_progress(cluster: MemoryCluster) -> None:
     await asyncio.sleep(MOMENT_S)
     await cluster.stop(3)
     assert cluster.stores[3].stats()["objects_filling"] == 0
+
+
+async def test_node_that_writes_do_not_wait_for_serves_nothing_until_it_has_registered(
+    cluster: MemoryCluster,
+) -> None:
+    await cluster[1].upload(b"old")
+    new = await cluster.start(4, is_connected=False)
+    cluster.log.members.remove(4)
+    del cluster.log.live[4]
+    new.log.reconnect()
+    assert (await cluster[1].upload(b"new")).pending == []
+    assert (await new.get()).status == 503
+    assert (await new.put(b"single copy")).status == 503
+
+    cluster.log.members.add(4)
+    cluster.log.live[4] = new.log
+    new.log.apply_commands()
+    assert (await new.get()).body == b"new"

@@ -133,12 +133,17 @@ class EtcdLog(Service):
         """IDs of the nodes that have left at their shutdown."""
         return self._records.list_left(self.machine)
 
+    @property
+    def has_peers(self) -> bool:
+        """Always True, because other nodes can join through etcd at any time."""
+        return True
+
     async def wait_removal(self) -> None:
         """Wait forever, because the etcd backend does not record removals."""
         await asyncio.Event().wait()
 
     async def wait_for_peers(self) -> None:
-        """Return immediately, because other nodes can join through etcd at any time."""
+        """Return immediately; see `has_peers`."""
 
     async def wait_current(self) -> None:
         """Wait until the cluster state has been loaded from etcd once."""
