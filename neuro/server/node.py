@@ -477,7 +477,7 @@ class Node(Service):
         status = describe_status(self.services)
         return {
             "uptime_s": round(status["uptime_s"], 1),
-            "requests": status["edge"]["requests"],
+            "requests": sum(status["cache"]["outcomes"].values()),
             "hit_ratio": status["cache"]["hit_ratio"],
             "objects": status["cache"]["objects"],
         }

@@ -46,8 +46,6 @@ _WRITE_TIMEOUT_S: Final = scale_deadline(3.0)
 """Bounds how long a stalled disk delays a shutdown or a restart."""
 _DURATION: Final = struct.Struct("=III")  # NC_HISTORY_DURATIONS of zig/include/neurocache.h
 _MISS_OUTCOMES: Final = ("miss", "revalidated", "bypass")
-_OWN_REASONS: Final = ("speculation-rules", "prefetch-declined")
-"""Responses of predictive delivery, which never reach an origin and need no fix."""
 _log = logging.getLogger("neuro.server")
 
 
@@ -185,13 +183,12 @@ class RequestHistory(Service):
             response, causes, header_lines = text.selecting.split(b"\0", 2)
             scheme, weight, status, outcome_index, reason = response.decode("ascii").split(" ")
             outcome, is_from_rule = OUTCOMES[int(outcome_index)], reason.isdecimal()
-            is_own = is_from_rule or reason in _OWN_REASONS
             # A query string can contain credentials.
             path, mark, _query = text.target.partition(b"?")
             host = text.authority.decode("latin-1")
             yield Sample(
                 time_s=text.received_us // 1_000_000,
-                kind=_classify(int(status), is_miss=outcome in _MISS_OUTCOMES and not is_own),
+                kind=_classify(int(status), is_miss=outcome in _MISS_OUTCOMES and not is_from_rule),
                 weight=int(weight),
                 site=self._edge.sites.find_title(text.authority),
                 client=anonymize_client(format_client(text.address), masking),

@@ -89,7 +89,7 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         ),
     ),
     "Requests": (
-        Panel("Requests/s", "reqps", nodes(rate("http_requests_total"))),
+        Panel("Requests/s", "reqps", nodes(rate("requests_total"))),
         Panel(
             "Requests by cache status", "reqps", {"{{cache}}": rate("requests_total", by="cache")}
         ),

@@ -63,7 +63,9 @@ CHECKS: SiteChecks = {
     "budget_s": 60,
     "watchers": [1],
     "cached": 9,
-    "skipped": [{"url": "http://blog.test/cart/", "reason": "it has status 403"}],
+    "skipped": [
+        {"url": "http://blog.test/cart/", "reason": "it has status 403", "is_requested": True}
+    ],
     "skipped_count": 1,
     "probed_at": 1e9,
     "delay_s": 45,

@@ -9,6 +9,7 @@ import math
 import sqlite3
 import subprocess
 import time
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -17,12 +18,14 @@ from neuro.edge.origins.url_origin_stats import OriginCosts
 from neuro.telemetry.request_history_store import FILE_NAME, HistoryStore, Sample, Selection
 from neuro.util.clock import SystemClock
 from tests.support.node_process import DEADLINE_S, request, running_origin, served, wait_until
+from tests.support.revisions import HOST, site_table
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.support.node_process import ServedNode
 
+EXACT_BURST = 1_000  # exact_burst in zig/src/shared/request_history.zig
 ERROR = Sample(1_000, "5xx", 1, "", "192.0.2.1", "a" * 200, "GET", "a/", 500, "miss", "status", "")
 
 
@@ -69,7 +72,36 @@ def test_rare_error_survives_sampling_and_percentiles_match_the_log(tmp_path: Pa
     assert b"secret" not in file.read_bytes() and b"127.0.9.66" not in file.read_bytes()
     assert file.stat().st_mode & 0o777 == 0o600
     with contextlib.closing(sqlite3.connect(file)) as database:
-        assert database.execute("SELECT count(*) FROM requests").fetchone()[0] < 150
+        assert database.execute("SELECT count(*) FROM requests").fetchone()[0] < EXACT_BURST + 200
+
+
+@pytest.mark.slow
+def test_quiet_site_has_exact_lists_and_totals_without_own_responses(tmp_path: Path) -> None:
+    views = {"/": 120, "/a": 60, "/b": 30, "/c": 1}
+    prefetch = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
+    own = [
+        ("/.neurocache/next/%2F", {"User-Agent": "Mozilla/5.0"}, 200),
+        ("/.neurocache/next/%2Fdenied", {}, 200),
+        ("/uncached", prefetch, 300),
+        ("/denied", prefetch, 300),
+        ("/.well-known/neurocache-ready", {}, 200),
+    ]
+    with running_origin() as origin:
+        rules = 'predictive_delivery = true\naccess = [{path = ["*denied"], allow = ["::2"]}]\n'
+        (tmp_path / "neurocache.toml").write_text(site_table(origin, rules))
+        with served(tmp_path, "--no-cluster") as node:
+            for path, headers, status in own:
+                assert request(node.edge, "GET", path, None, headers | {"Host": HOST})[0] == status
+            for path in Counter(views).elements():
+                request(node.edge, "GET", path, headers={"Host": HOST})
+            total = sum(views.values())
+            wait_until(lambda: "/c" in str(summarize(node, "all")["urls"]), "the last request")
+            assert summarize(node, "all")["urls"] == [
+                {"value": f"http://{HOST}{path}", "requests": views[path]} for path in views
+            ]
+            wait_until(lambda: read_total(node)[0] >= total, "all responses")
+            assert read_total(node) == (total, [])
+            assert sum(node.get_json("/api/v1/status")[1]["cache"]["outcomes"].values()) == total
 
 
 def test_few_samples_are_reported_as_a_minimum(tmp_path: Path) -> None:

@@ -234,12 +234,13 @@ def _describe_node(address: Address, document: "Status") -> dict[str, str]:
     cache, slab = document["cache"], document["slab"]
     edge, origins = document["edge"], document["origins"]
     size, ratio = format_size_rounded, cache["hit_ratio"]
+    requests = sum(cache["outcomes"].values())
     lines = {
         "node": f"{document['id']} at {address}, version {document['version']}, "
         f"running for {format_age(document['uptime_s'])}",
         "cache": f"{cache['objects']} objects, "
         f"{size(cache['bytes'])} of {size(slab['arena_bytes'])}",
-        "traffic": f"{edge['requests']} requests, {edge['connections_open']} open connections, "
+        "traffic": f"{requests} requests, {edge['connections_open']} open connections, "
         f"hit ratio {'-' if ratio is None else f'{100 * ratio:.1f}%'}",
     }
     if "memory_bytes_max" in slab:

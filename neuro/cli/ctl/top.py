@@ -38,6 +38,8 @@ _LISTS: Final = ("urls", "hosts", "statuses", "misses", "clients", "networks", "
 _HITS: Final = ("HIT", "STALE", "PREFETCHED")
 _LOOKUPS: Final = (*_HITS, "MISS", "REVALIDATED", "COLLAPSED")
 """The denominator of the hit ratio, as in neuro.server.reports.node_status."""
+_OWN_REASONS: Final = ("speculation-rules", "prefetch-declined", "readiness")
+"""The node's own responses, which zig/src/proxy/request_logging.zig also leaves uncounted."""
 _DEFAULT_INTERVAL_MS: Final = duration("2s")
 
 app = App()
@@ -55,7 +57,9 @@ class Window:
         self._durations_s: list[float] = []
 
     def add(self, entry: "LogLine") -> None:
-        """Count one access log entry."""
+        """Count one access log entry, unless it is for one of the node's own responses."""
+        if entry["reason"] in _OWN_REASONS:
+            return
         cache_status = entry["cache"]
         self.requests += 1
         self.hits += cache_status in _HITS

@@ -118,7 +118,12 @@ class PredictionFeature(Feature):
         state: Prediction = {"enabled": False} if pipeline is None else pipeline.describe()
         refreshes = [state["refresh"]] if "refresh" in state else []
         prefetches: list[Outcomes] = [state[kind] for kind in PREFETCH_KINDS if kind in state]
+        hints = state.get("hints")
         return {
+            "browser_prefetches": hints["prefetched"] if hints else 0,
+            "browser_clicks": hints["used"] if hints else 0,
+            "browser_bytes": hints["prefetched_bytes"] if hints else 0,
+            "browser_used_bytes": hints["used_bytes"] if hints else 0,
             "background_bytes": sum(each["fetched_bytes"] for each in prefetches + refreshes),
             "background_used_bytes": sum(each["used_bytes"] for each in prefetches + refreshes),
             # In steps of 100 ms, so that an idle node has nothing to store.

@@ -43,7 +43,7 @@ def read_counters(engine: EdgeStats, origins: Mapping[str, int]) -> RateCounters
     outcomes = engine["outcomes"]
     return RateCounters(
         (
-            engine["requests"],
+            sum(outcomes.values()),
             sum(outcomes[name] for name in LOOKUP_OUTCOMES),
             sum(outcomes[name] for name in HIT_OUTCOMES),
             engine["status_class"][5],

@@ -99,15 +99,13 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
         periods: dict[int, list[Counts]] = {start_s: [] for start_s in starts}
         for start_s, *counts in tables.get("periods", ()):
             periods[min(start_s, starts[-1])].append(counts)
-        savings = dict.fromkeys(SavingsTotal.__annotations__, 0) | _add_up(tables, "savings")
-        savings["requests"] = _add_up(tables, "sites").total()
         fetches, fetched = _add_up(tables, "origin_requests"), _add_up(tables, "origin_bytes")
         return {
             "schema_version": SCHEMA_VERSION,
             "span": span,
             "now": now_s,
             "total": _sum_traffic(row[1:] for row in tables.get("periods", ())),
-            "savings": copy_stats(SavingsTotal, savings),
+            "savings": _sum_savings(tables),
             "sites": _describe_sites(tables, titles),
             "nodes": [
                 {"node": each, **_sum_traffic(row[1:] for row in own["periods"])}
@@ -127,6 +125,16 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
         }
 
     return await asyncio.to_thread(describe)
+
+
+def _sum_savings(tables: Tables) -> SavingsTotal:
+    savings = dict.fromkeys(SavingsTotal.__annotations__, 0) | _add_up(tables, "savings")
+    avoided = sum(count for name, count in savings.items() if name.endswith("_avoided"))
+    saved_ms = sum(time_ms for name, time_ms in savings.items() if name.endswith("_saved_ms"))
+    savings["requests"] = _add_up(tables, "sites").total()
+    savings["avoided"] = avoided - savings["hits_lost"]
+    savings["saved_ms"] = saved_ms - savings["lost_ms"]
+    return copy_stats(SavingsTotal, savings)
 
 
 def _describe_sites(tables: Tables, titles: Collection[str]) -> list[TrafficSite]:

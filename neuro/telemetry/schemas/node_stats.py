@@ -31,7 +31,13 @@ class EdgeCounters(TypedDict):
     ]
     tunnels_open: Annotated[int, "Open WebSockets and other tunnels", Gauge("tunnels_open")]
     requests: Annotated[
-        int, "Valid requests", Counter("http_requests", "Valid HTTP requests received")
+        int,
+        "Valid requests, including those for speculation rules and readiness probes",
+        Counter(
+            "http_requests",
+            "Valid HTTP requests received, including those for speculation rules and readiness "
+            "probes, which the counters of responses omit",
+        ),
     ]
     requests_in_flight: Annotated[
         int,

@@ -176,12 +176,18 @@ class Savings(TypedDict):
     stale_avoided: Annotated[int, "Responses served under a staleness budget"]
     stale_saved_ms: int
     stale_outdated: Annotated[int, "Stale responses whose content had changed"]
+    browser_prefetches: Annotated[int, "Pages that were sent to browsers before a click"]
+    browser_clicks: Annotated[int, "Of these, pages that were then displayed"]
+    browser_bytes: Annotated[int, "Body bytes of `browser_prefetches`"]
+    browser_used_bytes: Annotated[int, "Body bytes of `browser_clicks`"]
 
 
 class SavingsTotal(Savings):
     """Misses avoided and their cost, with the client requests of the same period."""
 
     requests: int
+    avoided: Annotated[int, "Misses that all mechanisms have avoided, minus `hits_lost`"]
+    saved_ms: Annotated[int, "Their waiting time, minus `lost_ms`"]
 
 
 class Analytics(TypedDict):

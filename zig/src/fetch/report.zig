@@ -23,6 +23,9 @@ const Reason = @import("../http/caching/types.zig").Reason;
 /// Record that `command` is about to be sent, with a cached, a synthetic or a peer's response.
 pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason) void {
     if (miss.input.isForPeer() or miss.input.is_background) return;
+    if (reason == .prefetch_declined) {
+        if (miss.client()) |exchange| request_logging.markOwnResponse(exchange);
+    }
     const is_filling = miss.stage == .filling;
     tracing.recordResponse(miss.trace, &command.response, codeOf(miss, reason), is_filling);
     sampleForHistory(miss, command, reason, "");
@@ -45,6 +48,9 @@ fn sampleForHistory(miss: *Miss, command: *const Command, reason: Reason, lines:
     const loop, const input = .{ miss.loop(), &miss.input };
     const history = loop.history orelse return;
     if (input.isForPeer() or input.is_background) return;
+    if (miss.client()) |exchange| {
+        if (request_logging.isOwnResponse(exchange)) return;
+    }
     const peer_reason, const peer_causes, const peer_lines = miss.peer.progress.rejection;
     const is_peers = peer_reason.len > 0 and command.response.outcome != abi_types.Outcome.err;
     var response = request_history.Response{

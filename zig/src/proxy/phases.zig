@@ -99,6 +99,7 @@ fn respond(
     const decision = &loop.evaluation.decision;
     if (browser_prefetch.findFallback(request, routed.site)) |fallback| {
         decision.response, decision.response_lines = .{ fallback, "" };
+        request_logging.markOwnResponse(exchange);
     }
     const template = decision.response.?;
     var digits: [20]u8 = undefined;
@@ -332,6 +333,10 @@ fn isForNode(loop: *const LoopContext, request: *const Request) bool {
     if (std.mem.startsWith(u8, request.target, acme_path)) {
         return loop.shared.learned.acme_targets.contains(loop.slab.hashKey(request.target));
     }
+    return isReadinessProbe(request);
+}
+
+fn isReadinessProbe(request: *const Request) bool {
     return std.mem.eql(u8, std.mem.sliceTo(request.target, '?'), ready_path);
 }
 
@@ -344,6 +349,9 @@ fn dispatch(
     request: *const Request,
     routed: *const Route,
 ) void {
+    if (browser_prefetch.isForRules(request, routed.site) or isReadinessProbe(request)) {
+        request_logging.markOwnResponse(exchange);
+    }
     const quota_keys = in_flight_request_limit.quotaKeysOf(
         loop.slab,
         &exchange.client,

@@ -17,6 +17,10 @@ const Exchange = @import("exchange.zig").Exchange;
 /// The status that nginx logs if the client disconnects before the response starts.
 const client_closed_request = 499;
 
+/// The `Exchange.row` of a response that is about the node and not the site: speculation rules, a
+/// declined prefetch or a readiness probe. It has an access record, but is in no statistics.
+const own_response_row = peer_requests.row - 1;
+
 const selecting_bytes_max = 512;
 /// Common content negotiation headers, logged so that `explain` can reproduce a request. None
 /// identifies a user.
@@ -26,6 +30,16 @@ const selecting_names = [_][]const u8{
     "accept-language",
     "x-requested-with",
 };
+
+/// Keep the exchange's current request out of the statistics; see `own_response_row`.
+pub fn markOwnResponse(exchange: *Exchange) void {
+    if (!exchange.peer.is_node) exchange.row = own_response_row;
+}
+
+/// Whether `markOwnResponse` applies to the exchange's current request.
+pub fn isOwnResponse(exchange: *const Exchange) bool {
+    return exchange.row == own_response_row;
+}
 
 /// Record the responses of the current batch after they have been sent.
 pub fn recordBatch(loop: *LoopContext) void {
@@ -69,6 +83,24 @@ fn record(loop: *LoopContext, account: *Account) void {
     const duration_us = loop.now_us -| account.started_us;
     access.duration_us = std.math.cast(u32, duration_us) orelse std.math.maxInt(u32);
     access.time_us = loop.wallUs();
+    if (account.row != own_response_row) countResponse(loop, account, duration_us);
+    logResponse(loop, access);
+    if (loop.access_ring.slots.len == 0) return;
+    if (loop.access_ring.push(access)) {
+        abi_types.bump(&stats.access_recorded, 1);
+    } else {
+        abi_types.bump(&stats.access_dropped, 1);
+    }
+    if (loop.is_access_awaited.load(.monotonic)) {
+        @branchHint(.unlikely);
+        loop.is_access_awaited.store(false, .monotonic);
+        loop.shared.events.wake();
+    }
+}
+
+inline fn countResponse(loop: *LoopContext, account: *const Account, duration_us: u64) void {
+    const stats = &loop.stats;
+    const access = &account.access;
     abi_types.bump(&stats.outcomes[access.outcome], 1);
     // Counting 499 as 4xx would let impatient clients fail a canary.
     const has_response = access.status != client_closed_request or
@@ -93,18 +125,6 @@ fn record(loop: *LoopContext, account: *Account) void {
         },
         .nothing => {},
     }
-    logResponse(loop, access);
-    if (loop.access_ring.slots.len == 0) return;
-    if (loop.access_ring.push(access)) {
-        abi_types.bump(&stats.access_recorded, 1);
-    } else {
-        abi_types.bump(&stats.access_dropped, 1);
-    }
-    if (loop.is_access_awaited.load(.monotonic)) {
-        @branchHint(.unlikely);
-        loop.is_access_awaited.store(false, .monotonic);
-        loop.shared.events.wake();
-    }
 }
 
 fn logResponse(loop: *LoopContext, access: *const abi_types.Access) void {
@@ -128,7 +148,7 @@ pub fn sampleResponse(
     response: request_history.Response,
 ) void {
     const history = loop.history orelse return;
-    if (exchange.peer.is_node) return;
+    if (exchange.peer.is_node or isOwnResponse(exchange)) return;
     const weight = history.sample(request, response, loop.now_ms);
     if (weight == 0) return;
     history.write(request, exchange.client.address, response, weight, loop.wallUs());

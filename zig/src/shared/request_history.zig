@@ -1,8 +1,9 @@
 //! One thread's input to the request history: a sample of its responses, and exact histograms of
 //! their durations. neuro/server/request_history.py collects both.
 //!
-//! The sample is stratified by status and reason, so frequent responses do not displace rare ones.
-//! Each sample has a weight, and the sum of the weights estimates the number of responses.
+//! Quiet traffic is kept completely. Beyond that, the sample is stratified by status and reason, so
+//! frequent responses do not displace rare ones. Each sample has a weight, and the sum of the
+//! weights estimates the number of responses.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -18,8 +19,14 @@ const other_quota = 8;
 const always_kept = 4;
 /// Kinds of responses that hash to the same stratum share its quota.
 const stratum_count = 61;
-/// Holds about 500 samples, which bounds Python's work per poll.
-const ring_bytes = 128 << 10;
+/// The responses that are all kept in a burst: a few dozen page views with their assets.
+const exact_burst = 1_000;
+/// One more may be kept after this time. In 7 days, that fills most of the history's file.
+const exact_interval_ms = 3_000;
+/// Holds about 1,000 samples, which bounds Python's work per poll.
+const ring_bytes = 256 << 10;
+/// The part of the ring that is left to weighted samples, whose loss would cost more.
+const weighted_bytes_min = ring_bytes / 2;
 const text_bytes_max = 256;
 const details_bytes_max = 6 << 10;
 
@@ -71,8 +78,20 @@ const Stratum = struct {
 
 const Samples = struct {
     strata: [stratum_count]Stratum,
+    /// When the token bucket for complete recording is full again.
+    exact_full_at_ms: u64,
     ring: access_log_ring.Ring,
     bytes: [ring_bytes]u8,
+
+    fn sample(self: *Samples, kind: u64, quota: u32, now_ms: u64) u32 {
+        const full_at_ms = @max(self.exact_full_at_ms, now_ms) + exact_interval_ms;
+        const has_token = full_at_ms - now_ms <= exact_burst * exact_interval_ms;
+        if (has_token) {
+            self.exact_full_at_ms = full_at_ms;
+            if (self.ring.hasSpace(weighted_bytes_min)) return 1;
+        }
+        return self.strata[kind % stratum_count].sample(quota, now_ms);
+    }
 };
 
 pub const Recorder = struct {
@@ -108,11 +127,9 @@ pub const Recorder = struct {
     /// Count a response. Returns the weight to `write` it with, or 0 if it is not sampled.
     pub fn sample(self: *Recorder, request: *const Request, response: Response, now_ms: u64) u32 {
         const kind = std.hash.Wyhash.hash(response.status, response.reason);
-        if (response.status < 500) {
-            return self.others.strata[kind % stratum_count].sample(other_quota, now_ms);
-        }
+        if (response.status < 500) return self.others.sample(kind, other_quota, now_ms);
         const kind_of_host = std.hash.Wyhash.hash(kind, request.authority.slice());
-        return self.errors.strata[kind_of_host % stratum_count].sample(error_quota, now_ms);
+        return self.errors.sample(kind_of_host, error_quota, now_ms);
     }
 
     /// Queue a sample, or drop it if the ring is full. neurocache.h documents the format.
@@ -194,6 +211,21 @@ test "the middle of a duration's bucket is within 1/16 of it" {
         try std.testing.expect(distance <= duration_us / 16);
     }
     try std.testing.expectEqual(bucket_count - 1, bucketOf(std.math.maxInt(u32)));
+}
+
+test "a burst and a slow rate are kept completely, and further responses are sampled" {
+    const recorder = try Recorder.create();
+    defer recorder.destroy();
+    const samples = &recorder.others;
+    for (0..exact_burst) |_| try std.testing.expectEqual(1, samples.sample(0, other_quota, 0));
+    var kept: u32 = 0;
+    for (0..exact_burst) |_| {
+        if (samples.sample(0, other_quota, 0) > 0) kept += 1;
+    }
+    try std.testing.expect(kept < exact_burst / 10);
+    for (1..exact_burst) |step| {
+        try std.testing.expectEqual(1, samples.sample(0, other_quota, step * exact_interval_ms));
+    }
 }
 
 test "a steady rate gives the same number of samples at any rate, and their weights sum to it" {
