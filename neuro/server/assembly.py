@@ -92,6 +92,7 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
         node.edge,
         node.calls,
         node.features[FreshnessFeature].parser,
+        node.features[FreshnessFeature].has_copy,
         partial(make_edge_settings, name="site-test"),
     ),
     # This must stay last, because its start may apply a revision to all other features.

@@ -19,6 +19,21 @@ _HEADER_SIGNS: Final = (
     ("registry", b"docker-distribution-api-version", b"registry"),
 )
 _GENERATORS: Final = ("ghost", "mediawiki", "wordpress")
+DRUPAL_SETTING: Final = (
+    'set "Browser and proxy cache maximum age" to 1 minute under Configuration > Development > '
+    "Performance, and clear Drupal's caches"
+)
+"""Drupal marks all pages `private` until then. Browsers also use that age, so it is short."""
+
+
+def is_drupal(headers: Iterable[tuple[bytes, bytes]]) -> bool:
+    """Whether a response has one of the headers that Drupal adds to its pages."""
+    for name, value in headers:
+        if name.lower().startswith(b"x-drupal-"):
+            return True
+        if name.lower() == b"x-generator" and value.startswith(b"Drupal"):
+            return True
+    return False
 
 
 def suggest_recipe(status: int, headers: Iterable[tuple[bytes, bytes]], body: bytes = b"") -> str:

@@ -7,31 +7,25 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from dataclasses import dataclass, field
-from random import Random
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.engine.abi_constants import PackedReader
-from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
-from neuro.engine.cache import Outcome
-from neuro.engine.cache.key import primary_of
-from neuro.engine.http.headers import Headers
-from neuro.features.advice.evidence import KINDS, Evidence
-from neuro.features.advice.findings import describe_removed_cookie, is_mostly_uncached
+from neuro.features.advice.evidence import Evidence
+from neuro.features.advice.findings import describe_removed_cookie
 from neuro.features.advice.fixes import find_configured_cookies, find_site_veto
 from neuro.features.advice.recipe_trial import try_recipes
-from neuro.features.advice.samples import Sample, classify_type, compare_samples, decode_sample
+from neuro.features.advice.samples import Sample, compare_samples, decode_sample
 from neuro.native import call_caching_rule
-from neuro.util.key_parts import split_key
+from neuro.telemetry.site_metrics import HITS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
-    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.engine.queries import Queries, Query
-    from neuro.native import Slab
+    from neuro.telemetry.site_metrics import SiteCounts
     from neuro.util.clock import Clock
 
 SITE_SAMPLES_MAX: Final = 768
@@ -42,30 +36,25 @@ SAMPLE_AGE_S_MAX: Final = 86_400
 ORIGIN_COOKIES_MAX: Final = 64
 """Names per site. While the table is full, no cookie is offered for removal."""
 ORIGIN_COOKIE_AGE_S_MAX: Final = 30 * 86_400
-_ALERTS_MAX: Final = 5
 _NAME_BYTES_MAX: Final = 100
-_RECENT_RECORDS: Final = 256
-_CLASSIFIED_RECORDS: Final = 8
-_HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
-_random = Random()
+_ORIGIN_CAUSES: Final = ("private", "set-cookie", "no-ttl")
+"""The causes that end when the origin changes its headers."""
 
 
 class _Entry(NamedTuple):
     time_s: int
     sample: Sample
     hits: Counter[str]
-    """The site's hits by kind, between this sample and the next."""
+    """The site's hits by kind, from the node's start until this sample."""
 
 
 @dataclass(slots=True)
 class _Window:
-    """The samples under one configuration of a site, and their running totals by kind."""
+    """The samples under one configuration of a site."""
 
     site: Site
     authority: bytes
     entries: deque[_Entry] = field(default_factory=deque)
-    uncached: Counter[str] = field(default_factory=Counter)
-    hits: Counter[str] = field(default_factory=Counter)
     removed_cookies: set[str] = field(default_factory=set)
 
     def trim(self, now_s: int) -> None:
@@ -73,9 +62,7 @@ class _Window:
         while entries and (
             len(entries) > SITE_SAMPLES_MAX or now_s - entries[0].time_s > SAMPLE_AGE_S_MAX
         ):
-            _, sample, hits = entries.popleft()
-            self.uncached[sample.observation.kind] -= sample.observation.weight
-            self.hits.subtract(hits)
+            entries.popleft()
 
 
 class AdviceCollector:
@@ -85,37 +72,32 @@ class AdviceCollector:
         self,
         queries: Queries,
         get_sites: Callable[[], SiteTable],
-        feed: AccessFeed,
-        slab: Slab,
+        read_site_counts: Callable[[], SiteCounts],
+        has_copy: Callable[[bytes], bool],
         clock: Clock,
         *,
         excluded_urls: tuple[str, ...],
     ) -> None:
         self._excluded_urls = excluded_urls
-        self._get_sites, self._feed, self._slab, self._clock = get_sites, feed, slab, clock
+        self._get_sites = get_sites
+        self._read_site_counts = read_site_counts
+        self._has_copy = has_copy
+        self._clock = clock
         self._windows: dict[str, _Window] = {}
         self._origin_cookies: dict[str, dict[str, int]] = {}
         """By site, when the origin last set each cookie. This outlives changes of the site."""
-        self._subscription: AccessSubscription | None = None
-        self._recent_records, self._record_count = b"", 0
         queries.register("advice-sample", self._add_sample)
         queries.register("origin-cookie", self._add_origin_cookie)
 
-    def list_alerts(self) -> Iterator[tuple[Literal["warning", "notice"], str]]:
-        """Yield the level and text of each of this node's alerts."""
+    def list_warnings(self) -> Iterator[str]:
+        """Yield the text of each of this node's alerts."""
         self._refresh()
-        uncached = []
         for title, window in self._windows.items():
             for name in sorted(window.removed_cookies):
-                yield "warning", describe_removed_cookie(title, name)
-            kinds = [k for k in KINDS if is_mostly_uncached(window.uncached[k], window.hits[k])]
-            if kinds:
-                uncached.append(f"most {' and '.join(kinds)} of site `{title}` are not cached")
-        yield from (("notice", text) for text in sorted(uncached[-_ALERTS_MAX:]))
+                yield describe_removed_cookie(title, name)
 
     async def query(self, site: str) -> dict[str, Evidence]:
         """Return the evidence by site name: for one site, or for all if `site` is empty."""
-        self._feed.drain()
         self._refresh()
         snapshots = {
             title: self._take_snapshot(title)
@@ -131,10 +113,13 @@ class AdviceCollector:
         evidence = Evidence(origin_cookies=names, has_more_cookies=len(names) >= ORIGIN_COOKIES_MAX)
         if (window := self._windows.get(title)) is None:
             return evidence, []
-        samples, site = [entry.sample for entry in window.entries], window.site
+        site = window.site
+        samples = [self._mark_resolved(entry.sample) for entry in window.entries]
         sent = {name for sample in samples for name in sample.observation.cookies}
-        evidence.hits = dict(window.hits)
-        evidence.period_s = self._now_s() - window.entries[0].time_s if samples else 0
+        if samples:
+            oldest = window.entries[0]
+            evidence.hits = dict(self._count_hits(title) - oldest.hits)
+            evidence.period_s = self._now_s() - oldest.time_s
         evidence.configured_cookies = find_configured_cookies(site.rules, sent)
         evidence.removed_cookies = sorted(window.removed_cookies)
         evidence.veto = find_site_veto(site.rules.config, site.policy)
@@ -155,15 +140,11 @@ class AdviceCollector:
         if (site := self._get_sites().find(event.authority)) is None:
             return
         sample = decode_sample(event, query.payload, site.rules.config, self._excluded_urls)
-        self._count_hits()
         window = self._open_window(site, event.authority)
-        window.entries.append(_Entry(now_s, sample, Counter()))
-        window.uncached[sample.observation.kind] += sample.observation.weight
+        window.entries.append(_Entry(now_s, sample, self._count_hits(site.rules.title)))
         window.trim(now_s)
         if sum(len(kept.entries) for kept in self._windows.values()) > SAMPLES_MAX:
             del self._windows[next(title for title, kept in self._windows.items() if kept.entries)]
-        if self._subscription is None and sample.observation.kind:
-            self._subscription = self._feed.subscribe(pick=self._keep_recent)
 
     def _add_origin_cookie(self, query: Query) -> None:
         reader, authority = PackedReader(query.payload), query.request.authority
@@ -187,8 +168,7 @@ class AdviceCollector:
         return {name: time_s for name, time_s in (known or {}).items() if time_s > oldest_s}
 
     def _refresh(self) -> None:
-        """Count the latest hits, and drop what has expired or belongs to an earlier site."""
-        self._count_hits()
+        """Drop what has expired or belongs to an earlier site."""
         sites = self._get_sites()
         for title in self._origin_cookies.keys() - sites.titles:
             del self._origin_cookies[title]
@@ -197,37 +177,21 @@ class AdviceCollector:
             is_empty = not (window.entries or window.removed_cookies)
             if is_empty or not _is_current(window, sites.find(window.authority)):
                 del self._windows[title]
-        if self._subscription is not None and not self._windows:
-            self._feed.unsubscribe(self._subscription)
-            self._subscription = None
 
-    def _keep_recent(self, block: bytes) -> bytes:
-        size = _RECENT_RECORDS * RECORD_BYTES
-        self._record_count += len(block) // RECORD_BYTES
-        self._recent_records = (self._recent_records + block[-size:])[-size:]
-        return b""
+    def _count_hits(self, title: str) -> Counter[str]:
+        """Return a site's hits since startup. All that are not page views count as assets."""
+        counts = self._read_site_counts()
+        views, row = counts.read_page_views(title), counts.rows.get(title)
+        pages = views.without_wait + views.crawler_without_wait
+        hits = counts.read(row)[HITS] if row else 0
+        return Counter(pages=pages, assets=max(0, hits - pages))
 
-    def _count_hits(self) -> None:
-        """Estimate the hits by site and kind since the last call, from a few access records.
-
-        The engine does not count them by kind, because that would add work to every hit.
-        """
-        records, count = self._recent_records, self._record_count
-        self._recent_records, self._record_count = b"", 0
-        offsets = range(0, len(records), RECORD_BYTES)
-        picked = _random.sample(offsets, min(len(offsets), _CLASSIFIED_RECORDS))
-        for index, offset in enumerate(picked):
-            _, _, _, _, handle, _, _, outcome, *_ = RECORD.unpack_from(records, offset)
-            if outcome not in _HITS or not handle or (pinned := self._slab.pin(handle)) is None:
-                continue
-            key, lines = pinned.key, pinned.headers
-            pinned.release()
-            authority = split_key(primary_of(key)).authority
-            window = self._windows.get(self._get_sites().find_title(authority))
-            if window is not None and window.entries:
-                hits = {classify_type(Headers.from_bytes(lines)): (count + index) // len(picked)}
-                window.hits.update(hits)
-                window.entries[-1].hits.update(hits)
+    def _mark_resolved(self, sample: Sample) -> Sample:
+        """Mark a sample if the origin has since made its URL cacheable."""
+        observation = sample.observation
+        if observation.cause in _ORIGIN_CAUSES and sample.url and self._has_copy(sample.url):
+            return sample._replace(observation=replace(observation, is_resolved=True))
+        return sample
 
 
 def _evaluate_samples(

@@ -56,6 +56,8 @@ class Observation:
     comparison: Comparison = ""
     recipe: str = ""
     """A recipe with which a dry run has cached the response."""
+    is_resolved: bool = False
+    """Whether the origin's headers were the cause, and the URL is cached now."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -64,7 +66,7 @@ class Evidence:
 
     observations: list[Observation] = field(default_factory=list)
     hits: dict[str, int] = field(default_factory=dict)
-    """Estimates by kind."""
+    """The engine's counts by kind, since the oldest observation."""
     period_s: int = 0
     origin_cookies: list[str] = field(default_factory=list)
     has_more_cookies: bool = False

@@ -43,6 +43,7 @@ class AdviceFeature(Feature):
         edge: EdgeService,
         calls: Calls,
         parser: Parser,
+        has_copy: Callable[[bytes], bool],
         make_settings: Callable[[Config], EdgeSettings],
     ) -> None:
         self._calls = calls
@@ -52,8 +53,8 @@ class AdviceFeature(Feature):
         self._collector = AdviceCollector(
             edge.queries,
             edge.get_sites,
-            edge.access,
-            edge.store.slab,
+            edge.read_site_counts,
+            has_copy,
             edge.clock,
             excluded_urls=edge.settings.excluded_urls,
         )
@@ -81,5 +82,5 @@ class AdviceFeature(Feature):
         return ["\n".join(lines)]
 
     def list_alerts(self, _status: object) -> list[Alert]:
-        found = self._collector.list_alerts()
-        return make_alerts("", ((level, text, "neurocache doctor") for level, text in found))
+        found = self._collector.list_warnings()
+        return make_alerts("", (("warning", text, "neurocache doctor") for text in found))

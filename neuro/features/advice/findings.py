@@ -64,11 +64,6 @@ class _Finding(NamedTuple):
     fix: AdviceFix | None = None
 
 
-def is_mostly_uncached(uncached: int, hits: int) -> bool:
-    """Whether these numbers of requests deserve an alert."""
-    return uncached >= REQUESTS_MIN and uncached > hits
-
-
 def describe_removed_cookie(site: str, name: str) -> str:
     """Warn that a rule appears to remove a session cookie."""
     return (
@@ -80,14 +75,14 @@ def describe_removed_cookie(site: str, name: str) -> str:
 def advise(site: str, evidence: Evidence) -> Iterator[SiteAdvice]:
     """Yield the causes for each kind that is mostly uncached, and those that a rule can fix."""
     for kind in KINDS:
-        uncached = count_requests(seen for seen in evidence.observations if seen.kind == kind)
+        uncached = count_requests(_select_unresolved(kind, evidence))
         if uncached < REQUESTS_MIN:
             continue
         hits = evidence.hits.get(kind, 0)
         found: list[SiteAdvice] = []
         for cause, group, action, fix in _find_causes(kind, evidence):
-            share = count_requests(group) / (uncached + hits)
-            if share < SHARE_MIN or not (fix or is_mostly_uncached(uncached, hits)):
+            requests = count_requests(group)
+            if requests < SHARE_MIN * (uncached + hits) or not (fix or uncached > hits):
                 continue
             names = (seen.cookies if cause == "cookie" else seen.details for seen in group)
             reason = wording.describe_cause(cause, chain.from_iterable(names))
@@ -95,10 +90,10 @@ def advise(site: str, evidence: Evidence) -> Iterator[SiteAdvice]:
                 "site": site,
                 "kind": kind,
                 "cause": cause,
-                "text": f"About {share:.0%} of the {kind} are not cached because {reason}.",
+                "text": f"About {requests:,} requests for {kind} were not cached because {reason}.",
                 "evidence": _describe_evidence(cause, group),
                 "action": action,
-                "requests": count_requests(group),
+                "requests": requests,
                 "origin_s": sum_origin_s(group),
                 "period_s": evidence.period_s,
                 "fix": fix,
@@ -112,13 +107,16 @@ def rank_advice(advice: SiteAdvice) -> tuple[bool, float]:
     return advice["fix"] is None, -advice["origin_s"]
 
 
+def _select_unresolved(kind: str, evidence: Evidence) -> list[Observation]:
+    return [seen for seen in evidence.observations if seen.kind == kind and not seen.is_resolved]
+
+
 def _find_causes(kind: str, evidence: Evidence) -> Iterator[_Finding]:
     """Assign each observation of a kind to one finding."""
     groups = defaultdict[str, list["Observation"]](list)
-    for seen in evidence.observations:
-        if seen.kind == kind:
-            is_unstable = seen.comparison == "unstable" and seen.cause != "private"
-            groups["unstable" if is_unstable else seen.cause].append(seen)
+    for seen in _select_unresolved(kind, evidence):
+        is_unstable = seen.comparison == "unstable" and seen.cause != "private"
+        groups["unstable" if is_unstable else seen.cause].append(seen)
     for cause, group in groups.items():
         if cause == "no-ttl":
             yield from _advise_on_ttl(group, evidence)

@@ -23,6 +23,7 @@ from neuro.engine.http.proxying import parse_cookies
 from neuro.features.advice.evidence import Cause, Comparison, Kind, Observation
 from neuro.native import call_caching_rule
 from neuro.telemetry.miss_causes import list_causes
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -69,6 +70,8 @@ class Sample(NamedTuple):
     baseline: Content | None
     """The cached response for anonymous clients, if there is one."""
     baseline_born_s: int
+    url: bytes
+    """The cache key, if it has nothing but the host and a path that is safe to show."""
     suggested_recipe: str = ""
     """For a response without a TTL: the recipe to try, with the header lines that decide it."""
     caching_headers: bytes = b""
@@ -138,7 +141,10 @@ def decode_sample(
     variant = _hash((event.key, selecting, keyed))
     baseline = Content(200, baseline_hash) if baseline_hash else None
     trial = _prepare_trial(response) if kind and cause == "no-ttl" else ("", b"")
-    return Sample(observation, variant, _hash(session), content, baseline, baseline_born_s, *trial)
+    url = event.key if path and split_key(event.key).target == path.encode() else b""
+    return Sample(
+        observation, variant, _hash(session), content, baseline, baseline_born_s, url, *trial
+    )
 
 
 def _prepare_trial(response: Headers) -> tuple[str, bytes]:

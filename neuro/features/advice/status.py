@@ -29,7 +29,7 @@ class SiteAdvice(TypedDict):
     cause: Annotated[
         str, "`cookie`, `no-ttl`, `set-cookie`, `private`, `unstable`, `vary` or `other`"
     ]
-    text: Annotated[str, "The share of the responses that is affected, and the cause"]
+    text: Annotated[str, "The number of affected requests, and the cause"]
     evidence: Annotated[str, "The result of comparing the sampled responses"]
     action: Annotated[str, "What to do and its risk, or why the responses cannot be shared"]
     requests: Annotated[int, "Number of affected requests"]

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.sites.recipe_detection import DRUPAL_SETTING
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -26,12 +28,12 @@ SET_TTL: Final = (
     "send `Cache-Control: max-age` with responses that are the same for all clients."
 )
 ACTIONS: Final = {
-    "private": "They cannot be shared. Only the application can change that, for anonymous users.",
-    "unstable": "They cannot be shared, unless the application loads the changing part separately.",
-    "set-cookie": (
-        "Make the application set cookies only when needed. If that is impossible, "
-        "docs/guides/caching/cookies.md explains when it is safe to strip them."
+    "private": (
+        "They cannot be shared. Only the application can change that, for anonymous users. If it "
+        f"is Drupal, {DRUPAL_SETTING}."
     ),
+    "unstable": "They cannot be shared, unless the application loads the changing part separately.",
+    "set-cookie": "Make the application set cookies only when needed, such as at the login.",
     "no-ttl": (
         "If they are the same for all anonymous clients, make the origin send a positive "
         '`Cache-Control: max-age`, or add a TTL rule with `mode = "override"` before any others. '

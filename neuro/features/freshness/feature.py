@@ -22,6 +22,7 @@ from neuro.features.freshness.sending.origin_load import is_refusal
 from neuro.features.freshness.sending.queue import Reason
 from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.status import NodePageViews, sum_by_site
+from neuro.features.freshness.stored_copies import has_copy
 from neuro.features.freshness.watching.serving import StaleServer
 from neuro.features.freshness.watching.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
@@ -209,6 +210,10 @@ class FreshnessFeature(Feature):
             describe_site(each, self._node, wall_s) for each in watchers
         )
         return sum_by_site(row for row in rows if site in ("", row["site"]))
+
+    def has_copy(self, key: bytes) -> bool:
+        """Whether this node has cached the page with a primary key."""
+        return has_copy(self._edge.store.slab, key)
 
     def read_metrics(self) -> Iterator[Stats]:
         yield NodePageViews, {"sites": self.describe_page_views()}

@@ -36,6 +36,7 @@ class SkippedPage(TypedDict):
 
     url: str
     reason: str
+    is_requested: Annotated[bool, "False for an entry of the sitemap that the checks ignore"]
 
 
 class SiteChecks(TypedDict):

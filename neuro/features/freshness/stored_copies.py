@@ -62,6 +62,11 @@ def find_copy(slab: Slab, key: bytes) -> Copy | None:
         return None if pinned is None else _describe(pinned)
 
 
+def has_copy(slab: Slab, primary: bytes) -> bool:
+    """Whether a URL has a `Copy` in any variant."""
+    return any(find_copy(slab, key) for key in [primary, *_list_variants(slab, primary)])
+
+
 def read_digest(slab: Slab, handle: int) -> int:
     """Return a checksum of a cached body, or 0 if that cannot be read at once."""
     if (pinned := slab.pin(handle)) is None:

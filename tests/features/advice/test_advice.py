@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
+from playwright.async_api import expect
 
 from neuro.cli.main import main
 from neuro.cluster.coordination.call_codec import MessageInvalid, decode, encode
@@ -44,7 +45,7 @@ TOKEN = "9f8e7d6c5b4a39281706f5e4d3c2b1a0"
 CAUSES = {"/private": "private", "/form": "unstable", "/login": "set-cookie", "/vary": "vary"}
 SITES = {
     **dict.fromkeys(("theme", "attack", "assets", "cached", "flood", "web", "language"), RECIPE),
-    **dict.fromkeys(("browser", "files", "edit", "size", "secret", "mixed"), RECIPE),
+    **dict.fromkeys(("browser", "files", "edit", "size", "secret", "mixed", "corrected"), RECIPE),
     "scoped": 'bypass = [{signed_in = true, path = ["/img/*"]}, {signed_in = true}]\n',
     **dict.fromkeys(("ttl", "live", "plain", *CAUSES.values()), ""),
     **{f"veto{n}": RECIPE + VETO_RULES for n in range(len(VETOES))},
@@ -129,14 +130,14 @@ def test_cookies_without_effect_are_reported_and_their_rule_gives_hits(
     advice = wait_for_advice(node, "`font`, `theme` did not change 24 of 24", "theme")
     assert advice["requests"] == 24 and advice["origin_s"] > 0 and "s3cr3t" not in str(advice)
     assert sum(b"theme" in (each.get(b"cookie") or b"") for each in cluster.origin.take()) == 24
-    assert "most pages of site `theme` are not cached" in read_alerts(node)
+    assert advice["text"].startswith("About 24 requests for pages were not cached because")
     capsys.readouterr()
     main(["doctor", "--admin", str(node.admin)])
     assert 'remove_cookies = ["font", "theme"]' in capsys.readouterr().out
     assert visit(node, "theme", PAGES, cookie, 1) == 0
     follow(node, "theme", advice["fix"])
     assert visit(node, "theme", PAGES, cookie) == 1
-    assert not read_advice(node, "theme") and "`theme`" not in read_alerts(node)
+    assert not read_advice(node, "theme")
     cluster.origin.take()
     for method in ("GET", "HEAD", "POST"):
         request(node.edge, method, f"/form-{method}", None, {"Host": "theme", "Cookie": cookie})
@@ -196,7 +197,7 @@ def test_missing_ttl_gets_a_recipe_that_caches_the_pages(node: ServedNode) -> No
     assert visit(node, "ttl", pages) == 0
     advice = wait_for_advice(node, "24 of 24", "ttl")
     assert advice["text"].endswith(
-        "are not cached because the origin gives them no TTL, or a TTL of 0."
+        "were not cached because the origin gives them no TTL, or a TTL of 0."
     )
     assert advice["fix"]["lines"][-1] == 'recipe = "website"' and advice["origin_s"] > 0
     follow(node, "ttl", advice["fix"])
@@ -269,7 +270,9 @@ def test_mismatch_that_outlasts_a_new_fetch_is_a_veto(node: ServedNode) -> None:
 
 def test_narrow_bypass_rule_is_neither_sampled_nor_amended(node: ServedNode) -> None:
     visit(node, "scoped", FILES, "shop={n}", 20)
-    site = draft_site(node, "scoped", wait_for_advice(node, "About 100%", "scoped")["fix"])["site"]
+    site = draft_site(node, "scoped", wait_for_advice(node, "About 20 requests", "scoped")["fix"])[
+        "site"
+    ]
     assert site["public_paths"] == ["/css.php"]
     assert ["unless" in rule for rule in site["bypass"]] == [False, True]
 
@@ -310,7 +313,22 @@ def test_advice_ends_when_most_pages_are_hits(node: ServedNode) -> None:
     visit(node, "cached", ["/css.php", "/admin/"], count=40)
     assert [each["requests"] for each in read_advice(node, "cached")] == [20]
     visit(node, "cached", ["/a"], count=60)
-    assert not read_advice(node, "cached") and "`cached`" not in read_alerts(node)
+    assert not read_advice(node, "cached")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", [b"Cache-Control: private", b"Set-Cookie: a=1"])
+def test_advice_ends_when_the_origin_is_corrected(
+    cluster: Cluster, node: ServedNode, line: bytes
+) -> None:
+    path = f"/corrected-{line[:3].decode()}"
+    lines = [b"Content-Type: text/html", b"Vary: Accept-Language", line]
+    cluster.origin.responses[path.encode()] = lambda sent: sent.respond(b"page", *lines)
+    visit(node, "corrected", [path], count=30)
+    wait_for_advice(node, "About 30 requests", "corrected")
+    lines[-1] = b"Cache-Control: max-age=600"
+    wait_until(lambda: visit(node, "corrected", [path], count=1) == 1, "a hit")
+    assert not read_advice(node, "corrected")
 
 
 @pytest.mark.slow
@@ -326,13 +344,6 @@ def test_one_client_neither_joins_a_rule_nor_displaces_the_evidence(tmp_path: Pa
             visit(node, "flood", [f"/{n}"], f"name{n}=1", 1)
         assert wait_for_advice(node, "140 of 140", "flood")["fix"]["values"] == ["theme"]
         assert "client addresses: 1)" in wait_for_advice(node, "invented", "flood")["evidence"]
-
-
-def test_speculation_rules_are_not_listed_as_misses(node: ServedNode) -> None:
-    visit(node, "cached", ["/.neurocache/next/%2Fa"], count=2, Sec_Fetch_Dest="speculationrules")
-    assert ".neurocache" not in str(
-        node.get_private_json("/api/v1/requests?kind=misses&site=cached")
-    )
 
 
 @pytest.mark.slow
@@ -370,7 +381,7 @@ async def test_dashboard_shows_the_diff_and_adds_the_confirmed_rule(node: Served
     async with browser.open_browser() as chromium:
         page = await browser.open_page(chromium, browser.make_login_link(node))
         summary = page.get_by_label("Site web", exact=True)
-        await summary.get_by_text("The caching advice offers a rule").wait_for()
+        await expect(summary).to_contain_text("The caching advice offers a rule")
         await summary.get_by_role("link", name="Details").click()
         row = page.get_by_label("Caching advice").locator("li", has_text="web:")
         await row.get_by_role("button", name="Review the rule").click()

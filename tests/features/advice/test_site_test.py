@@ -87,7 +87,7 @@ async def test_the_application_is_recognized_after_a_redirect() -> None:
 @pytest.mark.parametrize(
     ("line", "cause", "text"),
     [
-        ("Cache-Control: no-cache, private", "private", "cannot be shared"),
+        ("Cache-Control: no-cache, private", "private", "proxy cache maximum age"),
         ("Cache-Control: no-store", "private", "cannot be shared"),
         ("Vary: *", "vary", "`*`"),
         ("Content-Security-Policy: script-src 'nonce-{random}'", "csp-nonce", "hashes"),

@@ -10,6 +10,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
 
+from neuro.config.sites.recipe_detection import DRUPAL_SETTING, is_drupal
 from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
 from neuro.edge.parsing.sitemap_listing import SHOWN_LENGTH_MAX
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
@@ -90,7 +91,10 @@ def _explain_uncacheable(result: FetchResult) -> str:
         case "set-cookie" if names:
             return f"it sets the cookie{'s' if len(causes) > 1 else ''} {names}"
         case "private" | "no-store" if names:
-            return f"its {names.title()} header has `{result.reason}`"
+            problem = f"its {names.title()} header has `{result.reason}`"
+            if is_drupal(Headers.from_bytes(result.header_lines)):
+                problem += f". In Drupal, {DRUPAL_SETTING}"
+            return problem
         case "vary-star" | "vary-names" | "vary-values" if names:
             return f"its `Vary` header has {names}"
         case "no-freshness-no-validator":

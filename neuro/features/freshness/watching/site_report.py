@@ -37,10 +37,12 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
     redirect_count = sum(plan.pages.follow_redirect(page.key) != page.key for page in unusable)
     unusable = [page for page in unusable if plan.pages.follow_redirect(page.key) == page.key]
     skipped: list[SkippedPage] = [
-        {"url": _to_url(page.key), "reason": page.problem} for page in unusable[:SKIPPED_MAX]
+        {"url": _to_url(page.key), "reason": page.problem, "is_requested": True}
+        for page in unusable[:SKIPPED_MAX]
     ]
     for url, reason in islice(sitemap.skipped if sitemap else (), SKIPPED_MAX - len(skipped)):
-        skipped.append({"url": url, "reason": f"not fetched in advance ({reason})"})
+        text = f"not fetched in advance ({reason})"
+        skipped.append({"url": url, "reason": text, "is_requested": False})
     ignored_count = sitemap.skipped_count if sitemap else 0
     known_count = max(len(pages), len(plan.pages.entries)) - redirect_count + ignored_count
     probed_s = plan.probes.succeeded_s
