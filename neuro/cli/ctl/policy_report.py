@@ -1,4 +1,4 @@
-"""The part of `neurocache ctl predict status` about learned policies and staleness budgets."""
+"""The part of `neurocache ctl predict status --verbose` about policies and staleness budgets."""
 
 from collections.abc import Iterator
 from itertools import pairwise
@@ -49,10 +49,6 @@ def _describe_learning(learning: "Learning") -> Iterator[str]:
     yield "  refresh: revalidate an object before a client requests it, or let it expire"
     yield "  duration: serve an expired object stale, or wait for the origin"
     yield "  For sites without a staleness budget, the rewards of `duration` are projections."
-    yield "waiting time saved by PPO's own choices, which no fixed rule would have made"
-    for row in learning.get("savings", ()):
-        note = f" ({row['note']})" if row["note"] else ""
-        yield f"  {row['name']}: {row['saved_s']:+,.1f} s over {row['decisions']:,} decisions{note}"
 
 
 def _compute_gains(curve: "list[LearningCurvePoint]") -> Iterator[float]:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from neuro.cli import admin_endpoints
-from neuro.cli.ctl import policy_report
+from neuro.cli.ctl import learning_summary, policy_report
 from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
@@ -17,7 +17,6 @@ from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.features.learning.status.prediction import (
-        Next,
         Outcomes,
         Prediction,
         Successor,
@@ -53,16 +52,35 @@ _EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
 app = App()
 
 
-@app.command("status", examples=["ctl predict status", "ctl predict status -o json"])
-def show_status(*, node: Node, output: Output) -> None:
-    """Show prefetch statistics, the learned policies and the staleness budget.
+@app.command("status", examples=["ctl predict status", "ctl predict status --verbose"])
+def show_status(
+    *,
+    is_verbose: Annotated[
+        bool,
+        typer.Option(
+            "--verbose",
+            "-v",
+            help="Also show each kind of prefetch, the training, the budgets and the rewards.",
+        ),
+    ] = False,
+    node: Node,
+    output: Output,
+) -> None:
+    """Show what visitors have gained, and how the models compare with fixed rules.
 
-    Counts are since the node started. See docs/guides/prefetch/prediction.md and
-    docs/guides/prefetch/tuning.md for how to read the output.
+    The gains are those of all nodes in the last hour, as on the dashboard. The other counts are
+    those of one node since it started.
     """
-    prediction, policy = node.get(admin_endpoints.PREDICTION), node.get(admin_endpoints.POLICY)
+    prediction = node.get(admin_endpoints.PREDICTION)
+    policy = node.get(admin_endpoints.POLICY)
+    analytics = node.get(admin_endpoints.ANALYTICS)
     if output in ("json", "jsonl"):
-        print_json(output, {"prediction": prediction, "policy": policy})
+        gains = {"savings": analytics["savings"], "gaps": analytics["gaps"]}
+        print_json(output, {**gains, "prediction": prediction, "policy": policy})
+        return
+    print(*learning_summary.summarize(analytics, prediction, policy), "", sep="\n")
+    if not is_verbose:
+        print("Pass --verbose for each kind of prefetch, the training and the budgets.")
         return
     policies = policy_report.describe(policy, has_cluster_config=uses_cluster_config(node))
     print(*describe(prediction), "", *policies, sep="\n")
@@ -89,9 +107,8 @@ def _make_row(successor: "Successor") -> dict[str, str]:
 
 
 def describe(state: "Prediction") -> Iterator[str]:
-    """Format the prediction status as lines of text."""
+    """Format the details that `learning_summary` omits as lines of text."""
     if not state["enabled"]:
-        yield "prediction is disabled: enable it with `prediction.enabled`"
         return
     for name, text in _KINDS:
         if name in state and state[name]["fetched"] + state[name]["failed"]:
@@ -99,7 +116,7 @@ def describe(state: "Prediction") -> Iterator[str]:
     if hits_lost := state.get("hits_lost"):
         yield f"misses caused by fetching an object early: {hits_lost}"
     if "from_model" in state:
-        yield from _describe_model(state["next"], state["from_model"])
+        yield from _describe_model(state["from_model"])
     yield from _describe_training(state.get("training", []))
     if any((hints := state.get("hints", {})).values()):
         yield "browser hints"
@@ -145,21 +162,10 @@ def _describe_load(cpu: "LearningCpu") -> Iterator[str]:
             yield f"    high load for {each['site']}: predicting per page instead of per visitor"
 
 
-def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:
-    model = predicted["model"]
-    yield f"GPT-2 model: {model['name'] or 'none, so the hand rule predicts'}"
-    if model["error"]:
-        yield f"  error: {model['error']}"
-    if predicted["clicks"]:
-        yield f"  clicks from one cached page to another: {predicted['clicks']}"
-        yield f"    with a prediction by GPT-2: {predicted['model_share']:.0%}"
-        yield (
-            f"    on one of the 4 predicted pages: {predicted['recall']:.0%} "
-            f"(hand rule alone: {predicted['rule_recall']:.0%})"
-        )
+def _describe_model(from_model: "Outcomes") -> Iterator[str]:
     if from_model["fetched"]:
         results = ", ".join(f"{name}: {from_model[name]}" for name in ("fetched", "used", "wasted"))
-        yield f"  next pages that GPT-2 chose; {results}"
+        yield f"next pages that GPT-2 chose; {results}"
 
 
 def _describe_outcomes(text: str, outcomes: "Outcomes") -> Iterator[str]:

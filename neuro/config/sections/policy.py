@@ -63,8 +63,8 @@ class PolicyConfig:
         ONE_IN,
         "Staleness budget: the maximum fraction of responses that may be outdated, for example "
         "`1/1000`. Within the budget, expired objects that rarely change are served immediately "
-        "and revalidated in the background. `neurocache ctl predict status` estimates the benefit "
-        "before you enable it",
+        "and revalidated in the background. `neurocache ctl predict status -v` estimates the "
+        "benefit before you enable it",
         reason="the origin's TTLs are honored unless you opt in",
         default=0,
         is_public=True,

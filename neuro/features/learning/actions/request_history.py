@@ -20,7 +20,7 @@ REFRESH: Final = Decision(
     price_min=0.25,
     price_max=40,
     title="Refresh-ahead",
-    baseline="Hit counts of recent TTLs",
+    baseline="Refresh objects that had recent hits",
     tolerance=40,
     margin=0.75,
 )

@@ -188,7 +188,7 @@ class EvictionService:
         return {
             "name": "eviction",
             "title": "Admission and eviction",
-            "baseline": "GDSF with fetch times",
+            "baseline": "Keep small, popular and slow objects (GDSF)",
             "decisions": sum(state["lease_counts"]) + state["rejection_count"],
             "saved_s": round(self._saved_s, 3),
             "is_active": self.is_actor_in_effect,

@@ -25,7 +25,7 @@ DURATION: Final = Decision(
     price_min=1,
     price_max=150,
     title="Cache duration",
-    baseline="Threshold on the change rate",
+    baseline="Serve expired objects that rarely change",
 )
 """Whether to serve an expired object stale. It succeeds if the object is unchanged."""
 _TYPICAL_AGE_TTLS: Final = 12

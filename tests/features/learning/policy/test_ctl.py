@@ -39,7 +39,8 @@ def test_policy_without_an_update_is_not_shown_as_learned() -> None:
     assert (decision["policy"], decision["learned_samples"]) == ("untrained", 0)
     text = "\n".join(describe(POLICY | {"learning": learning}))
     assert "prefetch: untrained policy in effect (63 outcomes, 0 updates)" in text
-    assert "prefetch: +0.0 s over 63 decisions (not trained yet)" in text
+    (savings,) = learning["savings"]
+    assert (savings["saved_s"], savings["decisions"], savings["note"]) == (0, 63, "not trained yet")
     assert "learned" not in text
     active, *_ = collect((Learning, learning))
     assert [each.value for each in active.samples] == [0]

@@ -55,7 +55,8 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
     file = tmp_path / "neurocache.toml"
     file.write_text("")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
-        status = ctl(node, "predict", "status")
+        assert len(ctl(node, "predict", "status").splitlines()) <= 25
+        status = ctl(node, "predict", "status", "--verbose")
         assert ctl(node, "site", "status").startswith("anonymous page views, on all nodes: none so")
         assert "\n  disabled; almost none " in status
         rule = '[[site.stale]]\npath = ["/fresh"]\noutdated_max = "1/100"\n'
@@ -65,7 +66,7 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
         wait(lambda: look(node)["stale"]["active"]["requests"] >= REQUESTS - 9, "counts")
         rows = {row["rule"]: row for row in look(node)["stale"]["budgets"]}
         assert (rows[1]["one_in"], rows[0]["one_in"], rows[0]["requests"]) == (100, 1_000, 0)
-        assert "site default, stale[1]: 0 of 2" in ctl(node, "predict", "status")
+        assert "site default, stale[1]: 0 of 2" in ctl(node, "predict", "status", "-v")
         file.write_text('[policy]\noutdated_max = "0.1%"\n')
         with pytest.raises(AssertionError, match="a fraction like `1/1000`"):
             ctl(node, "config", "reload")

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from neuro.cli.ctl.learning_summary import summarize
 from neuro.cli.ctl.prediction import describe
 from neuro.features.learning.actions.admission import Outcomes
+from neuro.telemetry.schemas.stats import SavingsTotal
+from tests.telemetry.samples import POLICY
 
 
 def state(**changes: Any) -> Any:
@@ -19,8 +22,33 @@ def state(**changes: Any) -> Any:
     }
 
 
+def make_analytics(**savings: int) -> Any:
+    return {"savings": dict.fromkeys(SavingsTotal.__annotations__, 0) | savings, "gaps": []}
+
+
+def test_summary_leads_with_the_gains_and_fits_25_lines_despite_many_problems() -> None:
+    accuracy = {"clicks": 9, "recall": 0.7, "rule_recall": 0.4, "model_share": 1.0}
+    prediction = state(
+        next=accuracy | {"model": {"name": "pretrained", "error": "it is corrupt"}},
+        cpu={"sites": [{"site": "a.test", "level": 2}] * 50},
+        queue={"origins": [{"paused_for_s": 50}] * 50},
+        training=[{"title": "GPT-2", "state": "failed"}] * 2,
+    )
+    row = {"title": "Eviction", "decisions": 7, "saved_s": -4.6, "is_active": True, "note": ""}
+    policy: Any = {"learning": {"savings": [row] * 3}}
+    lines = list(summarize(make_analytics(browser_clicks=12, saved_ms=1_500), prediction, policy))
+    assert len(lines) <= 25 - 2  # The command adds an empty line and a hint.
+    assert lines[1] == "  clicks already in the browser: 12"
+    text = "\n".join(lines)
+    assert "beyond ordinary hits: 1.50 s" in text
+    assert "GPT-2 model: pretrained\n  error: it is corrupt\n" in text
+    assert "4 predicted pages: 70.0%\n  with a hand-written rule instead of GPT-2: 40.0%" in text
+    assert "eviction: -4.6 s in 7 decisions; PPO decides" in text
+    assert "prefetching is paused: 50" in text
+
+
 def test_a_node_that_does_not_predict_says_how_to_begin() -> None:
-    (line,) = describe({"enabled": False})
+    *_, line = summarize(make_analytics(), {"enabled": False}, POLICY)
     assert "prediction.enabled" in line
 
 
@@ -30,16 +58,12 @@ def test_unused_features_are_omitted() -> None:
     assert "origin time for prefetches: 50% left" in text
 
 
-def test_fetches_accuracy_and_pauses_are_shown() -> None:
+def test_fetches_and_pauses_are_shown() -> None:
     origin = {"url": "http://origin", "window": 1, "paused_for_s": 50}
-    accuracy = {"clicks": 9, "recall": 0.7, "rule_recall": 0.4, "model_share": 1.0}
-    model = {"name": "pretrained", "error": "it is corrupt"}
-    learned = Outcomes(fetched=3, used=2).describe() | accuracy | {"model": model}
     text = "\n".join(
         describe(
             state(
                 refresh=Outcomes(fetched=7, confirmed=5, used=6, saved=4).describe(),
-                next=learned,
                 from_model=Outcomes().describe(),
                 cpu={"cores": 0.4, "sampled": 0.5, "sites": [{"site": "a.test", "level": 2}]},
                 queue={"waiting": 0, "running": 0, "origins": [origin]},
@@ -47,8 +71,5 @@ def test_fetches_accuracy_and_pauses_are_shown() -> None:
         )
     )
     assert "fetched: 7 (0 B), 5 of them not modified (304)" in text
-    assert "GPT-2 model: pretrained\n  error: it is corrupt\n" in text
-    assert "to another: 9\n    with a prediction by GPT-2: 100%\n" in text
-    assert "4 predicted pages: 70% (hand rule alone: 40%)" in text
     assert "learning: limit of 0.4 cores\n    overload for a.test: learning from 50%" in text
     assert "http://origin: concurrency limit 1, paused for 50 s" in text

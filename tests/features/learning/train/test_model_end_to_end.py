@@ -131,7 +131,7 @@ def test_cluster_fine_tunes_and_activates_a_model_despite_a_killed_job(tmp_path:
             maps = Path(f"/proc/{node.process.worker_pid}/maps").read_text()
             assert ("onnxruntime" in maps, "libtorch" in maps) == (True, False)
         name = read_prediction(nodes[0])["next"]["model"]["name"]
-        command = [*PROGRAM, "ctl", "predict", "status", "--admin", str(nodes[1].admin)]
+        command = [*PROGRAM, "ctl", "predict", "status", "-v", "--admin", str(nodes[1].admin)]
         status = subprocess.check_output(command, text=True, env=clean_environment())
     assert f"GPT-2 model: {name}\n" in status
     assert "GPT-2 fine-tuning: active" in status
