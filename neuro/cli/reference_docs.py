@@ -5,7 +5,6 @@ python -m neuro.cli.reference_docs > docs/reference/cli.md
 
 from __future__ import annotations
 
-import re
 import sys
 import textwrap
 from typing import TYPE_CHECKING, Any, Final
@@ -158,9 +157,8 @@ def _render_parameter(parameter: Any) -> str:
 
 
 def _to_markdown(help_text: str | None) -> str:
-    """Undo the escaping for rich, and turn paths of documentation pages into links."""
-    text = (help_text or "").replace("\\[", "[")
-    return re.sub(r"`?docs/([\w/-]+\.md)`?", r"[docs/\1](../\1)", text)
+    """Undo the escaping for rich."""
+    return (help_text or "").replace("\\[", "[")
 
 
 def _render_table(header: str, rows: Iterable[str]) -> str:

@@ -205,7 +205,7 @@ def serve(
     `objects.hosts`. Ctrl-C stops it after the requests in flight have finished; a second Ctrl-C
     stops it immediately.
 
-    Every setting in docs/reference/configuration.md can also be set in the environment
+    Every setting can also be set in the environment
     (`--cache-size` is `NEUROCACHE_CACHE_SIZE`) or in `neurocache.toml`. Flags override the
     environment, which overrides the file. `neurocache config validate` checks them without
     starting a node.

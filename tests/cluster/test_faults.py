@@ -208,7 +208,7 @@ async def test_corrupt_member_fails_to_start_and_is_repaired_as_documented(
         assert await asyncio.to_thread(cluster.spawn(victim).wait) == 1
         said = cluster.nodes[victim].log_file.read_text()
         assert log.name in said
-        assert "docs/guides/cluster/cluster-operations.md" in said
+        assert "move the directory away" in said
 
         wipe(cluster, victim)
         cluster.spawn(victim)

@@ -62,7 +62,7 @@ def list_patterns(
     """Show the recorded access patterns: the order in which clients request URLs.
 
     Prints the latest sessions of all nodes, oldest first, with one row per URL. `client` is a
-    pseudonym that changes every day. docs/guides/prefetch/prediction.md lists what is not recorded.
+    pseudonym that changes every day. Logged-in requests and rarely requested URLs are not recorded.
     """
     sessions = node.request(admin_endpoints.PATTERNS.with_query(count=limit), b"")["sessions"]
     if output in ("json", "jsonl"):

@@ -66,8 +66,7 @@ def train(
 ) -> None:
     """Fine-tune GPT-2 on access logs, and activate the result if it predicts the next page better.
 
-    Takes about a minute and requires PyTorch; see docs/guides/prefetch/tuning.md. Exits
-    with 1 if no model was produced.
+    Takes about a minute and requires PyTorch. Exits with 1 if no model was produced.
     """
     directory = models or _find_directory()
     args = ["--models", str(directory), "--seed", str(seed)]

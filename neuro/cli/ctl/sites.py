@@ -60,7 +60,7 @@ def show_status(
 ) -> None:
     """Show each site's page views, its background checks, and how soon a change appears.
 
-    Counts are since the nodes started. See docs/guides/caching/background-checks.md.
+    Counts are since the nodes started.
     """
     report = node.get(admin_endpoints.PAGE_VIEWS.with_query(site=name))
     if output in ("json", "jsonl"):

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 _HEADER: Final = """\
 # NeuroCache configuration. Commented-out settings show their default; uncomment one to change it.
 # Check this file with `neurocache config validate`, and list the effective settings with
-# `neurocache config show --effective`. All options: docs/reference/configuration.md
+# `neurocache config show --effective`.
 """
 _DEFAULT_SITE: Final = f'\n# The site of `origin.url`.\n[[site]]\nname = "{DEFAULT_TITLE}"\n'
 _WIDTH: Final = 98

@@ -51,10 +51,9 @@ SYNC_MS_MAX: Final = 50
 """Raft heartbeats wait for the disk, so a slower disk causes elections under load."""
 _PERMIT_FIX: Final = "edit the node's file, or pass it with `--config`"
 _MS_PER_S: Final = 1_000
-_OPERATIONS_GUIDE: Final = "docs/guides/cluster/cluster-operations.md"
 _FIXES: Final = {
     "store_no_leader": "start the members that are down, or check the log for connection errors; "
-    f"if quorum is permanently lost, see {_OPERATIONS_GUIDE}",
+    "if quorum is permanently lost, see `neurocache ctl cluster force-new --help`",
     "engine_stalled": "wait until the supervisor has replaced the worker, then report a bug",
     "store_starting": "wait until the node has caught up with the leader",
     "unregistered": "check that this node reaches etcd or the Raft leader",
@@ -79,7 +78,8 @@ _FIXES: Final = {
     "receives purges again, it revalidates cached objects",
     "warming": "wait until the node has copied the most popular objects from its peers",
     "etcd_unreachable": "fix the error that `neurocache ctl status` shows for the control plane",
-    "store_corrupt": f"repair or replace the corrupt member, see {_OPERATIONS_GUIDE}",
+    "store_corrupt": "restart the corrupt member; if that does not help and all others are "
+    "healthy, stop it, move `DATA/raft` away and start it again",
     "store_ended": "the Raft member has failed, so this node misses purges: find `raft member "
     "failed` in the log, fix the cause, and restart the node",
     "store_removed": "stop the node; to rejoin, start it with `--join`, an empty data directory "
@@ -201,8 +201,8 @@ def check_caching(config: Config) -> Iterator[CheckResult]:
 
 def _describe_advice(advice: SiteAdvice) -> CheckResult:
     cost = (
-        f"Caching would have saved up to {advice['origin_s']:.2f} s of origin time for "
-        f"{advice['requests']:,} requests in {format_age(advice['period_s'])}."
+        f"Caching would have saved up to {advice['origin_s']:.2f} s of origin time in "
+        f"{format_age(advice['period_s'])}."
     )
     text = [f"site `{advice['site']}`: {advice['text']}", advice["evidence"], cost]
     fix = [advice["action"]]

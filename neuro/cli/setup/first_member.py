@@ -175,8 +175,7 @@ def _check_adoptable(loaded: LoadedConfig) -> None:
     if cluster.tls_ca_file is not None:
         raise StartError(
             "this node has certificates from your own CA, which `--adopt` would replace",
-            hint="remove the `cluster.tls_*` settings, or set `cluster.managed_ca` instead "
-            "(docs/reference/join-protocol.md)",
+            hint="remove the `cluster.tls_*` settings, or set `cluster.managed_ca` instead",
         )
     if not config.node.data_dir.is_dir():
         raise StartError(
@@ -195,8 +194,7 @@ def _check_adoptable(loaded: LoadedConfig) -> None:
 def _make_not_single_error() -> StartError:
     return StartError(
         "this node belongs to a cluster, and only a single node can be adopted",
-        hint="set `cluster.managed_ca` on all members to use join tokens "
-        "(docs/reference/join-protocol.md)",
+        hint="set `cluster.managed_ca` on all members to use join tokens",
     )
 
 

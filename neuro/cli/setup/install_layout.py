@@ -73,7 +73,7 @@ _AUTOMATIC_OPTIONS: Final = (
 )
 _HEADER: Final = """\
 # Written by `neurocache {command}`. Sites and other shared sections apply to all nodes, and
-# `neurocache ctl config get` prints the active ones: docs/guides/cluster/cluster-configuration.md
+# `neurocache ctl config get` prints the active ones.
 """
 
 

@@ -42,8 +42,7 @@ app = App()
 test = app.group(
     "test",
     "Run, check and benchmark a test cluster on this host.\n\n"
-    "A cluster's files are in neurocache/clusters/NAME under $XDG_STATE_HOME or ~/.local/state. "
-    "See docs/guides/cluster/local-test-cluster.md.",
+    "A cluster's files are in neurocache/clusters/NAME under $XDG_STATE_HOME or ~/.local/state.",
     cls=_TestGroup,
     epilog=format_examples(_EXAMPLES),
 )

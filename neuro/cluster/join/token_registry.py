@@ -128,8 +128,9 @@ class TokenRegistry:
             raise JoinError(
                 f"this join token was already used by another host, as node {found.node} at "
                 f"`{found.address.split()[0]}`",
-                hint=f"{REISSUE_HINT}. If that host is not yours, see `Leaked join token` in "
-                "docs/reference/join-protocol.md",
+                hint=f"{REISSUE_HINT}. If that host is not yours, remove it with "
+                "`neurocache ctl members remove`; as a member, it has received the private keys "
+                "of the cluster CA and of your sites, so replace them too",
             )
         if now_s > found.expires_at_s:
             raise JoinError("this join token has expired", hint=REISSUE_HINT)

@@ -320,8 +320,7 @@ class RaftControlPlane(Service):
             self._is_joining = True
             self._former_peers = peers
             fix = (
-                "if no other member is left, restore a backup "
-                "(docs/guides/cluster/backup-and-recovery.md)"
+                "if no other member is left, restore a backup with `neurocache ctl cluster restore`"
             )
             _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
 
@@ -466,9 +465,8 @@ def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str
     return (
         f"list all damage with `neurocache ctl cluster verify {directory}`; if the other "
         f"members are "
-        "healthy, move the directory away and restart the node to copy the data from them "
-        "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
-        "standalone node from a backup (`neurocache ctl cluster restore`)"
+        "healthy, move the directory away and restart the node to copy the data from them; "
+        "restore a standalone node from a backup (`neurocache ctl cluster restore`)"
     )
 
 

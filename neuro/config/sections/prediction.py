@@ -49,7 +49,7 @@ class PatternsConfig:
         "Record in the replicated KV store which public pages clients view in sequence. "
         "Requires `prediction.next_pages`",
         reason="the records exclude client addresses, logged-in requests and URLs that only a few "
-        "clients request; see docs/guides/prefetch/prediction.md",
+        "clients request",
         default=True,
         is_public=True,
     )

@@ -28,7 +28,7 @@ _ASSIGNMENT: Final = re.compile(
 class BucketConfig:
     """Private S3 bucket: treat the origins as S3 endpoints, and sign the requests to them.
 
-    Clients can only read the objects below `prefix`. See [Private S3 bucket](../recipes/bucket.md).
+    Clients can only read the objects below `prefix`.
     """
 
     name: str = option(

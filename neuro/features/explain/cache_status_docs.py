@@ -7,11 +7,10 @@ and that the tables below cover everything that the node sends.
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.outcome import WORDS, Outcome
-from neuro.features.explain.reason_codes import REASONS
+from neuro.features.explain.reason_codes import REASONS, Rule
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -125,7 +124,7 @@ are one of these codes. The `Proxy-Status` header (RFC 9209) gives a more specif
 def render_page() -> str:
     """Render the Cache-Status reference page as Markdown."""
     details = [(code, text, "") for code, text in OTHER_DETAILS.items() if code not in REASONS]
-    details += [(code, rule.text, _link_pages(rule.source)) for code, rule in REASONS.items()]
+    details += [(code, rule.text, _describe_source(rule)) for code, rule in REASONS.items()]
     forward = sorted((value.decode(), text) for value, text in FORWARD_VALUES.items())
     statuses = [(WORDS[outcome].decode(), CACHE_STATUSES[outcome]) for outcome in Outcome]
     return _PAGE.format(
@@ -144,9 +143,11 @@ def _render_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(lines)
 
 
-def _link_pages(source: str) -> str:
-    """Turn paths of documentation pages into links relative to docs/reference."""
-    return re.sub(r"docs/(\S+\.md)", r"[\1](../\1)", source)
+def _describe_source(rule: Rule) -> str:
+    """Return the source of a rule, with a link to its guide."""
+    if not rule.guide:
+        return rule.source
+    return f"{rule.source}; [{rule.guide}](../{rule.guide})"
 
 
 if __name__ == "__main__":

@@ -16,7 +16,12 @@ class Rule(NamedTuple):
     word: str
     source: str
     text: str
+    guide: str = ""
+    """The page of the documentation that the reference links to. Messages do not show it."""
 
+
+_OWN_SOURCE: Final = "NeuroCache"
+"""The source of a rule that neither an RFC nor a setting defines."""
 
 _UNCACHEABLE: Final = (
     Rule("method", "RFC 9111 section 3", "responses to this method are not cacheable"),
@@ -33,8 +38,9 @@ _UNCACHEABLE: Final = (
     ),
     Rule(
         "status-never-stored",
-        "RFC 6585; docs/concepts/what-is-cached.md",
+        "RFC 6585",
         "this status applies to one request or client; caching it would affect all clients",
+        guide="concepts/what-is-cached.md",
     ),
     Rule(
         "must-understand",
@@ -62,8 +68,9 @@ _UNCACHEABLE: Final = (
     ),
     Rule(
         "set-cookie",
-        "RFC 9111 section 7.3; docs/guides/caching/cookies.md",
+        "RFC 9111 section 7.3",
         "the response has Set-Cookie; caching it would give all clients the same cookie",
+        guide="guides/caching/cookies.md",
     ),
     Rule("vary-star", "RFC 9111 section 4.1", "`Vary: *` never matches a later request"),
     Rule(
@@ -240,28 +247,33 @@ _RESPONSE: Final = (
     ),
     Rule(
         "unkeyed-header",
-        "site.key; docs/guides/caching/cache-keys.md",
+        "site.key",
         "a request header may affect the response, but is not in the cache key",
+        guide="guides/caching/cache-keys.md",
     ),
     Rule(
         "client-headers",
-        "docs/guides/caching/cache-rules.md",
+        _OWN_SOURCE,
         "a rule shares the response, so it is fetched again without this client's headers",
+        guide="guides/caching/cache-rules.md",
     ),
     Rule(
         "vary-names",
-        "docs/guides/caching/cache-keys.md",
+        _OWN_SOURCE,
         "the response's Vary lists too many headers",
+        guide="guides/caching/cache-keys.md",
     ),
     Rule(
         "vary-values",
-        "docs/guides/caching/cache-keys.md",
+        _OWN_SOURCE,
         "the values of the request headers listed in Vary are too long",
+        guide="guides/caching/cache-keys.md",
     ),
     Rule(
         "content-type",
-        "docs/guides/caching/cookies.md; cache.check_content_type",
+        "cache.check_content_type",
         "the path looks like that of a static file, but the Content-Type does not match it",
+        guide="guides/caching/cookies.md",
     ),
     Rule("too-large", "cache.object_bytes_max", "the response exceeds the maximum object size"),
     Rule("live-stream", "NeuroCache", "the response is a live stream, such as server-sent events"),
@@ -278,8 +290,9 @@ _RESPONSE: Final = (
     ),
     Rule(
         "too-many-fills",
-        "docs/concepts/what-is-cached.md",
+        _OWN_SOURCE,
         "the limit of concurrent cache fills is reached",
+        guide="concepts/what-is-cached.md",
     ),
     Rule(
         "no-freshness-no-validator",
@@ -288,8 +301,9 @@ _RESPONSE: Final = (
     ),
     Rule(
         "cookie-without-freshness",
-        "docs/guides/caching/cookies.md",
+        _OWN_SOURCE,
         "the request has a cookie or signature, and the TTL does not come from the origin",
+        guide="guides/caching/cookies.md",
     ),
 )
 _DENIAL: Final = (
@@ -354,20 +368,19 @@ _DENIAL: Final = (
     ),
     Rule(
         "object-api",
-        "docs/guides/caching/object-api.md",
+        _OWN_SOURCE,
         "the object API (/cache/) handled the request",
+        guide="guides/caching/object-api.md",
     ),
     Rule(
-        "readiness",
-        "docs/guides/cluster/geodns.md",
-        "a readiness check of the node",
+        "readiness", _OWN_SOURCE, "a readiness check of the node", guide="guides/cluster/geodns.md"
     ),
     Rule(
         "acme-challenge",
         "RFC 8555 section 8.3",
         "an ACME HTTP-01 challenge from a certificate authority",
     ),
-    Rule("purge", "docs/guides/caching/purging.md", "a PURGE request"),
+    Rule("purge", _OWN_SOURCE, "a PURGE request", guide="guides/caching/purging.md"),
     Rule("aborted", "RFC 9112", "the request ended before its response was complete"),
     Rule("bad-request", "RFC 9112", "the request is malformed, too large or too slow"),
     Rule("failure", "neurocache", "internal error; see the node's log"),
@@ -387,5 +400,5 @@ def get_rule(code: str) -> Rule:
     An unknown code, such as an error code, yields a rule whose text is the code itself.
     """
     if peer := _PEER.fullmatch(code):
-        return Rule(code, "docs/concepts/request-life-cycle.md", f"fetched from node {peer[1]}")
+        return Rule(code, _OWN_SOURCE, f"fetched from node {peer[1]}")
     return REASONS.get(code) or Rule(code, _UNKNOWN_SOURCE, code.replace("_", " "))

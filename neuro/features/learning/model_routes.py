@@ -67,7 +67,7 @@ def _use_models(services: FeatureServices) -> Iterator[ModelSync]:
     """Provide the cluster's models, and convert their errors to responses."""
     models = services.features[TrainingFeature].models
     if models is None:
-        text = "prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
+        text = "prediction is disabled on this node; enable it with `prediction.enabled`"
         raise ApiError(409, text, "prediction_off")
     try:
         yield models

@@ -34,9 +34,7 @@ PATTERNS_MAX: Final = 1_000
 """Maximum sessions per response: at most a few megabytes of JSON."""
 PATTERNS_SKIP_MAX: Final = 1_000_000
 """Upper bound of the `skip` parameter, larger than the number of sessions that nodes store."""
-_OFF: Final = (
-    "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
-)
+_OFF: Final = "next-request prediction is disabled on this node; check the `[prediction]` settings"
 _ERRORS: Final = {409: "Prediction is disabled"}
 
 _T = TypeVar("_T")

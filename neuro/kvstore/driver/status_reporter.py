@@ -27,8 +27,8 @@ _MEANING: Final = {
     AlarmKind.NO_SPACE: "the member's disk is nearly full; puts are rejected while this applies "
     "to the leader or to most voters",
     AlarmKind.CORRUPT: "the member's state differs from that of most voters, or no majority "
-    "agrees, so it rejects KV requests; see `Repair a damaged member` in "
-    "docs/guides/cluster/cluster-operations.md",
+    "agrees, so it rejects KV requests; if a restart does not help and all other members are "
+    "healthy, stop it, move `DATA/raft` away and start it again",
 }
 _log = logging.getLogger("neuro.kvstore")
 
