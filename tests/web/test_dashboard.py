@@ -74,7 +74,7 @@ async def check_pages_of_shop(page: Page, shop: RecordingOrigin) -> None:
     await expect(page.get_by_label("Time range")).to_have_value("year")
     await web.navigate(page, "Overview")
     await page.get_by_role("link", name="All sites").click()
-    sites = page.get_by_role("heading", level=2)
+    sites = page.locator(".site-summary").get_by_role("heading", level=2)
     await expect(sites).to_have_text([OTHER, "shop"])
     await page.get_by_label("Search").fill("IMG.test")
     await expect(sites).to_have_text(["shop"])

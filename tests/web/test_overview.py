@@ -7,11 +7,12 @@ import contextlib
 import re
 import time
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 import pytest
 from playwright.async_api import expect
 
-from tests.support.node_process import request, served
+from tests.support.node_process import DEADLINE_S, request, served
 from tests.support.recording_origin import RecordingOrigin
 from tests.web import browser as web
 
@@ -38,6 +39,7 @@ origins = ["{url}"]
 PUBLIC = ["/", *(f"/post-{letter}/" for letter in "abcde")]
 WITH_FORM = [f"/form-{letter}/" for letter in "abcd"]
 BROWSER = {"User-Agent": "Mozilla/5.0", "Accept": "text/html", "Accept-Encoding": "gzip"}
+PREFETCH = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
 RENDER_S = 0.02
 
 
@@ -67,9 +69,35 @@ class Blog(RecordingOrigin):
             sent.respond(b"", status=b"404 Not Found")
 
 
-def is_hit(node: ServedNode, path: str, host: str = "blog.test") -> bool:
-    headers = request(node.edge, "GET", path, headers=BROWSER | {"Host": host})[1]
-    return "; hit" in headers["cache-status"]
+class Visitor:
+    """A client that counts the site's responses."""
+
+    def __init__(self, node: ServedNode) -> None:
+        self._node = node
+        self.request_count = 0
+        self.hit_count = 0
+
+    def send(self, path: str, headers: dict[str, str] | None = None) -> tuple[int, str]:
+        """Return the status and the `Cache-Status` of a response, without counting it."""
+        sent = BROWSER | {"Host": "blog.test"} | (headers or {})
+        status, received, _ = request(self._node.edge, "GET", path, headers=sent)
+        return status, received.get("cache-status", "")
+
+    def is_hit(self, path: str, headers: dict[str, str] | None = None) -> bool:
+        is_hit = "; hit" in self.send(path, headers)[1]
+        self.request_count += 1
+        if is_hit:
+            self.hit_count += 1
+        return is_hit
+
+    def request_rules(self, page: str) -> None:
+        """Request a page's speculation rules, as a browser does when it displays the page."""
+        assert self.send(f"/.neurocache/next/{quote(page, '')}")[0] == 200
+
+
+def find_figure(page: Page, name: str) -> Locator:
+    """Return the value and the note of one of the page's figures."""
+    return page.locator(".tiles > div", has=page.get_by_text(name, exact=True)).locator("dd")
 
 
 def find_measure(page: Page, site: str, name: str) -> Locator:
@@ -88,19 +116,19 @@ async def see_missing_data(page: Page) -> None:
     await page.reload()
 
 
-async def compare_views(page: Page, node: ServedNode, blog: Blog) -> None:
+async def compare_views(page: Page, visitor: Visitor, blog: Blog) -> None:
     cached = find_measure(page, "blog.test", "Pages cached")
     await expect(cached.first).to_have_text(f"{len(PUBLIC)} of {len(blog.texts)}")
     await page.get_by_text(
         f"could not cache {len(WITH_FORM)} of {len(blog.texts)} pages"
     ).wait_for()
-    hits = [is_hit(node, path) for path in [*blog.texts] * 2 + PUBLIC[:1]]
+    hits = [visitor.is_hit(path) for path in [*blog.texts] * 2 + PUBLIC[:1]]
     assert sum(hits[: len(blog.texts)]) == len(PUBLIC)
     assert len(hits) - sum(hits) == blog.client_request_count
     await expect(find_measure(page, "blog.test", "Views without a wait")).to_have_text(
         [f"{sum(hits) / len(hits):.1%}", f"{sum(hits)} of {len(hits)} anonymous page views"]
     )
-    assert not is_hit(node, "/", "plain.test")
+    assert not visitor.is_hit("/", {"Host": "plain.test"})
     await expect(find_measure(page, "plain.test", "Views without").first).to_have_text("0.0%")
     await expect(page.get_by_label("Site plain.test")).to_contain_text("has no recipe")
     assert not await web.find_accessibility_violations(page)
@@ -114,6 +142,51 @@ async def compare_avoided_misses(page: Page) -> None:
     value, unit = (await rows.locator("td:nth-child(3)").first.inner_text()).split()
     assert float(value) * {"ms": 0.001, "s": 1}[unit] >= len(PUBLIC) * RENDER_S
     await web.navigate(page, "Overview")
+
+
+async def compare_gains(page: Page, visitor: Visitor) -> None:
+    """The browser prefetches three pages, gets two of them, and displays one."""
+    visitor.request_rules("/")
+    assert visitor.is_hit(PUBLIC[1], PREFETCH)
+    assert visitor.is_hit(PUBLIC[2], PREFETCH)
+    assert visitor.send(WITH_FORM[0], PREFETCH)[0] == 300
+    visitor.request_rules(PUBLIC[1])
+    for title in ("Learning", "Overview"):
+        await web.navigate(page, title)
+        clicks = find_figure(page, "Clicks already in the browser")
+        await expect(clicks).to_have_text(["1", "of 2 pages sent before a click"])
+        saved = find_figure(page, "Waiting time saved")
+        await expect(saved.last).to_contain_text(f"{len(PUBLIC)} misses avoided")
+        value, unit = (await saved.first.inner_text()).split()
+        assert float(value) * {"ms": 0.001, "s": 1}[unit] >= len(PUBLIC) * RENDER_S
+
+
+async def compare_totals(page: Page, node: ServedNode, visitor: Visitor, blog: Blog) -> None:
+    """Rule files and the declined prefetch are in none of the figures."""
+    # With these hits, the offload is above 0 despite the background checks.
+    for _ in range(100):
+        assert visitor.is_hit("/")
+    requests = visitor.request_count
+    await expect(find_figure(page, "Requests").first).to_have_text(str(requests))
+    ratio = find_figure(page, "Hit ratio")
+    await expect(ratio.last).to_contain_text(f"{visitor.hit_count} of {requests} cache lookups")
+    await expect(ratio.first).to_have_text(f"{visitor.hit_count / requests:.1%}")
+    cache = node.get_json("/api/v1/status")[1]["cache"]
+    assert cache["hit_ratio"] == visitor.hit_count / requests
+    nodes = page.get_by_role("table", name="Nodes").locator("tbody tr")
+    await expect(nodes).to_have_text([f"node 1 up{requests}"])
+
+    # The checks go on, so the origin's count is read again for each comparison.
+    async with asyncio.timeout(DEADLINE_S):
+        while True:
+            received = sum(blog.request_counts.values())
+            offload, note = await find_figure(page, "Origin offload").all_inner_texts()
+            if note.startswith(f"{received} origin requests"):
+                break
+            await asyncio.sleep(0.2)
+    assert float(offload.removesuffix("%")) == pytest.approx(
+        100 * max(0, 1 - received / requests), abs=0.051
+    )
 
 
 async def see_change(page: Page, node: ServedNode, blog: Blog) -> None:
@@ -143,8 +216,11 @@ async def test_overview_agrees_with_the_clients_and_the_origin(tmp_path: Path) -
                 page = await web.open_page(browser, f"http://{node.admin}/")
                 errors = web.collect_errors(page)
                 await see_missing_data(page)
-                await compare_views(page, node, blog)
+                visitor = Visitor(node)
+                await compare_views(page, visitor, blog)
                 await compare_avoided_misses(page)
+                await compare_gains(page, visitor)
+                await compare_totals(page, node, visitor, blog)
                 await see_change(page, node, blog)
                 await see_uncached_pages(page)
                 assert not errors

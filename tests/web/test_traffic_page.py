@@ -53,7 +53,7 @@ async def expect_rows(page: Page, table: str, *patterns: str) -> None:
 async def compare_totals(page: Page, cluster: Cluster) -> None:
     """The page reports the requests that the origin has received from all three nodes."""
     received = sum(cluster.origin.request_counts.values())
-    totals = re.compile(rf"Origin requests{received}\D.*offload {1 - received / 27:.1%}")
+    totals = re.compile(rf"Origin offload{1 - received / 27:.1%}{received} origin requests")
     await expect(page.get_by_role("main")).to_contain_text(totals)
 
 

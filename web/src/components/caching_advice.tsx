@@ -3,7 +3,7 @@
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 import type { SiteAdvice, AdviceList, Pushed, SiteEditRequest, SiteTable } from "../logic/api_types.ts";
-import { count, latency, plural } from "../logic/format.ts";
+import { latency, plural } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { LoginHint } from "./cli_command.tsx";
 import { Diff } from "./config_diff.tsx";
@@ -50,9 +50,9 @@ export function CachingAdvice({ site }: { site: string }) {
   );
 }
 
-function describeCost({ requests, origin_s, period_s }: SiteAdvice): string {
+function describeCost({ origin_s, period_s }: SiteAdvice): string {
   const period = period_s < 7_200 ? plural(Math.ceil(period_s / 60) || 1, "minute") : plural(Math.round(period_s / 3_600), "hour");
-  return `Caching would have saved up to ${latency(origin_s)} of origin time for ${count(requests)} requests in ${period}.`;
+  return `Caching would have saved up to ${latency(origin_s)} of origin time in ${period}.`;
 }
 
 function Review({ advice, onDone }: { advice: SiteAdvice; onDone: () => void }) {

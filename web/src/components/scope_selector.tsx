@@ -17,7 +17,8 @@ interface Props {
 }
 
 /** A selector that does not apply to the page is disabled, and shows what the page covers. */
-export function ScopeSelector({ scope, coverage: { ranges }, members }: Props) {
+export function ScopeSelector({ scope, coverage, members }: Props) {
+  const ranges = (scope.site && coverage.sitePeriod) || coverage.ranges;
   const names = [...new Set([...useSites().map(({ name }) => name), scope.site])].filter(Boolean).sort();
   return (
     <div className="scope" role="group" aria-label="Scope">

@@ -9,6 +9,8 @@ interface Props {
   note?: ReactNode;
   /** A control next to the caption. */
   action?: ReactNode;
+  /** Shown between the caption and the rows. */
+  summary?: ReactNode;
   footer?: ReactNode;
   columns: string[];
   rows: { key: string; cells: ReactNode[] }[];
@@ -21,7 +23,7 @@ interface Props {
   isProse?: boolean;
 }
 
-export function Table({ caption, note, action, footer, columns, rows, empty, textColumns = [], wideColumns = [], isProse }: Props) {
+export function Table({ caption, note, action, summary, footer, columns, rows, empty, textColumns = [], wideColumns = [], isProse }: Props) {
   const classes = columns.map((_, index) => `${textColumns.includes(index) ? "text" : ""} ${wideColumns.includes(index) ? "wide-only" : ""}`);
   return (
     <div className="card">
@@ -30,6 +32,7 @@ export function Table({ caption, note, action, footer, columns, rows, empty, tex
         {note && <span className="muted">{note}</span>}
         {action && <span className="end">{action}</span>}
       </div>
+      {summary}
       <div className="scroll" tabIndex={0} role="region" aria-label={caption}>
         <table aria-label={caption} className={isProse ? "prose" : undefined}>
           <thead>

@@ -331,7 +331,7 @@ export interface Edge {
   connections_refused: number;
   /** Open WebSockets and other tunnels */
   tunnels_open: number;
-  /** Valid requests */
+  /** Valid requests, including those for speculation rules and readiness probes */
   requests: number;
   /** Requests in progress, other than cache hits */
   requests_in_flight: number;
@@ -1537,7 +1537,19 @@ export interface SavingsTotal {
   stale_saved_ms: number;
   /** Stale responses whose content had changed */
   stale_outdated: number;
+  /** Pages that were sent to browsers before a click */
+  browser_prefetches: number;
+  /** Of these, pages that were then displayed */
+  browser_clicks: number;
+  /** Body bytes of `browser_prefetches` */
+  browser_bytes: number;
+  /** Body bytes of `browser_clicks` */
+  browser_used_bytes: number;
   requests: number;
+  /** Misses that all mechanisms have avoided, minus `hits_lost` */
+  avoided: number;
+  /** Their waiting time, minus `lost_ms` */
+  saved_ms: number;
 }
 
 /** A request header that selects a variant. */
@@ -1634,7 +1646,7 @@ export interface SiteAdvice {
   kind: "pages" | "assets";
   /** `cookie`, `no-ttl`, `set-cookie`, `private`, `unstable`, `vary` or `other` */
   cause: string;
-  /** The share of the responses that is affected, and the cause */
+  /** The number of affected requests, and the cause */
   text: string;
   /** The result of comparing the sampled responses */
   evidence: string;
@@ -1844,6 +1856,8 @@ export interface SizeClass {
 export interface SkippedPage {
   url: string;
   reason: string;
+  /** False for an entry of the sitemap that the checks ignore */
+  is_requested: boolean;
 }
 
 /** The cache storage: a file that is partly or completely held in memory. */

@@ -12,6 +12,8 @@ export interface Coverage {
   nodes: "any" | "all" | "own";
   /** The time ranges, shortest first, or the label of the only period that the page shows. */
   ranges: Range[] | string;
+  /** The label of the only period that the page shows for one site, if that differs from `ranges`. */
+  sitePeriod?: string;
 }
 
 export interface Scope {

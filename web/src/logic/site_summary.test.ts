@@ -42,15 +42,40 @@ test("a site without a recipe or checks says so", () => {
 });
 
 test("an outage goes before uncached pages, of which the most common reason is shown", () => {
-  const skipped = [{ url: "/a", reason: "rare" }, { url: "/b", reason: "common" }, { url: "/c", reason: "common" }];
+  const skipped = [{ url: "/a", reason: "rare", is_requested: true }, { url: "/b", reason: "common", is_requested: true }, { url: "/c", reason: "common", is_requested: true }];
   const uncached = { cached: 17, skipped, skipped_count: 3 };
   assert.match(findNextStep(makeFacts(uncached)).text, /could not cache 3 of 20 pages.*common/);
   assert.equal(findNextStep(makeFacts({ ...uncached, state: "paused" })).label, "Failing");
 });
 
 test("the sitemap of another host goes before its entries", () => {
-  const skipped = [{ url: "http://other.test/", reason: "not fetched in advance" }];
+  const skipped = [{ url: "http://other.test/", reason: "not fetched in advance", is_requested: false }];
   assert.match(findNextStep(makeFacts({ sitemap: "foreign", cached: 1, skipped, skipped_count: 19 })).text, /names another host/);
+});
+
+test("the origin's reason goes before ignored entries, however many they are", () => {
+  const ignored = { url: "/feed?a", reason: "has a query", is_requested: false };
+  const skipped = [{ url: "/", reason: "no-store", is_requested: true }, ignored, ignored];
+  assert.match(findNextStep(makeFacts({ pages: 3, cached: 0, skipped, skipped_count: 3 })).text, /no-store/);
+});
+
+test("an offered rule goes before ignored entries", () => {
+  const facts = makeFacts({ pages: 2, cached: 1, skipped: [{ url: "/a?b", reason: "has a query", is_requested: false }], skipped_count: 1 });
+  assert.match(findNextStep(facts).text, /has a query/);
+  const offer = { ...advice, advice: [{ site: "blog", text: "A cookie.", fix: {} }] } as AdviceList;
+  assert.match(findNextStep({ ...facts, advice: offer }).text, /offers a rule/);
+});
+
+test("views that waited before a correction are nothing to fix", () => {
+  const facts = makeFacts();
+  facts.report!.sites[0]!.without_wait = 0;
+  assert.equal(findNextStep(facts).label, "Nothing to fix");
+});
+
+test("without listed pages, the cached ones do not look complete", () => {
+  const facts = makeFacts({ sitemap_pages: 0, pages: 1, cached: 1 });
+  assert.deepEqual(listMeasures(facts, 100)[0], ["Pages cached", "1", "the total is unknown without a sitemap"]);
+  assert.match(findNextStep(facts).text, /none are listed/);
 });
 
 test("the last change is named by its first page", () => {
@@ -61,7 +86,7 @@ test("the last change is named by its first page", () => {
 });
 
 test("one form on a small site is no problem, but rare probes are", () => {
-  const form = { pages: 8, cached: 7, skipped: [{ url: "/contact/", reason: "cookie" }], skipped_count: 1 };
+  const form = { pages: 8, cached: 7, skipped: [{ url: "/contact/", reason: "cookie", is_requested: true }], skipped_count: 1 };
   assert.equal(findNextStep(makeFacts(form)).label, "Nothing to fix");
   assert.equal(findNextStep(makeFacts({ ...form, pages: 1, cached: 0 })).label, "To fix");
   assert.match(findNextStep(makeFacts({ probe_interval_s: 220 })).text, /checked only every/);

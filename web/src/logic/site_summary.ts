@@ -1,16 +1,14 @@
 // Whether a site is cached and current, and the one thing that its operator should fix first.
 
 import type { AdviceList, PageViewReport, Site, SiteChange, SiteChecks, SitePageViews, Status } from "./api_types.ts";
+import type { Figure } from "./figures.ts";
 import { age, capitalize, count, duration, NONE, percent, plural } from "./format.ts";
 import { describeCertificate, describeHealth } from "./site_health.ts";
-import { ratio } from "./time_series.ts";
 
 /** The report lists only this many sites; see `SITES_MAX` in neuro/telemetry/site_metrics.py. */
 const REPORTED_SITES_MAX = 100;
 /** A few listed pages, such as a cart, are uncacheable on most sites. */
 const UNCACHED_SHARE_MAX = 0.1;
-const WAITING_SHARE_MAX = 0.5;
-const VIEWS_MIN = 20;
 /** Changes are promised to appear within about a minute. */
 const PROBE_INTERVAL_S_MAX = 60;
 const LOADING = "loading…";
@@ -21,8 +19,6 @@ const SITEMAP_PROBLEMS = {
   foreign: "the sitemap names another host",
   unavailable: "the sitemap could not be fetched",
 };
-
-export type Measure = [name: string, value: string, note: string];
 
 export interface NextStep {
   tone: "good" | "warn" | "bad" | "neutral";
@@ -41,7 +37,7 @@ export interface SiteFacts {
 export const findViews = ({ site, report }: SiteFacts) => report?.sites.find((row) => row.site === site.name);
 
 /** The pages that are cached, the views without a wait, and the last change. `nowS` is the node's time. */
-export function listMeasures(facts: SiteFacts, nowS: number): Measure[] {
+export function listMeasures(facts: SiteFacts, nowS: number): Figure[] {
   const row = findViews(facts);
   const checks = row?.checks;
   const noChecks: [string, string] = [NONE, facts.site.has_checks ? explainAbsence(facts.report, "the checks have not reported yet") : "needs background checks"];
@@ -60,9 +56,9 @@ function explainAbsence(report: PageViewReport | null, otherwise: string): strin
 
 function describeCached({ cached, pages, sitemap, sitemap_pages, skipped_count }: SiteChecks): [string, string] {
   if (sitemap === "pending") return [NONE, "reading the sitemap…"];
-  const source = sitemap_pages > 0 ? "listed or popular pages" : "popular pages; no sitemap";
+  if (sitemap_pages === 0) return [count(cached), "the total is unknown without a sitemap"];
   const otherCount = pages - cached - skipped_count;
-  return [`${count(cached)} of ${count(pages)}`, otherCount > 0 ? `${count(otherCount)} not fetched yet` : source];
+  return [`${count(cached)} of ${count(pages)}`, otherCount > 0 ? `${count(otherCount)} not fetched yet` : "listed or popular pages"];
 }
 
 function describeViews(row: SitePageViews | undefined, report: PageViewReport | null): [string, string] {
@@ -111,6 +107,11 @@ function findOutage({ site, status }: SiteFacts, checks: SiteChecks | null | und
 
 function findProblem({ site, status }: SiteFacts, { advice }: AdviceList, row: SitePageViews | undefined): string {
   const own = advice.filter((each) => each.site === site.name);
+  const checks = row?.checks;
+  // The entries of another host's sitemap also count as uncached pages.
+  if (checks?.sitemap === "foreign") return describeCheckProblem(checks);
+  const uncached = checks && describeUncached(checks);
+  if (uncached && checks.skipped.some((page) => page.is_requested)) return uncached;
   const withRule = own.find(({ fix }) => fix);
   if (withRule) return `${withRule.text} The caching advice offers a rule.`;
   if (!site.recipe && !site.has_checks && site.origins.length > 0) {
@@ -118,16 +119,12 @@ function findProblem({ site, status }: SiteFacts, { advice }: AdviceList, row: S
   }
   const health = describeHealth(site, status);
   const certificate = describeCertificate(site, status.https);
-  const waitingShare = row && row.views >= VIEWS_MIN ? 1 - ratio(row.without_wait, row.views)! : 0;
   return [
-    // The entries of another host's sitemap also count as uncached pages.
-    row?.checks?.sitemap === "foreign" && describeCheckProblem(row.checks),
-    row?.checks && describeUncached(row.checks),
     own[0]?.text,
+    uncached,
     health.tone === "warn" && `The site is ${health.text}. ${capitalize(health.detail || "some origin requests fail.")}`,
     certificate.tone === "warn" && certificate.text !== "ordering" && `Certificate: ${certificate.text}. ${capitalize(certificate.detail ?? "")}`,
-    row?.checks && describeCheckProblem(row.checks),
-    waitingShare > WAITING_SHARE_MAX && `${percent(waitingShare)} of the page views have waited for the origin. The Traffic page lists the misses by reason.`,
+    checks && describeCheckProblem(checks),
   ].find(Boolean) || "";
 }
 
@@ -135,17 +132,20 @@ function describeUncached({ skipped, skipped_count, pages, cached }: SiteChecks)
   if (skipped_count === 1 && cached > 1) return ""; // A small site's contact form.
   if (skipped_count <= UNCACHED_SHARE_MAX * pages || skipped.length === 0) return "";
   const countSame = (reason: string) => skipped.filter((page) => page.reason === reason).length;
-  const [example] = [...skipped].sort((a, b) => countSame(b.reason) - countSame(a.reason));
+  // A reason that the origin gave matters more than why an entry of the sitemap is ignored.
+  const requested = skipped.filter((page) => page.is_requested);
+  const [example] = [...(requested.length > 0 ? requested : skipped)].sort((a, b) => countSame(b.reason) - countSame(a.reason));
   return `The background checks could not cache ${count(skipped_count)} of ${plural(pages, "page")}. For example, \`${example!.url}\`: ${example!.reason}.`;
 }
 
-function describeCheckProblem({ state, cached, pages, probe_interval_s, sitemap, sitemap_detail }: SiteChecks): string {
+function describeCheckProblem({ state, cached, pages, probe_interval_s, sitemap, sitemap_pages, sitemap_detail }: SiteChecks): string {
   // A full cache is normal, and matters only if many pages are missing from it.
   if (state === "cache_full" && pages - cached > UNCACHED_SHARE_MAX * pages) return "The cache is full, so pages are not fetched before their first visitor. Raise `node.cache_size`.";
   if (state === "out_of_budget") return "The background checks have used up their origin time, so they are delayed. Raise `site.checks.origin_percent`.";
   if (probe_interval_s > PROBE_INTERVAL_S_MAX) {
     return `The origin has responded slowly, so it is checked only every ${duration(probe_interval_s)}, and a change can take that long to appear. If this lasts, raise \`site.checks.origin_percent\`.`;
   }
+  if (sitemap === "found" && sitemap_pages === 0) return `Pages are not cached before their first visitor, because none are listed. ${sitemap_detail}`;
   if (sitemap === "found" || sitemap === "pending") return "";
   return `Some pages are not cached before their first visitor, because ${SITEMAP_PROBLEMS[sitemap]}. ${sitemap_detail}`;
 }

@@ -32,7 +32,7 @@ const ALL_RANGES = Object.keys(RANGES) as Range[];
 export const PAGES: Page[] = [
   {
     name: "overview", title: "Overview", View: Overview, icon: "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z",
-    sites: "any", nodes: "all", ranges: "Since startup",
+    sites: "any", nodes: "all", ranges: ALL_RANGES, sitePeriod: "Since startup",
   },
   {
     name: "traffic", title: "Traffic", View: Traffic, icon: "M3 12h4l3-8 4 16 3-8h4",
@@ -48,7 +48,7 @@ export const PAGES: Page[] = [
   },
   {
     name: "learning", title: "Learning", View: Learning, icon: "M3 18l6-6 4 3 8-9M15 6h6v6",
-    sites: "all", nodes: "any", ranges: "Since startup",
+    sites: "all", nodes: "any", ranges: ALL_RANGES,
   },
   {
     name: "configuration", title: "Configuration", View: Configuration, icon: "M4 7h9M17 7h3M4 17h3M11 17h9M13 4h4v6h-4zM7 14h4v6H7z",

@@ -1,12 +1,12 @@
-// The Learning page: what GPT-2 and PPO themselves have decided on the selected nodes, and the site's
-// navigation. The details of this node's models are folded.
+// The Learning page: what visitors have gained on the selected nodes, then what GPT-2 and PPO themselves
+// have decided, and the site's navigation. The details of this node's models are folded.
 
 import type { LearningCpu, LearningReport, LiveEvent, Outcomes, Stale } from "../logic/api_types.ts";
-import { bytes, count, percent } from "../logic/format.ts";
-import { makeHref } from "../logic/hash_router.ts";
+import { count, percent } from "../logic/format.ts";
 import { Command } from "../components/cli_command.tsx";
 import { DecisionSavingsTable } from "../components/learning/decision_savings.tsx";
 import { Folded } from "../components/folded.tsx";
+import { Gains } from "../components/learning/gains.tsx";
 import { LearnedPolicies } from "../components/learning/learned_policies.tsx";
 import { PolicyDetails, PredictionDetails } from "../components/learning/learning_details.tsx";
 import { NavigationCard } from "../components/learning/navigation_card.tsx";
@@ -14,7 +14,6 @@ import { RecentPredictions } from "../components/learning/recent_predictions.tsx
 import { ErrorNotice, Prose } from "../components/prose.tsx";
 import { usePoll } from "../components/use_poll.ts";
 import { Table } from "../components/table.tsx";
-import { type Tile, Tiles } from "../components/tiles.tsx";
 import { TrainingTable } from "../components/learning/training.tsx";
 import type { PageProps } from "./index.ts";
 
@@ -29,9 +28,11 @@ export function Learning({ live, query, scope }: PageProps) {
   }
   return (
     <>
-      <p className="muted">
-        This page shows only what GPT-2 and PPO decide. The gains from the sitemap, the checks and stale serving are
-        under Misses avoided on the <a href={makeHref("traffic", { site: "" })}>Traffic page</a>.
+      <Gains scope={scope} />
+      <h2 className="section">What the models decide</h2>
+      <p className="muted lead">
+        GPT-2, a small neural network, predicts the page that a visitor opens next. PPO learns when to refresh, keep and
+        evict cached objects. Each is compared with a fixed rule, on the traffic since the nodes started.
       </p>
       {prediction.cpu && <CpuNotice cpu={prediction.cpu} node={live.status.id} />}
       {report?.gaps.map(({ node, error }) => <p key={node} className="muted" role="status"><Prose text={`The models of node ${node} are missing: ${error}`} /></p>)}
@@ -39,17 +40,16 @@ export function Learning({ live, query, scope }: PageProps) {
       <ErrorNotice text={errorText} />
       {report && report.nodes.length > 0 && (
         <>
-          {report.nodes.some((node) => node.accuracy) && <NavigationCard nodes={report.nodes} from={from} />}
           <div className="columns">
             <RecentPredictions nodes={report.nodes} />
             <DecisionSavingsTable nodes={report.nodes} />
           </div>
+          {report.nodes.some((node) => node.accuracy) && <NavigationCard nodes={report.nodes} from={from} />}
         </>
       )}
       {policy?.stale && <StalenessAdvice stale={policy.stale} />}
       {prediction.enabled && (
         <Folded title={`Prediction details${ofNode}`}>
-          <PredictiveDelivery live={live} />
           <Prefetches live={live} />
           {prediction.training && <TrainingTable tasks={prediction.training} />}
           <PredictionDetails prediction={prediction} />
@@ -88,7 +88,7 @@ function Prefetches({ live: { status, prediction: { refresh, next, from_model, s
       rows={sources.flatMap(([name, each]) => (each
         ? [{ key: name, cells: [name, count(each.fetched + each.failed), count(each.used), count(each.wasted), count(each.failed)] }]
         : []))}
-      footer={<>A prefetch counts as used or wasted once its outcome is known. <Command text="neurocache ctl predict status" /></>}
+      footer={<>A prefetch counts as used or wasted once its outcome is known. <Command text="neurocache ctl predict status --verbose" /></>}
     />
   );
 }
@@ -102,16 +102,6 @@ function CpuNotice({ cpu, node }: { cpu: LearningCpu; node: string }) {
       ? <p key={site} className="notice warning"><b>Learning is overloaded for {site} on node {node}.</b> The node predicts per page instead of per visitor, and learns from {percent(cpu.sampled)} of the clients.</p>
       : <p key={site} className="notice"><b>The load of learning is high for {site} on node {node}.</b> To save CPU time, the node predicts per page instead of per visitor.</p>
   );
-}
-
-/** What browsers have gained and wasted. It appears once a site has used predictive delivery. */
-function PredictiveDelivery({ live: { prediction: { hints } } }: { live: LiveEvent }) {
-  if (!hints || hints.prefetched === 0) return null;
-  const tiles: Tile[] = [
-    ["Clicks served from the browser", count(hints.used), `of ${count(hints.prefetched)} pages sent before a click`],
-    ["Bytes wasted", bytes(hints.prefetched_bytes - hints.used_bytes), "sent to browsers and not displayed so far"],
-  ];
-  return <Tiles tiles={tiles} />;
 }
 
 /** The projected benefit of a staleness budget for sites that do not have one. */

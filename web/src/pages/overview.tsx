@@ -1,27 +1,29 @@
-// The Overview page: the alerts, and for each site whether it is cached and current. With a site
-// selected it is that site's page, and it also has the form for a new site.
+// The Overview page: the alerts, the traffic and its gains, the nodes, and whether each site is cached
+// and current. With a site selected it is that site's page, and it also has the form for a new site.
 
 import type { Alert } from "../logic/api_types.ts";
 import { capitalize, plural } from "../logic/format.ts";
 import { makeHref, parseRoute } from "../logic/hash_router.ts";
 import { Command } from "../components/cli_command.tsx";
+import { Activity } from "../components/overview/activity.tsx";
 import { ErrorNotice, Prose } from "../components/prose.tsx";
 import { FirstSite, SiteList } from "../components/sites/site_list.tsx";
 import { SitePage } from "../components/sites/site_page.tsx";
 import type { PageProps } from "./index.ts";
 
-export function Overview({ live, query, site }: PageProps) {
+export function Overview(props: PageProps) {
+  const { live, query, site } = props;
   const { status } = live;
   return (
     <>
       {site || query.has("add") ? <AlertCount rows={live.alerts} /> : <Alerts rows={live.alerts} />}
       <ErrorNotice text={capitalize(status.revision?.file_error ?? "")} />
-      <Content live={live} query={query} site={site} />
+      <Content {...props} />
     </>
   );
 }
 
-function Content({ live, query, site }: Pick<PageProps, "live" | "query" | "site">) {
+function Content({ live, history, query, scope, site }: PageProps) {
   const { status } = live;
   if (status.reasons.includes("config_missing")) {
     return (
@@ -33,7 +35,12 @@ function Content({ live, query, site }: Pick<PageProps, "live" | "query" | "site
   }
   if (site || query.has("add")) return <SitePage live={live} query={query} site={site} />;
   if (status.site_count === 0 && status.revision) return <FirstSite />;
-  return <SiteList status={status} search={query.get("find") ?? ""} />;
+  return (
+    <>
+      <Activity live={live} history={history} scope={scope} />
+      <SiteList status={status} search={query.get("find") ?? ""} />
+    </>
+  );
 }
 
 /** The alerts, each with a link to its page and a command that shows details or fixes the problem. */

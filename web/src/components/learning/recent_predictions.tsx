@@ -4,7 +4,7 @@ import { useState } from "react";
 import type { NodeLearning, RecentPrediction } from "../../logic/api_types.ts";
 import { percent, plural } from "../../logic/format.ts";
 import { pathOf, sumOf } from "../../logic/learning_report.ts";
-import { Table } from "../table.tsx";
+import { RatioBar, Table } from "../table.tsx";
 import { State } from "../tiles.tsx";
 
 const ROWS = 6;
@@ -15,7 +15,7 @@ export function RecentPredictions({ nodes }: { nodes: NodeLearning[] }) {
   const rows = paused ?? nodes.flatMap((node) => node.predictions).sort((a, b) => b.at_s - a.at_s).slice(0, ROWS);
   const scores = nodes.flatMap((node) => node.accuracy ?? []);
   const clicks = sumOf(scores, (each) => each.clicks);
-  const format = (name: "recall" | "rule_recall" | "model_share") => percent(sumOf(scores, (each) => each[name] * each.clicks) / clicks);
+  const share = (name: "recall" | "rule_recall" | "model_share") => sumOf(scores, (each) => each[name] * each.clicks) / clicks;
   const model = scores.find((each) => each.model.name)?.model.name;
   return (
     <div className="predictions">
@@ -23,7 +23,7 @@ export function RecentPredictions({ nodes }: { nodes: NodeLearning[] }) {
         caption="Recent GPT-2 predictions" note={model && (model === "pretrained" ? "Pretrained model" : "Fine-tuned model")}
         action={rows.length > 0 && <button type="button" className="quiet" onClick={() => setPaused(paused ? null : rows)}>{paused ? "Resume" : "Pause"}</button>}
         columns={["Page", "Likeliest next page", "Outcome"]} textColumns={[1]}
-        empty={model ? "Predictions appear when visitors follow links." : `GPT-2 is not running: ${scores[0]?.model.error || "next-page prediction is disabled"}`}
+        empty={model ? "Predictions are listed for pages that at least two visitors have opened." : `GPT-2 is not running: ${scores[0]?.model.error || "next-page prediction is disabled"}`}
         rows={rows.map(({ page, predicted, probability, opened, rank }, index) => ({
           key: String(index),
           cells: [
@@ -34,10 +34,16 @@ export function RecentPredictions({ nodes }: { nodes: NodeLearning[] }) {
             </span>,
           ],
         }))}
+        summary={clicks > 0 && (
+          <dl className="comparison">
+            <div><dt>Clicks that GPT-2 predicted</dt><dd><RatioBar ratio={share("recall")} text={percent(share("recall"))} /></dd></div>
+            <div><dt>With a hand-written rule</dt><dd><RatioBar ratio={share("rule_recall")} text={percent(share("rule_recall"))} /></dd></div>
+          </dl>
+        )}
         footer={clicks > 0 && (
           <>
-            <b>{format("recall")}</b> of all {plural(clicks, "click")} between cached pages went to one of the 4 predicted pages.
-            With the hand rule alone: {format("rule_recall")}. GPT-2 made a prediction before {format("model_share")} of the clicks.
+            A click counts as predicted if it went to one of the 4 likeliest pages. There were {plural(clicks, "click")} between cached pages, and
+            GPT-2 made a prediction before {percent(share("model_share"))} of them.
           </>
         )}
       />

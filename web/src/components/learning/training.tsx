@@ -20,7 +20,7 @@ export function TrainingTable({ tasks }: { tasks: Training[] }) {
           <>{capitalize(detail)}{next_job_in_s > 0 && <span className="muted block">Next job in {count(Math.ceil(next_job_in_s / 60))} min at the earliest</span>}</>,
         ],
       }))}
-      footer={<>A model is activated only if it beats the active one on held-out traffic. <Command text="neurocache ctl predict status" /></>}
+      footer={<>A model is activated only if it beats the active one on held-out traffic. <Command text="neurocache ctl predict status --verbose" /></>}
     />
   );
 }

@@ -11,6 +11,8 @@ import { Url } from "../url_link.tsx";
 const SITEMAP_TONES: Record<SiteChecks["sitemap"], Tone> = {
   pending: "neutral", found: "good", missing: "warn", truncated: "warn", invalid: "bad", foreign: "bad", unavailable: "bad",
 };
+/** A full cache is normal. The site's summary says so if it keeps many pages out. */
+const CHECK_TONES: Record<SiteChecks["state"], Tone> = { running: "good", cache_full: "neutral", paused: "warn", out_of_budget: "warn" };
 const EVIDENCE: Record<SiteChange["evidence"], string> = {
   page: "Content of a page", assets: "Scripts or stylesheets", sitemap: "Sitemap or feed",
 };
@@ -41,10 +43,15 @@ export function LastChanges({ checks: { changes }, nowS }: { checks: SiteChecks;
   );
 }
 
+function SitemapState({ checks: { sitemap, sitemap_pages } }: { checks: SiteChecks }) {
+  const isEmpty = sitemap === "found" && sitemap_pages === 0;
+  return isEmpty ? <State tone="warn" text="empty" /> : <State tone={SITEMAP_TONES[sitemap]} text={sitemap} />;
+}
+
 export function CheckDetails({ views, checks }: { views: SitePageViews; checks: SiteChecks }) {
   const facts: [string, ReactNode][] = [
     ["A change appears", `${checks.delay_s === null ? "In no fixed time" : `Within ${duration(checks.delay_s)}`}${checks.delay_reason && `: ${checks.delay_reason}`}`],
-    ["Sitemap", <><State tone={SITEMAP_TONES[checks.sitemap]} text={checks.sitemap} /> <Prose text={capitalize(checks.sitemap_detail)} /></>],
+    ["Sitemap", <><SitemapState checks={checks} /> <Prose text={capitalize(checks.sitemap_detail)} /></>],
     ["Origin time", `${duration(checks.origin_s)} for ${plural(checks.checks, "background request")}; ${duration(checks.budget_s)} left in the budget`],
   ];
   if (views.views > 0 && views.outdated !== null) {
@@ -56,7 +63,7 @@ export function CheckDetails({ views, checks }: { views: SitePageViews; checks: 
   return (
     <section className="card" aria-label="Background checks">
       <div className="card-head">
-        <h3>Background checks</h3><State tone={checks.state === "running" ? "good" : "warn"} text={checks.state} />
+        <h3>Background checks</h3><State tone={CHECK_TONES[checks.state]} text={checks.state} />
         <span className="muted">On node {checks.watchers.join(" and node ")}</span>
       </div>
       <dl className="facts">{facts.map(([name, value]) => <div key={name}><dt>{name}</dt><dd>{value}</dd></div>)}</dl>

@@ -31,7 +31,9 @@ export function SiteList({ status, search }: { status: Status; search: string })
   const { notices, ...reports } = useSiteReports("");
   return (
     <>
-      <form className="filters" onSubmit={(event) => event.preventDefault()}>
+      <form className="filters site-heading" onSubmit={(event) => event.preventDefault()}>
+        <h2>Sites</h2>
+        <span className="muted">Since the nodes started</span>
         {(status.site_count !== 1 || search) && (
           <label className="long">
             <span className="hidden">Search</span>

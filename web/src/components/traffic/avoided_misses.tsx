@@ -2,7 +2,8 @@
 
 import type { SavingsTotal } from "../../logic/api_types.ts";
 import { listMechanisms } from "../../logic/avoided_misses.ts";
-import { bytes, count, duration, NONE, plural, signed, signedSeconds } from "../../logic/format.ts";
+import { formatAvoided, formatSaved } from "../../logic/figures.ts";
+import { bytes, count, duration, NONE, plural } from "../../logic/format.ts";
 import { Table } from "../table.tsx";
 
 export function AvoidedMisses({ savings }: { savings: SavingsTotal }) {
@@ -15,8 +16,8 @@ export function AvoidedMisses({ savings }: { savings: SavingsTotal }) {
         key: name,
         cells: [
           <>{name}<span className="muted block wide-only">{text}</span></>,
-          avoided < 0 ? signed(avoided) : count(avoided),
-          savedMs < 0 ? signedSeconds(savedMs / 1_000) : duration(savedMs / 1_000),
+          formatAvoided(avoided),
+          formatSaved(savedMs),
           requests === null ? NONE : count(requests),
         ],
       }))}

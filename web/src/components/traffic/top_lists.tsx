@@ -59,7 +59,7 @@ export function TopLists({ query, scope: { site, node, range }, hasRevisions }: 
           <span className="muted">
             {data.requests === 0 ? "The request history has no such requests" : `${data.is_minimum ? "At least " : ""}${plural(data.requests, "request")}`}
             {client && ` from ${client}`}{hour && ` in the hour after ${formatHour(hour)}`}
-            {data.requests > 0 && ", estimated from a sample"}
+            {data.requests > 0 && ", estimated from a sample if traffic is high"}
             {(range === "month" || range === "year") && ". Samples are kept for 7 days by default"}
           </span>
           {(client || hour) && <a href={narrow({ hour: "", of: "" })}>Clear filters</a>}
