@@ -48,12 +48,22 @@ def test_single_binary_survives_faulty_traffic_under_guard_pages(tmp_path: Path)
     assert run.counts["reloads"] > 0
 
 
+RANDOM_FRAMES = [f"tests/engine/protocols/test_http{version}_hostile.py" for version in (2, 3)]
+
+
 @pytest.mark.slow
-def test_random_frames_cause_no_memory_error(tmp_path: Path) -> None:
-    files = [f"tests/engine/protocols/test_http{version}_hostile.py" for version in (2, 3)]
+@pytest.mark.parametrize(
+    "selection",
+    [
+        pytest.param(["-k", "random", *RANDOM_FRAMES], id="random frames"),
+        # A refetch outlives the request that has started it.
+        pytest.param(["tests/edge/sites/test_anonymity.py"], id="refetches"),
+    ],
+)
+def test_other_tests_cause_no_memory_error(tmp_path: Path, selection: list[str]) -> None:
     guarded = {"LD_PRELOAD": str(build_guard_library(tmp_path)), "NEUROCACHE_DISABLE_POOLS": "1"}
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-k", "random", "--basetemp", tmp_path / "tmp", *files],
+        [sys.executable, "-m", "pytest", "--basetemp", tmp_path / "tmp", *selection],
         cwd=ROOT,
         env=os.environ | guarded,
         capture_output=True,

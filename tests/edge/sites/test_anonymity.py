@@ -152,7 +152,7 @@ async def test_failed_reduced_request_is_not_repeated(
 
 
 @pytest.mark.parametrize("rules", [TTL, SCRIPT_TTL])
-@pytest.mark.parametrize("name", [b"Accept-Language", b"User-Agent", b"Sec-CH-UA-Mobile", b"RSC"])
+@pytest.mark.parametrize("name", [b"Accept-Language", b"user-agent", b"Sec-CH-UA-Mobile", b"RSC"])
 async def test_header_in_vary_selects_a_cached_variant(
     origin: ScriptedOrigin, rules: str, name: bytes
 ) -> None:

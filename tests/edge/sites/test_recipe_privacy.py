@@ -80,7 +80,7 @@ BROWSER = Visitor(
     (b"User-Agent: secret-d", b"Accept-Language: secret-e", b"Referer: https://a.example/secret-f")
 )
 READER = BROWSER._replace(is_reader=True)
-STRANGER = Visitor(())
+WITHOUT_HEADERS = Visitor(())
 
 
 def make_tracked_visitor(site: SiteConfig) -> Visitor:
@@ -168,9 +168,9 @@ class Visits:
         return await client.read()
 
     async def check(self, target: bytes, first: Visitor) -> bool:
-        """Let `first` and a stranger request a URL, and return whether they share a response."""
+        """Let `first` and another client request a URL, and return whether they share it."""
         is_shared = False
-        for visitor in (first, STRANGER):
+        for visitor in (first, WITHOUT_HEADERS):
             reply = await self.request(target, visitor)
             case = (target, self._headers_by_target[target], first, reply)
             assert reply.status == 200 or visitor is first, case
@@ -187,7 +187,7 @@ class Visits:
         target = self.add_url(path, lines)
         if not await self.check(target, first):
             return False
-        await self.request(target, STRANGER, b"POST")
+        await self.request(target, WITHOUT_HEADERS, b"POST")
         await self.check(target, first)
         return True
 
@@ -286,7 +286,7 @@ async def test_identity_that_an_api_issues_is_not_shared(
                     typed = (b"Content-Type: " + media_type,) if media_type else ()
                     headers_by_target[target] = (*typed, *lines)
                     identities: list[str] = []
-                    for visitor in (BROWSER, STRANGER, BROWSER):
+                    for visitor in (BROWSER, WITHOUT_HEADERS, BROWSER):
                         client.send(b"GET", target, visitor.lines)
                         reply = await client.read()
                         identities += set(re.findall(r"identity-\d+", repr(reply)))

@@ -6,8 +6,8 @@
 //!
 //! A response is accepted only if it is cacheable and has the status that clients got. An origin or
 //! its firewall may reject just the background request; the next client request shows whether the
-//! error is real. A check removes the stored response for that purpose, but after a refusal such as
-//! 403 only a confirming check does.
+//! error is real. A check removes the stored response for that purpose, but after a status such as
+//! 403, which may reject the client, only a confirming check does.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -253,7 +253,7 @@ pub fn reject(miss: *Miss, reason: Reason) void {
     const status = miss.fetch.?.reading.head.status;
     report.recordFailure(miss, if (status < 500) .background_fetch_rejected else .origin_error, 0);
     miss.background.is_refused =
-        miss.background.kind == .check and classification.isRefusal(status);
+        miss.background.kind == .check and classification.mayRejectClient(status);
     // The page may be gone or private now, so the next client must wait for the origin.
     const may_be_gone = classification.isSpecificToUrl(status) and
         miss.cache.store_rejection == null and

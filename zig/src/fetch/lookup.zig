@@ -222,15 +222,15 @@ fn serve(
 /// Whether Python has allowed the expired response, which is then served, or is being queried.
 fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const object = found.object.?;
-    const verdict =
+    const result =
         try staleness_budget.decide(&miss.staleness, &miss.input, &miss.cache, scratch, object);
-    if (verdict == .query) {
+    if (result == .query) {
         const timeout_ms = miss.input.snapshot.settings.stale_reply_ms;
         const client = prefetch_training_flags.classifyClient(&miss.input.snapshot.request);
         const payload = try scratch.concat(&.{ if (client == .bot) "1" else "0", object.key() });
         try miss.sendQuery("serve-stale", payload, timeout_ms, onBudgetReply);
     }
-    if (verdict != .serve) return verdict == .query;
+    if (result != .serve) return result == .query;
     const reply = miss.staleness.reply.?;
     if (reply != .outdated) background.revalidate(miss, found.object.?);
     if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);

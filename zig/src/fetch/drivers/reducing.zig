@@ -199,7 +199,7 @@ pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action
     if (!candidate.isForOthers()) {
         table.record(key, kind);
         const entry = candidate.entry orelse return .proceed;
-        // A later 304 or an outage would hand out a response that nobody has declared public.
+        // A later 304 or an outage would hand out a response that was never declared public.
         const is_unsafe = entry.freshness.may_serve_stale or mayDependOnClient(miss, candidate);
         return if (is_unsafe) .reject else .proceed;
     }

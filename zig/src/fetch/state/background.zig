@@ -26,9 +26,9 @@ pub const Kind = enum {
     /// Like `prefetch`, but only from a peer's cache and never from an origin.
     peer_copy,
     /// Fetch or revalidate a page in any state, and remove it if it is no longer public. It stays
-    /// after a refusal such as 403, which may concern this node and not the page.
+    /// after a status such as 403, which may concern this node and not the page.
     check,
-    /// A check that accepts a refusal, and an empty response; see storing/empty_response.zig.
+    /// A check that accepts such a status, and an empty response; see storing/empty_response.zig.
     confirming_check,
     /// Send the origin's response to Python, without using the cache.
     download,
@@ -67,7 +67,7 @@ pub const Background = struct {
     key: []const u8 = "",
     refetch: ?Refetch = null,
     has_slot: bool = false,
-    /// Whether the response was a refusal that says nothing about the stored response.
+    /// Whether the response may reject this node, and so says nothing about the stored one.
     is_refused: bool = false,
     result: Result = .{},
 

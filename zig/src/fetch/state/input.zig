@@ -63,16 +63,20 @@ pub const Input = struct {
         return self.snapshot.table.findHost(self.snapshot.request.authority.slice()).owner;
     }
 
-    /// Return `bytes` in memory that outlives the current step.
+    /// Return `bytes` in memory that outlives the current step. They are copied only if they are in
+    /// the scratch buffer, so any other memory must live as long as this miss.
     pub fn keep(self: *Input, bytes: []const u8) error{OutOfMemory}![]const u8 {
         const is_in_scratch =
             @intFromPtr(bytes.ptr) -% @intFromPtr(self.context.scratch_buffer.ptr) < scratch_bytes;
         return if (is_in_scratch) try self.arena.allocator().dupe(u8, bytes) else bytes;
     }
 
+    /// Copy `texts` into the memory of this miss. Lists of names often point into a response, an
+    /// object or another miss, which may be freed first.
     pub fn keepAll(self: *Input, texts: []const []const u8) error{OutOfMemory}![]const []const u8 {
-        const kept = try self.arena.allocator().alloc([]const u8, texts.len);
-        for (texts, kept) |text, *copy| copy.* = try self.keep(text);
+        const memory = self.arena.allocator();
+        const kept = try memory.alloc([]const u8, texts.len);
+        for (texts, kept) |text, *copy| copy.* = try memory.dupe(u8, text);
         return kept;
     }
 

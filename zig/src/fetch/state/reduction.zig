@@ -5,7 +5,7 @@ const Names = @import("../../http/caching/vary.zig").Names;
 pub const Reduction = struct {
     /// The names in the Vary marker of the URL, or null if the cache has none.
     marker_names: ?Names = null,
-    /// Whether a reduced request has been sent in vain, so that the next one must be complete.
+    /// Whether the response to a reduced request was discarded, so that the next one is complete.
     is_repeated: bool = false,
     /// The latest origin request. The names are those of its client headers.
     request: struct {
