@@ -27,7 +27,8 @@ ONNX := build/out/programs/onnx-1.24.0
 # three jobs to keep two cores busy.
 TEST_PROCESSES ?= 3
 # build/run_tests.py sets TEST_REPORT and reads that file for its summary.
-PYTEST = $(PYTHON) -m pytest --workers $(TEST_PROCESSES) $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
+# Benchmarks run once each, as smoke tests.
+PYTEST = $(PYTHON) -m pytest --benchmark-disable --workers $(TEST_PROCESSES) $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
 # The engine's compiler and the sequence of installs take longest, so other jobs run at a lower priority.
 NICE := nice -n 10
 RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py

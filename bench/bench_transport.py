@@ -2,7 +2,7 @@
 
 Both ends share one event loop and one core, so the results show CPU cost per message, not network
 latency. The `encode` and `decode` cases show the codec's part of it. No speed is asserted. Run
-`pytest bench/bench_transport.py --benchmark-enable`; the test suite runs each case once.
+`pytest bench/bench_transport.py`; the test suite runs each case once.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 They use a real disk and sync before every acknowledgment. The `sync` case is a bare write and
 fdatasync on the same disk, as a baseline. Members share one interpreter, so three members show the
 CPU cost of replication, not the throughput of three hosts. No speed is asserted. Run
-`pytest bench/bench_wal.py --benchmark-enable`; the test suite runs a tiny version once.
+`pytest bench/bench_wal.py`; the test suite runs a tiny version once.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ python=.venv/bin/python
 case $1 in
 micro) # run the pytest-benchmark suites
     # The heap growth benchmark sends 40,000 requests, which outlasts the default limit on a slow host.
-    $python -m pytest bench --benchmark-enable --benchmark-only -o faulthandler_timeout=1800 ${PYTEST_ARGS:-}
+    $python -m pytest bench --benchmark-only -o faulthandler_timeout=1800 ${PYTEST_ARGS:-}
     ;;
 configs) # compare common site configurations with nginx, and count the requests that need Python (5 minutes)
     $python -m bench.configs.run ${BENCH_ARGS:-}

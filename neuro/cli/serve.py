@@ -292,6 +292,8 @@ def _run(flags: dict[str, str], config_file: Path | None) -> int:
             switch_user(user, data_dir, file, is_restart=bool(fd))
             channel.exit_with_supervisor()
         loaded = load()
+        if not fd:
+            loaded = _prepare_first_start(loaded, load)
         if (loaded.config.node.user or "") != user:
             raise StartError("node.user: cannot be changed by a restart; stop and start the node")
         return _run_template(loaded, load, channel)
@@ -301,6 +303,26 @@ def _run(flags: dict[str, str], config_file: Path | None) -> int:
             reason = "; ".join([error.message, *_list_details(error)])
         channel.send(protocol.Kind.FAILED, reason=sanitize(reason)[: protocol.REASON_CHARS_MAX])
         raise
+
+
+def _prepare_first_start(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> LoadedConfig:
+    """Check the data directory before the slow imports, and return the configuration to run.
+
+    Raises:
+        StartError: A node is already running in the directory.
+    """
+    from neuro.engine.storage.data_format import check_data_format  # noqa: PLC0415
+    from neuro.server.startup_resources import DataDirectory  # noqa: PLC0415
+
+    node, cluster = loaded.config.node, loaded.config.cluster
+    check_data_format(node.data_dir)
+    DataDirectory(node.data_dir).reject_running_node(node.id)
+    if cluster.enabled and any(peer.node != node.id for peer in cluster.peers or ()):
+        from neuro.cluster.lifecycle.standalone_reset import discard_unused_log  # noqa: PLC0415
+
+        if discard_unused_log(node.data_dir, loaded.own.digest):
+            return load()
+    return loaded
 
 
 def _run_template(

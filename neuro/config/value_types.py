@@ -15,12 +15,11 @@ from urllib.parse import quote, unquote, urlsplit
 
 from neuro.errors import UnitError
 from neuro.util import units
-from neuro.util.node_ids import NODE_ID_MAX, derive_port
+from neuro.util.node_ids import CLIENT_PORT_BASE, NODE_ID_MAX, derive_port
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-CLIENT_PORT_BASE = 3_000
 """Base of the default KV client port: node N listens on port 3000 + N."""
 
 _PORT_MAX = 65_535

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any
 import uvloop
 
 from neuro.config.file_snapshot import config_files
-from neuro.config.sections.https import AUTO, LOCAL_CA_FILE
 from neuro.errors import NeuroCacheError
+from neuro.server.banner import describe_cluster, describe_source, make_banner, name_sites
 from neuro.server.node import Node
 from neuro.server.reload import merge_reloadable
 from neuro.server.supervisor.channel import HEARTBEAT_S, SIGNALS, STOP_SIGNALS, Cause, Channel, Kind
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 
 STALLED_PROBES = 10
 """Heartbeats, 5 s in total, that an engine thread may miss before the node reports it."""
-_SITES_NAMED_MAX = 20
 GC_THRESHOLDS = (50_000, 1, 200)
 """Arguments of `gc.set_threshold`. With Python's defaults (700, 10, 10), repeatedly scanning
 in-flight requests takes a third of a busy member's time. The node creates few reference cycles, so
@@ -193,8 +192,10 @@ def _report_ready(services: NodeServices, link: WorkerLink) -> None:
             "admin": str(services.identity.admin_address),
             "raft": control.describe_listener() if control else None,
             "client": control.client_address if control else None,
+            "cluster": describe_cluster(config, control),
+            "config": describe_source(services.reloader.loaded),
             "region": config.node.region,
-            "sites": _name_sites(config),
+            "sites": name_sites(config),
             "threads": config.edge.threads,
             "cache_size_bytes": config.node.cache_size_bytes,
             "cache": services.monitors.capacity.sizes,
@@ -232,11 +233,6 @@ def _log_stopped(node: Node, *, is_complete: bool) -> None:
         _log.warning("stopped, in-flight requests aborted at the deadline", extra=summary)
 
 
-def _name_sites(config: Config) -> list[str]:
-    listed, others = config.sites[:_SITES_NAMED_MAX], config.sites[_SITES_NAMED_MAX:]
-    return [*(site.title for site in listed), *([f"{len(others)} more"] if others else [])]
-
-
 @contextlib.asynccontextmanager
 async def _printing_banner(services: NodeServices, link: WorkerLink) -> AsyncIterator[None]:
     """Print the banner if stdout or stderr is a terminal. Otherwise the log is enough."""
@@ -256,55 +252,9 @@ async def _printing_banner(services: NodeServices, link: WorkerLink) -> AsyncIte
             for text in await feature.extend_banner(config):
                 write(text)
 
-    write(make_banner(config, services))
+    write(make_banner(services))
     task = asyncio.create_task(extend())
     try:
         yield
     finally:
         await cancel_tasks(task)
-
-
-def make_banner(config: Config, services: NodeServices) -> str:
-    """Return the startup banner, with this node's addresses and example commands."""
-    edge = f"http://{services.identity.edge_address}"
-    admin = f"http://{services.identity.admin_address}"
-    lines = [f"NeuroCache node {config.node.id} is ready"]
-    if not config.sites:
-        lines.append(f"  edge    {edge}  (no site yet: only the object API is served)")
-    elif config.origin.url is not None:
-        lines.append(f"  edge    {edge}  in front of {config.origin.url}")
-    else:
-        lines.append(f"  edge    {edge}  for {', '.join(_name_sites(config))}")
-    broken = services.reloader.availability.broken_sites[:_SITES_NAMED_MAX]
-    lines += [f"  down    {each['site']}: {each['reason']}" for each in broken if each["is_down"]]
-    if config.https.certificates == AUTO:
-        ca_file = config.node.data_dir / LOCAL_CA_FILE
-        lines.append(f"  https   on the same port; clients must trust the local CA {ca_file}")
-    lines.append(f"  cache   {services.monitors.capacity.sizes}")
-    if config.cluster.enabled and config.cluster.control_plane:
-        lines.append(f"  etcd    {','.join(map(str, config.cluster.control_plane))}")
-    elif services.cluster.control is not None:
-        lines.append(f"  kv      {services.cluster.control.client_address}")
-    lines.append(f"  admin   {admin}/  (dashboard)")
-    if not config.sites and config.cluster.enabled:
-        lines += [
-            "to add a site, open the login link that this command prints in another terminal:",
-            f"  neurocache ctl dashboard --admin {services.identity.admin_address}",
-        ]
-    lines.append("try:")
-    edge = edge.replace("[::]", "127.0.0.1")
-    if config.sites:
-        host = config.sites[0].hosts[0].removeprefix("*.")
-        header = "" if any(site.is_default for site in config.sites) else f" -H 'Host: {host}'"
-        lines.append(f"  curl -i {edge}/{header}")
-    if not config.sites or (config.objects.local_writes and "127.0.0.1" in config.objects.hosts):
-        lines += [
-            f"  curl -X PUT {edge}/cache/hello.txt --data-binary 'hello'",
-            f"  curl -i {edge}/cache/hello.txt",
-        ]
-    lines += [
-        f"  neurocache ctl status --admin {services.identity.admin_address}",
-        f"  neurocache ctl log --admin {services.identity.admin_address}",
-        "stop with Ctrl-C",
-    ]
-    return "\n".join(lines)

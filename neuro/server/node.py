@@ -203,6 +203,8 @@ class Node(Service):
             preloaded = {}
         self._directory.open()
         self._request_stack.callback(self._directory.close)
+        if self._link is not None:
+            self._directory.record_supervisor(self._link.state["pid"])
         return preloaded or _preload_features(self._config, has_data_directory=True)
 
     async def _open_edge(self, tokens: NodeTokens) -> CapacityMonitor:
@@ -439,6 +441,7 @@ class Node(Service):
     async def leave(self, delay_ms: int) -> None:
         """Fail `/readyz`, wait until clients avoid this node, and then serve for `delay_ms`."""
         self.services.readiness.begin_shutdown()
+        self._directory.record_supervisor(None)
         for feature in self._features:
             await feature.leave()
         await asyncio.sleep(delay_ms / 1_000)

@@ -45,6 +45,7 @@ from neuro.util.fd_limits import (
     count_wanted_fds,
     raise_limit,
 )
+from neuro.util.linux_process import list_children
 from neuro.util.listener import bind_listener, describe_bind_error
 from neuro.util.service import Service
 from neuro.util.tasks import wait_until
@@ -80,6 +81,25 @@ class DataDirectory:
         self.path = path
         self.is_read_only = False
         self._lock_fd = -1
+
+    def record_supervisor(self, pid: int | None) -> None:
+        """Write the PID of this node to the lock file. None means that the node is stopping."""
+        with contextlib.suppress(OSError):  # It only makes an error message come sooner.
+            os.ftruncate(self._lock_fd, 0)
+            os.pwrite(self._lock_fd, b"" if pid is None else b"%d\n" % pid, 0)
+
+    def reject_running_node(self, node_id: int) -> None:
+        """Raise `StartError` if the lock belongs to a node that is neither stopping nor killed."""
+        try:
+            pid = int((self.path / LOCK_FILE_NAME).read_bytes())
+        except (OSError, ValueError):
+            return
+        if self._is_locked() and list_children(pid):
+            raise StartError(
+                f"a node is already running in `{self.path}`, with pid {pid}",
+                hint=f"inspect it with `neurocache ctl status`, stop it with `kill {pid}`, or give "
+                f"this node its own ports and default directory with `--id {node_id + 1}`",
+            )
 
     async def wait_until_unlocked(self) -> None:
         """Wait up to `UNLOCK_WAIT_S` while another process has the lock."""

@@ -194,11 +194,17 @@ def describe_bind_error(error: OSError, address: Address, option: str) -> StartE
         other = format_address(address.host, address.port + 10 if address.port < 65_000 else 8090)
         owner = find_port_owner(address.port)
         by_whom = f" by {owner}" if owner else ""
+        hint = f"stop the other program, or choose another port with `{prefix}{other}`"
+        if owner.endswith("(neurocache)"):
+            hint = (
+                "stop the other node with Ctrl-C, or the demo with `neurocache test stop`; or give "
+                "this node other default ports with an unused ID, such as `--id 4`"
+            )
         return AddressInUse(
             f"port {address.port} on `{address.host}` is in use{by_whom}",
             address=text,
             option=option,
-            hint=f"stop the other program, or choose another port with `{prefix}{other}`",
+            hint=hint,
         )
     if error.errno == errno.EACCES:
         hint = "ports below 1024 require CAP_NET_BIND_SERVICE; grant it, or choose a higher port"

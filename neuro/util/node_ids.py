@@ -6,6 +6,7 @@ from typing import Final
 
 NODE_ID_MAX: Final = 65_535
 """Highest node ID. The peer protocol and the replicated commands have 16 bits for it."""
+CLIENT_PORT_BASE: Final = 3_000
 _PORTS_PER_RANGE: Final = 255
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import pty
+import re
 import struct
 import subprocess
 import sys
@@ -13,13 +15,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.config.revision import load_saved_revision
 from tests.support.node_process import (
     DEADLINE_S,
     clean_environment,
     request,
     running_origin,
     served,
+    wait_until,
 )
+from tests.support.program import SOURCES
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -71,6 +76,30 @@ def test_startup_prints_next_steps(tmp_path: Path) -> None:
     assert "stop with Ctrl-C\ntest of http://127.0.0.1:9: No page could be tested" in text
     assert "in front of http://127.0.0.1:9\n" in text
     assert "  curl -i http://127.0.0.1:" in text
+    assert "\n  cluster standalone\n  config  no file\n" in text
+
+
+def test_banner_names_a_saved_configuration_and_the_command_that_discards_it(
+    tmp_path: Path,
+) -> None:
+    ports = [f"--{name}=127.0.0.1:0" for name in ("edge", "admin", "raft-bind", "client-bind")]
+    args = ["serve", "--cache-size=16M", f"--data={tmp_path}/data", *ports]
+    file = tmp_path / "neurocache.toml"
+    file.write_text('[[site]]\nhosts = ["a.test"]\norigins = ["http://127.0.0.1:9"]\n')
+
+    with contextlib.closing(Screen(*args, cwd=tmp_path)) as screen:
+        assert f"\n  config  {file}\n" in screen.read_until("stop with Ctrl-C")
+        wait_until(lambda: load_saved_revision(tmp_path / "data"), "the revision is saved")
+    file.unlink()
+    with contextlib.closing(Screen(*args, cwd=tmp_path)) as screen:
+        text = screen.read_until("stop with Ctrl-C")
+        assert f"\n  config  revision 1, saved in {tmp_path}/data\n" in text
+        (discard,) = re.findall(r"to discard it, run `neurocache (.*)`", text)
+        subprocess.run([*SOURCES, *discard.split()], cwd=tmp_path, check=True)
+    with contextlib.closing(Screen(*args, cwd=tmp_path)) as screen:
+        text = screen.read_until("stop with Ctrl-C")
+    assert "no site yet" in text
+    assert "\n  config  no file\n" in text
 
 
 def test_top_fits_the_screen(tmp_path: Path) -> None:

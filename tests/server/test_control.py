@@ -61,16 +61,15 @@ async def test_a_directory_of_another_member_is_led_to_its_flags(
     assert error.hint.startswith(f"start it with {remedy},")
 
 
-async def test_former_single_node_does_not_bootstrap_a_cluster(
+async def test_node_with_the_log_of_a_standalone_node_does_not_bootstrap_a_cluster(
     tmp_path: Path,
 ) -> None:
     await start_member(tmp_path, data=str(tmp_path), id="1")
     peers = ",".join(PEERS[:2])
     error = await refuse_start(tmp_path, id="1", peers=peers)
-    assert "up --adopt" in error.hint
+    assert f"neurocache ctl members add {PEERS[1].replace('=', ' ')} " in error.hint
     error = await refuse_start(tmp_path, id="1", peers=peers, join="true")
-    assert "cannot join another" in error.message
-    assert str(tmp_path / "raft") in error.hint
+    assert error.hint == f"to start without that data, add `--data {tmp_path}-new`"
     await start_member(tmp_path, data=str(tmp_path), id="1", peers=PEERS[0])
 
 

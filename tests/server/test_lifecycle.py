@@ -119,7 +119,7 @@ def test_a_second_node_cannot_use_the_directory_or_port_of_the_first(tmp_path: P
     (second := tmp_path / "second").mkdir()
     with served(tmp_path) as node:
         for flag, value, error in (
-            ("--data", tmp_path / "data", "in use by another node"),
+            ("--data", tmp_path / "data", f"already running in `{tmp_path / 'data'}`"),
             ("--edge", node.edge, f"port {node.edge.port}"),
         ):
             other = ServedNode(second, flag, str(value))

@@ -1,13 +1,15 @@
 """The key-value commands of `neurocache ctl`: put, get, del and watch."""
 
 import itertools
+import shlex
 import sys
 from collections.abc import Iterator
 from typing import Annotated, Any, Final
 
 import typer
 
-from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
+from neuro.cli import exit_codes
+from neuro.cli.ctl.kv_connection_options import ClusterOptions, Store
 from neuro.cli.ctl.options import JsonOption, Output, OutputOption, choose_output
 from neuro.cli.error_output import print_error
 from neuro.cli.option_value_parsers import whole_number
@@ -73,7 +75,7 @@ def put(
             "--if-revision", "N", "Write only if `mod_revision` is N. 0 means that the key is new."
         ),
     ] = None,
-    cluster: Cluster,
+    cluster: Store,
     output: Output,
 ) -> None:
     """Set a key and print the new revision.
@@ -110,7 +112,7 @@ def get(
     limit: Limit = 0,
     keys_only: KeysOnly = False,
     revision: Revision = 0,
-    cluster: Cluster,
+    cluster: Store,
     output_format: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -133,7 +135,7 @@ def get(
         if record.get("key") != key:
             raise KeyNotFound(f"key not found at revision {revision}", remote_code="not_found")
     else:
-        record = cluster.connect().call("get", key=key, local=local)
+        record = _read(cluster, key, is_local=local)
     if output != "plain":
         print_one(output, RECORD, record)
         return
@@ -142,8 +144,16 @@ def get(
         sys.stdout.buffer.write(b"\n")
 
 
+def _read(cluster: ClusterOptions, key: str, *, is_local: bool) -> dict[str, Any]:
+    try:
+        return cluster.connect().call("get", key=key, local=is_local)
+    except KeyNotFound as error:
+        fix = f"to create it, run `neurocache ctl put {shlex.quote(key)} VALUE`"
+        fail(error.message, fix, exit_codes.NOT_FOUND)
+
+
 @app.command("del", examples=["ctl del config/color", "ctl del config/ --prefix"])
-def delete(*, key: Key, is_prefix: IsPrefix = False, cluster: Cluster, output: Output) -> None:
+def delete(*, key: Key, is_prefix: IsPrefix = False, cluster: Store, output: Output) -> None:
     """Delete a key, or all keys with a prefix."""
     client, deleted, has_more = cluster.connect(), 0, True
     response: dict[str, Any] = {}
@@ -185,7 +195,7 @@ def watch(
     count: Annotated[
         int, _number_option("--count", "N", "Exit after N changes. Default: run until Ctrl-C.")
     ] = 0,
-    cluster: Cluster,
+    cluster: Store,
     output: Output,
 ) -> None:
     """Print changes to a key as they happen.

@@ -5,7 +5,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from neuro.cli.ctl.options import CONNECTION, DEFAULT_TIMEOUT_MS, ConfigOption, TimeoutOption
+from neuro.cli.ctl.options import (
+    CONNECTION,
+    DEFAULT_TIMEOUT_MS,
+    ConfigOption,
+    NodeIdOption,
+    TimeoutOption,
+)
 from neuro.cli.ctl.target_node import (
     DEFAULT_ENDPOINT,
     find_tls_files,
@@ -14,6 +20,7 @@ from neuro.cli.ctl.target_node import (
 )
 from neuro.cli.option_value_parsers import parse_destination, parser_for
 from neuro.cli.typer_extensions import Shared
+from neuro.util.node_ids import CLIENT_PORT_BASE, derive_port
 from neuro.util.units import Address
 
 if TYPE_CHECKING:
@@ -98,4 +105,17 @@ class ClusterOptions:
         return {} if is_explicit else read_configuration(self.config_file)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreOptions(ClusterOptions):
+    """`ClusterOptions` with `--node`, for the commands in which that names nothing else."""
+
+    node_id: NodeIdOption = None
+
+    def __post_init__(self) -> None:
+        if self.node_id is not None:
+            port = derive_port(CLIENT_PORT_BASE, self.node_id)
+            object.__setattr__(self, "endpoints", [Address(DEFAULT_ENDPOINT.host, port)])
+
+
 Cluster = Annotated[ClusterOptions, Shared(ClusterOptions)]
+Store = Annotated[ClusterOptions, Shared(StoreOptions)]

@@ -39,7 +39,7 @@ NodeIdOption = Annotated[
         metavar="ID",
         min=1,
         max=NODE_ID_MAX,
-        help="ID of a node on this host; short for `--admin` with its default address.",
+        help="ID of a node on this host that has the default ports.",
         rich_help_panel=CONNECTION,
     ),
 ]

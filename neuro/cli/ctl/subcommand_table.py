@@ -46,6 +46,16 @@ _EXAMPLES: Final = (
     "ctl put config/color blue",
     "ctl --endpoints 127.0.0.1:3001 get config/color",
 )
+_SUGGESTIONS: Final = {
+    "set": "ctl put",
+    "delete": "ctl del",
+    "rm": "ctl del",
+    "ls": "ctl get '' --prefix --keys",
+    "keys": "ctl get '' --prefix --keys",
+    "serve": "serve",
+    "start": "serve",
+}
+"""Commands of Redis, etcd and similar programs, and their equivalents."""
 _STORE_FAILURES: Final = {
     "not_found": (exit_codes.NOT_FOUND, ""),
     "compare_failed": (exit_codes.COMPARE_FAILED, "neurocache ctl get KEY -o json"),
@@ -67,7 +77,7 @@ _STORE_FAILURES: Final = {
     "invalid_request": (exit_codes.USAGE, "neurocache ctl --help"),
     "cluster_unreachable": (
         exit_codes.UNREACHABLE,
-        "pass the members' client addresses with `--endpoints HOST:PORT,...`",
+        "start a node with `neurocache serve`, or select others with `--endpoints HOST:PORT,...`",
     ),
     "tls_missing": (
         exit_codes.UNREACHABLE,
@@ -107,6 +117,11 @@ _STORE_FAILURES: Final = {
 
 class _CtlGroup(Group):
     lazy = _PANELS
+
+    def suggest(self, ctx: Any, name: str) -> str:
+        if name in _SUGGESTIONS:
+            return f"neurocache {_SUGGESTIONS[name]}"
+        return super().suggest(ctx, name)
 
     def invoke(self, ctx: Any) -> None:
         try:

@@ -108,7 +108,8 @@ def init(
     has_file = bool(args) and (args[0] == "-" or not args[0].startswith("-"))
     file = Path(args.pop(0) if has_file else "neurocache.toml")
     if file.exists():
-        fail(f"`{file}` already exists", f"neurocache config validate {file}", exit_codes.FAILED)
+        fix = f"check it with `neurocache config validate {file}`, or run `mv {file} {file}.old`"
+        fail(f"`{file}` already exists", fix, exit_codes.FAILED)
     if recipe is not None and render_sites(read_flags(args)[0]):
         fail("`--for` cannot be combined with `--site`", "use `--origin URL`, then edit `hosts`")
     try:

@@ -21,6 +21,7 @@ from neuro.cli import exit_codes
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
+from neuro.cluster.lifecycle.standalone_reset import discard_unused_log
 from neuro.config import OPTIONS, Config, load_config
 from neuro.config.load import load_values
 from neuro.config.overrides import SITE_FLAG, resolve_arguments
@@ -136,10 +137,10 @@ class Home:
                     "choose another file with `--config`",
                 )
         check_data_format(self.data_dir)
-        if (self.data_dir / "raft").exists():
+        if (self.data_dir / "raft").exists() and not discard_unused_log(self.data_dir):
             raise StartError(
                 f"`{self.data_dir}` contains the data of another node",
-                hint="move it, or choose another directory with `--data DIR`",
+                hint=f"choose another directory with `--data {self.data_dir}-new`",
             )
         return None
 

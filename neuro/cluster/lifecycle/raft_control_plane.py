@@ -41,7 +41,6 @@ from neuro.cluster.pki.peer_tls_contexts import (
     find_tls_files,
     watch_certificates,
 )
-from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import NeuroCacheError, StartError
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.driver.clock_tick_proposer import TickProposer
@@ -59,7 +58,7 @@ from neuro.raft import NO_NODE, Configuration, Options
 from neuro.util.clock import Clock, SystemClock
 from neuro.util.deadlines import scale_deadline
 from neuro.util.listener import describe_bind_error
-from neuro.util.node_ids import derive_port
+from neuro.util.node_ids import CLIENT_PORT_BASE, derive_port
 from neuro.util.service import Service, run_tasks
 from neuro.util.units import format_address
 
@@ -140,7 +139,7 @@ class RaftControlPlane(Service):
         async with contextlib.AsyncExitStack() as stack:
             context, transport, driver = await self._open_member(stack, directory)
             if not driver.vote_gate.is_voteless:
-                self._check_bootstrap(driver.node.configuration, directory)
+                self._check_bootstrap(driver.node.configuration)
             await reject_clone(driver, transport)
             self.raft_address = transport.address
             self.company = transport.company
@@ -381,29 +380,30 @@ class RaftControlPlane(Service):
             bootstrap_id=make_bootstrap_id(config.cluster.name, voters),
         )
 
-    def _check_bootstrap(self, configuration: Configuration, directory: Path) -> None:
-        """Reject `--peers` or `--join` on a node that already forms a single-node cluster.
+    def _check_bootstrap(self, configuration: Configuration) -> None:
+        """Reject `--peers` or `--join` on a node that still has the log of a standalone node.
 
-        Other differences from `--peers` are allowed, because the log records the membership.
+        `discard_unused_log` has left it, so it has user data. Other differences from `--peers` are
+        allowed, because the log records the membership.
         """
-        node = self._config.node.id
-        cluster = self._config.cluster
-        non_members = {peer.node for peer in cluster.peers or ()} - {node, *configuration.removed}
-        if not non_members or configuration.members() != (node,):
+        config = self._config
+        node = config.node.id
+        excluded = {node, *configuration.removed}
+        others = [peer for peer in config.cluster.peers or () if peer.node not in excluded]
+        if not others or configuration.members() != (node,):
             return
-        if cluster.join:
-            raise StartError(
-                f"node {node} already forms a single-node cluster and cannot join another cluster",
-                hint=f"if you do not need the data in its KV store, move `{directory}` away and "
-                "restart the node; to keep it standalone, start it without `--join` and "
-                "`--peers`",
+        hint = f"to start without that data, add `--data {config.node.data_dir}-new`"
+        if not config.cluster.join:
+            peer = others[0]
+            hint = (
+                "to keep the data, start this node without `--peers`, run `neurocache ctl members "
+                f"add {peer.node} {peer.raft} {peer.client} --endpoints {self.client_address}`, "
+                f"and start node {peer.node} with `--join` and `--peers`; {hint}"
             )
-        names = ", ".join(map(str, sorted(non_members)))
         raise StartError(
-            f"node {node} already forms a single-node cluster and cannot bootstrap a new one with "
-            f"`--peers`; these nodes would wait for it indefinitely: {names}",
-            hint=f"if you do not need the data in its KV store, move `{directory}` away so that "
-            "the nodes bootstrap together; otherwise grow it with `neurocache up --adopt`",
+            f"node {node} has run standalone and has stored keys or sites, so it cannot become "
+            "part of another cluster; nothing was changed",
+            hint=hint,
         )
 
     def _settings(self, disk: Disk, tls: TlsFiles | None) -> TransportSettings:

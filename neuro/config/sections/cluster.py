@@ -10,7 +10,6 @@ from neuro.config.option_declaration import Values, option
 from neuro.config.value_types import (
     ADDRESS,
     BOOLEAN,
-    CLIENT_PORT_BASE,
     CONTROL_PLANE,
     DURATION,
     NAME,
@@ -21,7 +20,7 @@ from neuro.config.value_types import (
     Peer,
     choice,
 )
-from neuro.util.node_ids import derive_port
+from neuro.util.node_ids import CLIENT_PORT_BASE, derive_port
 from neuro.util.units import Address
 
 _RAFT_PORT_BASE = 7000

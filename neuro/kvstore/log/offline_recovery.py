@@ -25,6 +25,7 @@ from neuro.kvstore.log.snapshot_format import SnapshotReader
 from neuro.kvstore.log.snapshots import SnapshotStore
 from neuro.kvstore.log.storage import needs_reset
 from neuro.kvstore.log.wal import Recovered, Wal, recover, segment_sequences
+from neuro.kvstore.replica.interfaces import CONTROL_MARK, StateMachine
 from neuro.raft import (
     Configuration,
     Entry,
@@ -93,6 +94,32 @@ def list_members(disk: Disk) -> tuple[NodeId, ...]:
     if identity is None or not identity.is_complete:
         return ()
     return tuple(_configuration_of(recover(disk)).members())
+
+
+def has_always_been_alone(disk: Disk) -> bool:
+    """Whether the directory has the log of a cluster that has never had a second member."""
+    identity = load_identity(disk)
+    if identity is None or not identity.is_complete:
+        return False
+    configuration = _configuration_of(recover(disk))
+    return configuration.members() == (identity.node,) and not configuration.removed
+
+
+def replay(disk: Disk, machine: StateMachine[object]) -> None:
+    """Apply the snapshot and all commands of the log to `machine`, even the uncommitted ones.
+
+    Raises:
+        WalCorrupt, SnapshotCorrupt, ValueError: A file is corrupt.
+    """
+    snapshots = SnapshotStore(disk)
+    applied_index = 0
+    if (latest := snapshots.latest) is not None:
+        machine.restore(snapshots.read(latest))
+        applied_index = latest.meta.index
+    for entry in recover(disk).entries:
+        is_command = entry.kind is EntryKind.COMMAND and entry.data[:1] != bytes([CONTROL_MARK])
+        if is_command and entry.index > applied_index:
+            machine.apply(entry.index, entry.term, entry.data)
 
 
 def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
