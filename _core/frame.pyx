@@ -1,9 +1,9 @@
 # cython: language_level=3, binding=True
 """Frame codec: a 4-byte big-endian length, then one msgpack map or JSON object.
 
-Every Raft message and client command passes through it. It does no I/O. The `msgpack` and `json`
-modules parse and serialize payloads. Input is untrusted, so this module counts the items of a large
-payload before it is parsed, and checks every message against the protocol's types and limits.
+Every Raft message and client command passes through it. It does no I/O. Input is untrusted, so every
+message is checked against the protocol's types and limits. parts/frame_msgpack.pxi does that while
+it converts a message. JSON is for clients without a msgpack library, and uses the `json` module.
 
 Source: The msgpack specification and RFC 8259 (JSON).
 """
@@ -14,8 +14,6 @@ from libc.math cimport isfinite
 from libc.stdint cimport uint8_t
 
 import json
-
-from msgpack import ExtType, Packer, Unpacker, UnpackException, unpackb
 
 from neuro.errors import FrameError, FrameMalformed, FrameTooLarge
 
@@ -28,20 +26,23 @@ cdef enum:
     DEPTH_LIMIT = 32
     # Total container items per frame. This bounds the memory that many small items expand to.
     ITEM_LIMIT = 262_144
-    # A payload up to this size cannot make a parser allocate more than 3 MiB.
+    # Raft appends and snapshot chunks are far below 16 MiB, so a larger length is not from a peer.
+    FRAME_LIMIT = 16 * 1024 * 1024
+    # A JSON payload up to this size is parsed without counting its items first.
     UNCOUNTED_BYTES_MAX = 1_024
 
 HEADER_BYTES = HEADER
 DEPTH_MAX = DEPTH_LIMIT
 ITEM_COUNT_MAX = ITEM_LIMIT
-# Raft appends and snapshot chunks are far below 16 MiB, so a larger length is not from a peer.
-FRAME_BYTES_MAX = 16 * 1024 * 1024
+FRAME_BYTES_MAX = FRAME_LIMIT
 MSGPACK = "msgpack"
 JSON = "json"
 
 cdef object INTEGER_MIN = -0x8000000000000000
 cdef object INTEGER_MAX = 0xFFFFFFFFFFFFFFFF
 cdef object dump_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+
+include "parts/frame_msgpack.pxi"
 
 
 @cython.final
@@ -54,20 +55,12 @@ cdef class FrameEncoder:
         Raises:
             FrameError: The encoding cannot represent the message, or it exceeds a limit.
         """
-        cdef bytes payload
-        if encoding != MSGPACK and encoding != JSON:
-            raise ValueError(f"unknown encoding: {encoding!r}")
-        check_message(message)
-        try:
-            if encoding == MSGPACK:
-                # A reused packer would keep the buffer of its largest message.
-                payload = Packer(buf_size=512).pack(message)
-            else:
-                payload = dump_json(message).encode()
-        except (TypeError, ValueError, BufferError) as error:
-            raise malformed("type_unsupported", error) from None
-        check_size(len(payload), FRAME_BYTES_MAX)
-        return (<object>len(payload)).to_bytes(HEADER, "big") + payload
+        check_is_map(message)
+        if encoding == MSGPACK:
+            return encode_msgpack_frame(message)
+        if encoding == JSON:
+            return encode_json_frame(message)
+        raise ValueError(f"unknown encoding: {encoding!r}")
 
 
 @cython.final
@@ -112,52 +105,43 @@ cdef class FrameDecoder:
         check_size(size, self._frame_bytes_max)
         if len(self._buffer) < HEADER + size:
             raise StopIteration
-        decoded = decode_payload(start[HEADER : HEADER + size])
+        decoded = decode_payload(start + HEADER, size)
         del self._buffer[: HEADER + size]
         return decoded
 
 
-cdef tuple decode_payload(bytes payload):
-    cdef bint is_json = payload.startswith(b"{")
+cdef tuple decode_payload(const uint8_t *payload, Py_ssize_t size_bytes):
+    cdef bint is_json = size_bytes > 0 and payload[0] == c"{"
     try:
-        if len(payload) > UNCOUNTED_BYTES_MAX:
-            if is_json:
-                check_json_items(payload)
-            else:
-                check_msgpack_items(payload)
-        message = json.loads(payload.decode()) if is_json else unpackb(payload)
+        if is_json:
+            message = decode_json(payload[:size_bytes])
+        else:
+            message = decode_msgpack(payload, size_bytes)
     except FrameError:
         raise
-    except (ValueError, IndexError, RecursionError, UnpackException) as error:
+    except (ValueError, RecursionError) as error:
         raise malformed("payload_malformed", error) from None
-    check_message(message)
+    check_is_map(message)
     return message, JSON if is_json else MSGPACK
 
 
-cdef int check_msgpack_items(bytes payload) except -1:
-    """Enforce the item limit without building values. `unpackb` only limits each container."""
-    cdef Py_ssize_t count, items = 0, unread_values = 1
-    cdef uint8_t tag
-    unpacker = Unpacker(max_buffer_size=len(payload))
-    unpacker.feed(payload)
-    while unread_values:
-        unread_values -= 1
-        tag = payload[<Py_ssize_t>unpacker.tell()]
-        if 0x80 <= tag <= 0x8F or tag in (0xDE, 0xDF):
-            count = unpacker.read_map_header()
-            unread_values += 2 * count
-        elif 0x90 <= tag <= 0x9F or tag in (0xDC, 0xDD):
-            count = unpacker.read_array_header()
-            unread_values += count
-        elif 0xC7 <= tag <= 0xC9 or 0xD4 <= tag <= 0xD8:  # Extension types are slow to build.
-            raise malformed("type_unsupported")
-        else:
-            unpacker.skip()
-            continue
-        items += count
-        if items > ITEM_LIMIT:
-            raise malformed("too_many_items")
-    return 0
+# ---------------------------------------------------------------- JSON
+
+cdef bytes encode_json_frame(object message):
+    cdef Py_ssize_t items = 0
+    check_json_value(message, 1, &items)
+    cdef bytes payload = dump_json(message).encode()
+    check_size(len(payload), FRAME_LIMIT)
+    return (<object>len(payload)).to_bytes(HEADER, "big") + payload
+
+
+cdef object decode_json(bytes payload):
+    cdef Py_ssize_t items = 0
+    if len(payload) > UNCOUNTED_BYTES_MAX:
+        check_json_items(payload)
+    message = json.loads(payload.decode())
+    check_json_value(message, 1, &items)
+    return message
 
 
 cdef int check_json_items(bytes payload) except -1:
@@ -178,45 +162,56 @@ cdef int check_json_items(bytes payload) except -1:
     return 0
 
 
-cdef int check_message(object message) except -1:
-    cdef Py_ssize_t items = 0
-    if not isinstance(message, dict):
-        raise malformed("not_a_map")
-    return check_value(message, 1, &items)
-
-
-cdef int check_value(object value, int depth, Py_ssize_t *items) except -1:
-    """Reject values that the libraries accept but the protocol does not. Adds to `items`."""
+cdef int check_json_value(object value, int depth, Py_ssize_t *items) except -1:
+    """Reject values that the `json` module accepts but the protocol does not. Adds to `items`."""
     if isinstance(value, str):
         check_text(value)
     elif isinstance(value, int):
-        if not INTEGER_MIN <= value <= INTEGER_MAX:
-            raise malformed("integer_range")
+        check_integer(value)
     elif isinstance(value, float):
-        if not isfinite(value):
-            raise malformed("number_not_finite")
+        check_float(value)
     elif isinstance(value, dict):
-        check_container(value, depth, items)
+        check_container(len(value), depth, items)
         for key, item in value.items():
             if not isinstance(key, str):
                 raise malformed("key_not_string")
             check_text(key)
-            check_value(item, depth + 1, items)
-    elif isinstance(value, (list, tuple)) and type(value) is not ExtType:
-        check_container(value, depth, items)
+            check_json_value(item, depth + 1, items)
+    elif isinstance(value, (list, tuple)):
+        check_container(len(value), depth, items)
         for item in value:
-            check_value(item, depth + 1, items)
-    elif value is not None and not isinstance(value, (bytes, bytearray, memoryview)):
+            check_json_value(item, depth + 1, items)
+    elif value is not None:
         raise malformed("type_unsupported")
     return 0
 
 
-cdef int check_container(object container, int depth, Py_ssize_t *items) except -1:
+# ---------------------------------------------------------------- limits of both encodings
+
+cdef int check_is_map(object message) except -1:
+    if not isinstance(message, dict):
+        raise malformed("not_a_map")
+    return 0
+
+
+cdef int check_container(Py_ssize_t count, int depth, Py_ssize_t *items) except -1:
     if depth > DEPTH_LIMIT:
         raise malformed("depth_exceeded")
-    items[0] += len(container)
+    items[0] += count
     if items[0] > ITEM_LIMIT:
         raise malformed("too_many_items")
+    return 0
+
+
+cdef int check_integer(object number) except -1:
+    if not INTEGER_MIN <= number <= INTEGER_MAX:
+        raise malformed("integer_range")
+    return 0
+
+
+cdef int check_float(double number) except -1:
+    if not isfinite(number):
+        raise malformed("number_not_finite")
     return 0
 
 

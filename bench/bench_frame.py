@@ -16,19 +16,43 @@ import pytest
 import uvloop
 
 from neuro.framing import FrameDecoder, FrameEncoder
+from neuro.kvstore.log.member_identity_file import make_bootstrap_id
+from neuro.kvstore.transport import Member
+from neuro.kvstore.transport.codec import encode_message
+from neuro.kvstore.transport.frames import FrameWriter
+from neuro.raft import Entry, EntryKind, Message
+from neuro.raft.messages import Append
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+
+def make_append(entry_count: int, entry_bytes: int = 0) -> dict[str, Any]:
+    """Return the frame in which a leader sends entries to a follower, as a message."""
+    entries = tuple(
+        Entry(100_001 + at, 5, EntryKind.COMMAND, bytes(entry_bytes)) for at in range(entry_count)
+    )
+    return wrap_for_peer(Append(1, 2, 5, 100_000, 5, entries, 99_990, 5_000))
+
+
+def wrap_for_peer(message: Message) -> dict[str, Any]:
+    writer = FrameWriter(Member("neurocache", 1, 1_800_000_000_000))
+    writer.bootstrap_id = make_bootstrap_id("neurocache", (1, 2, 3))
+    decoded: dict[str, Any] = msgpack.unpackb(writer.messages([encode_message(message)])[4:])
+    return decoded
+
+
 MESSAGES: dict[str, dict[str, Any]] = {
-    "heartbeat": {"type": "append", "term": 5, "leader": 1, "index": 1000, "commit": 999},
-    "append-64": {
-        "type": "append",
-        "term": 5,
-        "entries": [{"index": 1000 + i, "term": 5, "data": b"x" * 128} for i in range(64)],
+    "heartbeat": make_append(0),
+    "append-1": make_append(1, 280),
+    "append-64": make_append(64, 280),
+    "put": {"id": 4_711, "op": "put", "key": "config/color", "value": bytes(256)},
+    "put-response": {
+        "id": 4_711, "ok": True, "revision": 100_001, "create_revision": 17,
+        "mod_revision": 100_001, "version": 902, "lease": 0,
     },
-    "value-64k": {"type": "put", "key": "asset", "value": b"x" * 65536},
-}
+    "put-64k": {"id": 4_711, "op": "put", "key": "asset", "value": bytes(65_536)},
+}  # fmt: skip
 PIPELINED = 32  # Messages in flight in each echo round.
 EXCHANGE_TIMEOUT_S = 30.0  # A broken server fails the benchmark instead of hanging it.
 by_message = pytest.mark.parametrize("name", MESSAGES)

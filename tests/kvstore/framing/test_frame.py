@@ -85,7 +85,7 @@ MALFORMED = [
     (b"\x81\xa1a\xc6\xff\xff\xff\xffabc", "payload_malformed"),
     (b"\x81\xa1a\xdd\xff\xff\xff\xff", "payload_malformed"),
     (b"\xdf\xff\xff\xff\xff\xa1a\x01", "payload_malformed"),
-    (b"\x81\x01\x01", "payload_malformed"),
+    (b"\x81\x01\x01", "key_not_string"),
     (b"\x81\xc4\x01a\x01", "key_not_string"),
     (b"\x81\xa1a\xc1", "payload_malformed"),
     (b"\x81\xa1a\xd6\xff\x00\x00\x00\x00", "type_unsupported"),
