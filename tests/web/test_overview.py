@@ -95,8 +95,8 @@ class Visitor:
         assert self.send(f"/.neurocache/next/{quote(page, '')}")[0] == 200
 
 
-def find_figure(page: Page, name: str) -> Locator:
-    """Return the value and the note of one of the page's figures."""
+def find_statistic(page: Page, name: str) -> Locator:
+    """Return the value and the note of one of the page's statistics."""
     return page.locator(".tiles > div", has=page.get_by_text(name, exact=True)).locator("dd")
 
 
@@ -153,22 +153,22 @@ async def compare_gains(page: Page, visitor: Visitor) -> None:
     visitor.request_rules(PUBLIC[1])
     for title in ("Learning", "Overview"):
         await web.navigate(page, title)
-        clicks = find_figure(page, "Clicks already in the browser")
+        clicks = find_statistic(page, "Clicks already in the browser")
         await expect(clicks).to_have_text(["1", "of 2 pages sent before a click"])
-        saved = find_figure(page, "Waiting time saved")
+        saved = find_statistic(page, "Waiting time saved")
         await expect(saved.last).to_contain_text(f"{len(PUBLIC)} misses avoided")
         value, unit = (await saved.first.inner_text()).split()
         assert float(value) * {"ms": 0.001, "s": 1}[unit] >= len(PUBLIC) * RENDER_S
 
 
 async def compare_totals(page: Page, node: ServedNode, visitor: Visitor, blog: Blog) -> None:
-    """Rule files and the declined prefetch are in none of the figures."""
+    """Rule files and the declined prefetch are in none of the statistics."""
     # With these hits, the offload is above 0 despite the background checks.
     for _ in range(100):
         assert visitor.is_hit("/")
     requests = visitor.request_count
-    await expect(find_figure(page, "Requests").first).to_have_text(str(requests))
-    ratio = find_figure(page, "Hit ratio")
+    await expect(find_statistic(page, "Requests").first).to_have_text(str(requests))
+    ratio = find_statistic(page, "Hit ratio")
     await expect(ratio.last).to_contain_text(f"{visitor.hit_count} of {requests} cache lookups")
     await expect(ratio.first).to_have_text(f"{visitor.hit_count / requests:.1%}")
     cache = node.get_json("/api/v1/status")[1]["cache"]
@@ -180,7 +180,7 @@ async def compare_totals(page: Page, node: ServedNode, visitor: Visitor, blog: B
     async with asyncio.timeout(DEADLINE_S):
         while True:
             received = sum(blog.request_counts.values())
-            offload, note = await find_figure(page, "Origin offload").all_inner_texts()
+            offload, note = await find_statistic(page, "Origin offload").all_inner_texts()
             if note.startswith(f"{received} origin requests"):
                 break
             await asyncio.sleep(0.2)

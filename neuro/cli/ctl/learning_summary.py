@@ -1,6 +1,6 @@
 """The output of `neurocache ctl predict status` without `--verbose`.
 
-It has the same figures as the dashboard's Learning page. Its length does not depend on the number
+It has the same statistics as the dashboard's Learning page. Its length does not depend on the number
 of sites, origins or nodes, so that it fits a terminal of 25 lines.
 """
 

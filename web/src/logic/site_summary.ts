@@ -1,7 +1,7 @@
 // Whether a site is cached and current, and the one thing that its operator should fix first.
 
 import type { AdviceList, PageViewReport, Site, SiteChange, SiteChecks, SitePageViews, Status } from "./api_types.ts";
-import type { Figure } from "./figures.ts";
+import type { Statistic } from "./statistics.ts";
 import { age, capitalize, count, duration, NONE, percent, plural } from "./format.ts";
 import { describeCertificate, describeHealth } from "./site_health.ts";
 
@@ -37,7 +37,7 @@ export interface SiteFacts {
 export const findViews = ({ site, report }: SiteFacts) => report?.sites.find((row) => row.site === site.name);
 
 /** The pages that are cached, the views without a wait, and the last change. `nowS` is the node's time. */
-export function listMeasures(facts: SiteFacts, nowS: number): Figure[] {
+export function listMeasures(facts: SiteFacts, nowS: number): Statistic[] {
   const row = findViews(facts);
   const checks = row?.checks;
   const noChecks: [string, string] = [NONE, facts.site.has_checks ? explainAbsence(facts.report, "the checks have not reported yet") : "needs background checks"];

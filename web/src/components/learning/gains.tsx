@@ -1,6 +1,6 @@
 // What visitors have gained from everything that the nodes do ahead of a request, and its cost.
 
-import { describeBrowserClicks, describeTimeSaved } from "../../logic/figures.ts";
+import { describeBrowserClicks, describeTimeSaved } from "../../logic/statistics.ts";
 import { bytes, count, plural } from "../../logic/format.ts";
 import { makeHref } from "../../logic/hash_router.ts";
 import type { SavingsTotal } from "../../logic/api_types.ts";

@@ -1,6 +1,6 @@
 // The top of the Overview page: what all sites' traffic has gained from the cache, and the nodes.
 
-import { describeBrowserClicks, describeHitRatio, describeOffload, describeRequests, describeTimeSaved } from "../../logic/figures.ts";
+import { describeBrowserClicks, describeHitRatio, describeOffload, describeRequests, describeTimeSaved } from "../../logic/statistics.ts";
 import { percent } from "../../logic/format.ts";
 import { offloadRatio } from "../../logic/time_series.ts";
 import type { PageProps } from "../../pages/index.ts";

@@ -2,7 +2,7 @@
 
 import type { SavingsTotal } from "../../logic/api_types.ts";
 import { listMechanisms } from "../../logic/avoided_misses.ts";
-import { formatAvoided, formatSaved } from "../../logic/figures.ts";
+import { formatAvoided, formatSaved } from "../../logic/statistics.ts";
 import { bytes, count, duration, NONE, plural } from "../../logic/format.ts";
 import { Table } from "../table.tsx";
 

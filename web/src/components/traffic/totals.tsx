@@ -2,7 +2,7 @@
 
 import type { Analytics, History, Latency, MemberHealth, Traffic } from "../../logic/api_types.ts";
 import { bandwidth, bytes, count, latency, NONE, percent, rate } from "../../logic/format.ts";
-import { describeHitRatio, describeOffload, describeRequests, hitRatio } from "../../logic/figures.ts";
+import { describeHitRatio, describeOffload, describeRequests, hitRatio } from "../../logic/statistics.ts";
 import { makeHref } from "../../logic/hash_router.ts";
 import type { Scope } from "../../logic/scope.ts";
 import { DURATION_BOUNDS_MS, findQuantileBucket, listEndedPeriods, ratio, smoothHistory } from "../../logic/time_series.ts";
