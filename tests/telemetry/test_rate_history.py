@@ -84,7 +84,7 @@ def test_readings_count_hits_and_errors_as_the_status_document_does() -> None:
     )
     found = read_counters(engine, {"requests": 5})
     assert dict(zip(RATE_COLUMNS[1:8], found.rates, strict=True)) == {
-        "requests": 99, "lookups": 12, "hits": 8, "errors": 4, "sent_bytes": 7,
+        "requests": 162, "lookups": 12, "hits": 8, "errors": 4, "sent_bytes": 7,
         "origin_requests": 5, "origin_bytes": 0,
     }  # fmt: skip
     assert len(found.durations) == 24

@@ -12,7 +12,7 @@ from urllib.parse import quote
 import pytest
 from playwright.async_api import expect
 
-from tests.support.node_process import DEADLINE_S, request, served
+from tests.support.node_process import DEADLINE_S, request, served, wait_until
 from tests.support.recording_origin import RecordingOrigin
 from tests.web import browser as web
 
@@ -94,6 +94,14 @@ class Visitor:
         """Request a page's speculation rules, as a browser does when it displays the page."""
         assert self.send(f"/.neurocache/next/{quote(page, '')}")[0] == 200
 
+    def wait_for_count(self, name: str, count: int) -> None:
+        """Wait for earlier requests, whose records another engine thread's could overtake."""
+
+        def is_reached() -> bool:
+            return bool(self._node.get_json("/api/v1/prediction")[1]["hints"][name] >= count)
+
+        wait_until(is_reached, f"the count of `{name}`")
+
 
 def find_statistic(page: Page, name: str) -> Locator:
     """Return the value and the note of one of the page's statistics."""
@@ -147,9 +155,11 @@ async def compare_avoided_misses(page: Page) -> None:
 async def compare_gains(page: Page, visitor: Visitor) -> None:
     """The browser prefetches three pages, gets two of them, and displays one."""
     visitor.request_rules("/")
+    visitor.wait_for_count("rules", 1)
     assert visitor.is_hit(PUBLIC[1], PREFETCH)
     assert visitor.is_hit(PUBLIC[2], PREFETCH)
     assert visitor.send(WITH_FORM[0], PREFETCH)[0] == 300
+    visitor.wait_for_count("prefetched", 2)
     visitor.request_rules(PUBLIC[1])
     for title in ("Learning", "Overview"):
         await web.navigate(page, title)

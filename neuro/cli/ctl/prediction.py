@@ -68,8 +68,8 @@ def show_status(
 ) -> None:
     """Show what visitors have gained, and how the models compare with fixed rules.
 
-    The gains are those of all nodes in the last hour, as on the dashboard. The other counts are
-    those of one node since it started.
+    The gains cover all nodes in the last hour, as on the dashboard. The other counts cover one
+    node since it started.
     """
     prediction = node.get(admin_endpoints.PREDICTION)
     policy = node.get(admin_endpoints.POLICY)

@@ -326,9 +326,10 @@ async def test_clear_site_data_of_a_shield_is_not_stored(origin: Any, tmp_path: 
     assert (first.get(b"clear-site-data"), hit.get(b"clear-site-data")) == (DISCARD, None)
 
 
-async def test_response_times_omit_speculation_rules(origin: Any, edge: Any) -> None:
+async def test_response_counts_and_times_omit_speculation_rules(origin: Any, edge: Any) -> None:
     await cache_linked_pages(origin, edge)
     await get_rules(edge, 1, b"/")
-    await poll_until(lambda: edge.service.stats()["status_class"][2] == 3)
+    await poll_until(lambda: edge.service.stats()["access_recorded"] == 3)
     stats = edge.service.stats()
+    assert stats["status_class"][2] == sum(stats["outcomes"].values()) == 2
     assert sum(stats["hit_duration"]) + sum(stats["other_duration"]) == 2
