@@ -37,7 +37,8 @@ export function LastChanges({ checks: { changes }, nowS }: { checks: SiteChecks;
       caption="Last changes" columns={["Found", "Evidence", "First page", "Pages changed"]} textColumns={[1, 2]} wideColumns={[2]} isProse empty=""
       rows={changes.map((change) => ({
         key: `${change.found_at} ${change.url}`,
-        cells: [`${age(nowS - change.found_at)} ago`, EVIDENCE[change.evidence], change.url || NONE, change.pages > 0 ? count(change.pages) : NONE],
+        cells: [`${age(nowS - change.found_at)} ago`, <span className="evidence">{EVIDENCE[change.evidence]}</span>,
+          <span className="breakable">{change.url || NONE}</span>, change.pages > 0 ? count(change.pages) : NONE],
       }))}
     />
   );
