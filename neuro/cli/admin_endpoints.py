@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from neuro.features.rollout.status import Difference, Pushed, Revisions, RevisionText
     from neuro.telemetry.schemas.cache import ObjectList
     from neuro.telemetry.schemas.members import NodeList
-    from neuro.telemetry.schemas.sessions import Code
+    from neuro.telemetry.schemas.sessions import Code, Ended
     from neuro.telemetry.schemas.stats import (
         Analytics,
         LogLine,
@@ -70,6 +70,7 @@ EXPLAIN: Endpoint[ExplainResponse] = Endpoint("/api/v1/explain")
 PURGE: Endpoint[PurgeReport] = Endpoint("/api/v1/purge")
 WARM: Endpoint[WarmResult] = Endpoint("/api/v1/warm")
 LOGIN_CODE: Endpoint[Code] = Endpoint("/api/v1/session/code")
+REVOKE_SESSIONS: Endpoint[Ended] = Endpoint("/api/v1/session/revoke")
 FORGET_MEMBER: Endpoint[NodeList] = Endpoint("/api/v1/members/forget")
 CONFIG_HISTORY: Endpoint[Revisions] = Endpoint("/api/v1/config/history")
 CONFIG_REVISION: Endpoint[RevisionText] = Endpoint("/api/v1/config/revision")

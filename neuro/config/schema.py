@@ -381,7 +381,8 @@ class AdminConfig:
     require_login: bool = option(
         BOOLEAN,
         "Require a dashboard session or a token from other hosts for everything except health "
-        "checks, and accept logins through a container port that is published on loopback",
+        "checks, and accept logins through a container port that is published on loopback. "
+        "Requests through a proxy always need one",
         reason="Prometheus reads `/metrics` without a token",
         default=False,
         is_public=True,

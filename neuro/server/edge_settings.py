@@ -27,6 +27,7 @@ from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
 from neuro.config.sites.rules import RespondRule
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
+from neuro.config.sites.site_value_types import DASHBOARD
 from neuro.edge.sites.signed_urls import PARAMETERS as SIGNATURE_PARAMETERS
 from neuro.edge.sites.site_policy_builder import PERMISSIVE
 from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
@@ -56,6 +57,7 @@ from neuro.util.fd_limits import (
     cap_tunnels,
 )
 from neuro.util.served_directory import CONNECTIONS_MAX as FILE_CONNECTIONS_MAX
+from neuro.util.units import Address, to_destination
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -81,6 +83,12 @@ _ACCESS_TEXT_BYTES = 4 << 20
 """Each thread's queue for the access log: about 6,000 lines. Untouched pages use no memory, so the
 queue is always allocated and the log can be enabled at any time.
 """
+_DASHBOARD_CONNECTIONS_MAX = 32
+"""Also limits the event streams. The admin port keeps room for `ctl` and for health checks."""
+_DASHBOARD_TIMEOUTS = UpstreamTimeouts(
+    first_byte_ms=360_000,  # The edit of a site waits up to 5 minutes for other rollouts.
+    idle_ms=10_000,  # Half of the admin port's keep-alive timeout.
+)
 _UNAVAILABLE_SITE = SiteConfig(
     hosts=(DEFAULT_HOST,),
     respond=(RespondRule(status=503, body="This node has no usable configuration\n"),),
@@ -89,10 +97,15 @@ _DOWN_RESPONSE = RespondRule(status=503, body="This site is temporarily unavaila
 
 
 class EdgeSettingsBuilder:
-    """Builder of a node's `EdgeSettings` that reuses unchanged sites across reloads."""
+    """Builder of a node's `EdgeSettings` that reuses unchanged sites across reloads.
 
-    def __init__(self, name: str) -> None:
+    Args:
+        admin_port: The port that the node has bound, which differs from `admin.bind` if that has 0.
+    """
+
+    def __init__(self, name: str, admin_port: int | None = None) -> None:
         self._name = name
+        self._admin_port = admin_port
         self._cached: list[tuple[object, EdgeSettings]] = []
         self._cas = CaDigests()
         self._mark: Callable[[EdgeSettings], EdgeSettings] | None = None
@@ -110,6 +123,9 @@ class EdgeSettingsBuilder:
         """Build the edge settings for `config` with `make_edge_settings`. Safe in any thread."""
         if config.lacks_revision:
             config = replace(config, sites=(_UNAVAILABLE_SITE,), down_sites=frozenset())
+        if self._admin_port is not None:
+            bind = config.admin.bind._replace(port=self._admin_port)
+            config = replace(config, admin=replace(config.admin, bind=bind))
         https = (config.https.hsts_ms, should_redirect_to_https(config.https))
         policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
@@ -170,6 +186,11 @@ def make_edge_settings(
         excluded_urls=config.patterns.exclude or (),
         access_text_every=config.log.access_sample if config.log.access else 0,
     )
+
+
+def make_dashboard_url(admin: Address) -> str:
+    """Return the URL that the origin `dashboard` stands for, given the admin port's address."""
+    return f"http://{to_destination(admin)}"
 
 
 def _make_listen_settings(config: Config) -> ListenSettings:
@@ -308,6 +329,12 @@ def _make_origin(
     *,
     is_shield: bool,
 ) -> OriginSettings:
+    if entry.url == DASHBOARD:
+        return OriginSettings(
+            url=make_dashboard_url(config.admin.bind),
+            connections_max=_DASHBOARD_CONNECTIONS_MAX,
+            timeouts=_DASHBOARD_TIMEOUTS,
+        )
     url, origin, site_value = entry.url, config.origin, _override(site.timeouts, own.timeouts)
     first_byte_ms = site_value.first_byte_ms or FIRST_BYTE_MS
     own_limit = None if is_shield else own.connections_max

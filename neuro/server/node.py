@@ -18,16 +18,18 @@ from neuro import native
 from neuro.cluster.coordination.member_calls import Calls
 from neuro.cluster.coordination.responsiveness import Link
 from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
+from neuro.cluster.system.local_table import LocalTable
 from neuro.config.file_snapshot import config_files
+from neuro.edge.api import session_store
 from neuro.edge.feature import Feature, Features
 from neuro.edge.peers.access_log_relay import serve_log
 from neuro.edge.service import EdgeService
 from neuro.engine.storage.data_format import check_data_format
-from neuro.errors import RestartFailed
+from neuro.errors import RestartFailed, StartError
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.assembly import FEATURES, NodeParts, start_features
 from neuro.server.auth_token_loader import load_tokens
-from neuro.server.edge_settings import EdgeSettingsBuilder
+from neuro.server.edge_settings import EdgeSettingsBuilder, make_dashboard_url
 from neuro.server.handover_changes import HandoverChanges
 from neuro.server.reload import Reloader
 from neuro.server.reports.capacity_monitor import CapacityMonitor
@@ -63,7 +65,7 @@ from neuro.util.units import Address
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.cluster.metadata.member_reports import MemberReport
@@ -72,6 +74,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import EdgeSettings
     from neuro.engine.storage import ObjectStore
     from neuro.server.auth_token_loader import NodeTokens
+    from neuro.server.startup_resources import AdminHosts
     from neuro.server.supervisor.worker_link import WorkerLink
 
 _log = logging.getLogger("neuro.server")
@@ -94,7 +97,7 @@ class AdminPort(Protocol):
         listener: socket.socket,
         services: NodeServices,
         tokens: Tokens,
-        get_allowed_hosts: Callable[[], Container[str]],
+        get_allowed_hosts: Callable[[], AdminHosts],
     ) -> contextlib.AbstractAsyncContextManager[None]: ...
 
 
@@ -162,8 +165,8 @@ class Node(Service):
         async with self._failures, self._request_stack, self._service_stack, self._admin_stack:
             preloaded = await self._acquire_directory()
             tokens = load_tokens(self._config)
-            capacity = await self._open_edge(tokens)
             listener = self._bind_admin()
+            capacity = await self._open_edge(tokens, listener.getsockname()[1])
             control = await self._join_cluster()
             calls = Calls(self._config.node.id) if control is None else control.plane.calls
             await self._start_features(control, calls, preloaded)
@@ -205,10 +208,10 @@ class Node(Service):
         self._request_stack.callback(self._directory.close)
         return preloaded or _preload_features(self._config, has_data_directory=True)
 
-    async def _open_edge(self, tokens: NodeTokens) -> CapacityMonitor:
+    async def _open_edge(self, tokens: NodeTokens, admin_port: int) -> CapacityMonitor:
         """Open the cache, the edge port and the access log. Return the monitor of the cache."""
         config, enter = self._config, self._request_stack.enter_async_context
-        self._settings_builder = EdgeSettingsBuilder(self._directory.read_name())
+        self._settings_builder = EdgeSettingsBuilder(self._directory.read_name(), admin_port)
         store = open_store(config, self._link.channel if self._link else None)
         self._request_stack.callback(close_store, store)
         self._directory.check_usable(store)
@@ -316,7 +319,8 @@ class Node(Service):
             lambda: monitor.is_unregistered,
             availability=self._reloader.availability,
         )
-        sampler = StatsSampler(history, edge)
+        identity = self._make_identity(admin_listener.getsockname()[1])
+        sampler = StatsSampler(history, edge, make_dashboard_url(identity.admin_address))
         monitor: MemberMonitor = MemberMonitor(
             self._config,
             control,
@@ -327,7 +331,7 @@ class Node(Service):
             dns=features.find(DnsStates),
         )
         return NodeServices(
-            identity=self._make_identity(admin_listener.getsockname()[1]),
+            identity=identity,
             clock=self._clock,
             edge=edge,
             store=edge.store,
@@ -347,6 +351,7 @@ class Node(Service):
             access_log=self._access_log,
             request_history=history,
             reloader=self._reloader,
+            sessions=await enter(self._make_session_store(control)),
             handover_changes=self._changes,
             restart=self._restart,
             describe_supervisor=lambda: None if self._link is None else self._link.state,
@@ -366,6 +371,18 @@ class Node(Service):
         await self._service_stack.enter_async_context(self.services.monitors.sampler)
         if (shared := self.services.cluster.shared) is not None:
             await self._service_stack.enter_async_context(shared)
+
+    def _make_session_store(self, control: Control | None) -> session_store.SessionStore:
+        if control is not None:
+            return session_store.SessionStore(control.plane.system, self._clock)
+        try:
+            table = LocalTable(self._config.node.data_dir, session_store.DIRECTORY_NAME)
+        except OSError as error:
+            raise StartError(
+                f"cannot read the dashboard's sessions in `{error.filename}`: {error.strerror}",
+                hint="give the node's user access, or delete them to end all sessions",
+            ) from error
+        return session_store.SessionStore(table, self._clock)
 
     def _make_identity(self, admin_port: int) -> Identity:
         return Identity(

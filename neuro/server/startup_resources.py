@@ -17,7 +17,7 @@ import secrets
 import socket
 import threading
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from neuro import native
 from neuro.config.cache_sizing import (
@@ -422,12 +422,20 @@ class RestoreLogger(Service):
             )
 
 
-def get_admin_names(config: Config) -> frozenset[str]:
-    """Return the lowercase host names that the admin port accepts.
+class AdminHosts(NamedTuple):
+    """The lowercase host names that the admin port accepts."""
 
-    These are the host's own name, its names in the cluster and the certificate, and `admin.names`.
-    """
+    direct: frozenset[str]
+    """The host's own name, its names in the cluster and the certificate, and `admin.names`."""
+    through_edge: frozenset[str]
+    """The hosts of the sites that serve the dashboard, without the brackets of IPv6 addresses."""
+
+
+def get_admin_names(config: Config) -> AdminHosts:
+    """Return the host names that the admin port accepts."""
     certified = certificate_names(config.https.names, config.sites)
     peers = config.cluster.peers or ()
     own = [peer.raft.host.lower() for peer in peers if peer.node == config.node.id]
-    return frozenset((socket.gethostname().lower(), *own, *certified, *config.admin.names))
+    direct = frozenset((socket.gethostname().lower(), *own, *certified, *config.admin.names))
+    published = (host for site in config.sites if site.serves_dashboard for host in site.hosts)
+    return AdminHosts(direct, frozenset(host.strip("[]") for host in published))

@@ -58,6 +58,12 @@ class Address(NamedTuple):
             return False
 
 
+def to_destination(listener: Address) -> Address:
+    """Return the address that reaches a listener from this host."""
+    is_wildcard = listener.host in ("0.0.0.0", "::")  # noqa: S104
+    return Address("127.0.0.1", listener.port) if is_wildcard else listener
+
+
 def parse_size_bytes(text: str) -> int:
     """Parse a size such as `256MiB`, `256M`, `10MB`, `4096B` or `4096` to bytes.
 

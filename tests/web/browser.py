@@ -164,13 +164,13 @@ if __name__ == "__main__":
 NEAR = "--host-resolver-rules=MAP localhost 127.0.0.1"
 
 
-def find_key_digest(edge: Address) -> str:
+def find_key_digest(edge: Address, name: str = "localhost") -> str:
     """Return the digest that makes the browser trust only the node's certificate."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     with (
         socket.create_connection(edge, DEADLINE_S) as plain,
-        context.wrap_socket(plain, server_hostname="localhost") as tls,
+        context.wrap_socket(plain, server_hostname=name) as tls,
     ):
         certificate = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"")
     key = certificate.public_key().public_bytes(

@@ -7,7 +7,7 @@ import { age } from "./logic/format.ts";
 import { makeHref, useRoute } from "./logic/hash_router.ts";
 import { useLive } from "./logic/node_state_stream.ts";
 import { resolveScope } from "./logic/scope.ts";
-import { useSession } from "./logic/session.ts";
+import { logOut, useSession } from "./logic/session.ts";
 import { type Page, PAGES } from "./pages/index.ts";
 import { LoginPage } from "./components/cli_command.tsx";
 import { DemoNotice } from "./components/demo_notice.tsx";
@@ -61,6 +61,7 @@ function Content({ page, ...props }: { page: Page; live: LiveEvent; history: His
 /** The navigation. On a phone it is a menu that the button opens. */
 function Sidebar({ current, status }: { current: Page; status: Status | undefined }) {
   const [isOpen, setOpen] = useState(false);
+  const { is_logged_in } = useSession();
   const downCount = status?.members.filter(({ state }) => state === "down").length ?? 0;
   return (
     <header className={isOpen ? "open" : undefined}>
@@ -79,6 +80,7 @@ function Sidebar({ current, status }: { current: Page; status: Status | undefine
       <div className="about">
         {status && <span>Node {status.id} · {status.version}<br />Up {age(status.uptime_s)}</span>}
         <ThemeButton />
+        {is_logged_in && <button type="button" className="quiet" onClick={() => void logOut()}>Log out</button>}
       </div>
     </header>
   );

@@ -10,11 +10,10 @@ from neuro.cli.ctl.target_node import (
     DEFAULT_ENDPOINT,
     find_tls_files,
     read_configuration,
-    to_destination,
 )
 from neuro.cli.option_value_parsers import parse_destination, parser_for
 from neuro.cli.typer_extensions import Shared
-from neuro.util.units import Address
+from neuro.util.units import Address, to_destination
 
 if TYPE_CHECKING:
     from neuro.kvstore.client.blocking import BlockingClient

@@ -12,7 +12,7 @@ from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.access_log import check_site
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.ctl.upload_moves import repeat_until_moved
-from neuro.cli.error_output import print_detail
+from neuro.cli.error_output import print_detail, print_warnings
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
@@ -76,33 +76,57 @@ def list_patterns(
     print_rows(output, ("started_at", "client", "after_s", "url"), rows)
 
 
-@app.command("dashboard", examples=["ctl dashboard", "ctl dashboard --read-only --node 2"])
+@app.command(
+    "dashboard",
+    examples=["ctl dashboard", "ctl dashboard --read-only --node 2", "ctl dashboard --revoke"],
+)
 def print_dashboard_link(
     *,
     read_only: Annotated[
         bool, typer.Option("--read-only", help="Do not allow changes in this session.")
+    ] = False,
+    revoke: Annotated[
+        bool, typer.Option("--revoke", help="End all sessions and unused links, and print no link.")
     ] = False,
     node: Node,
     output: Output,
 ) -> None:
     """Print a login link for the dashboard, with permission to make changes.
 
-    The link works once, within 5 minutes, and opens a session of 12 hours. To view the dashboard on
-    the node's own host, you do not need a link: open the admin address in a browser.
+    The link works once, within 5 minutes, and opens a session of 12 hours. If a site has the origin
+    `dashboard`, the link leads to that site. To view the dashboard on the node's own host, you do
+    not need a link: open the admin address in a browser.
     """
+    if revoke:
+        _revoke_sessions(node, output)
+        return
     # The browser gets a one-time code, never the token.
     session = node.post(admin_endpoints.LOGIN_CODE, {"read_only": read_only})
     address, port = node.address, node.address.port
-    if not address.is_loopback:
-        text = f"First forward the port: ssh -L {port}:127.0.0.1:{port} {address.host}"
-        print(text, file=sys.stderr)
     local = address if address.is_loopback else f"127.0.0.1:{port}"
     url = f"http://{local}/#code={session['code']}"
+    if not session["is_stored"]:
+        reason = "the cluster has no quorum, or the disk cannot be written"
+        print_warnings([f"this login works only on this node, until it restarts: {reason}"])
+    if public_url := session["public_url"]:
+        print(f"On the node's host, or through an SSH tunnel: {url}", file=sys.stderr)
+        url = f"{public_url}/#code={session['code']}"
+    elif not address.is_loopback:
+        text = f"First forward the port: ssh -L {port}:127.0.0.1:{port} {address.host}"
+        print(text, file=sys.stderr)
     if output in ("json", "jsonl"):
         link = {"url": url, "valid_s": session["valid_s"], "read_only": session["read_only"]}
         print_json(output, link)
     else:
         print(url)
+
+
+def _revoke_sessions(node: AdminClient, output: str) -> None:
+    result = node.post(admin_endpoints.REVOKE_SESSIONS, {})
+    if output in ("json", "jsonl"):
+        print_json(output, result)
+    else:
+        print("all dashboard sessions and unused login links are revoked")
 
 
 @app.command("drain", examples=["ctl drain", "ctl drain --undo", "ctl drain --node 2"])

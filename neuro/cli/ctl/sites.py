@@ -92,13 +92,17 @@ def _fetch_sites(node: AdminClient, contains: str) -> Iterator["Site"]:
     examples=[
         "ctl site add example.org,www.example.org http://127.0.0.1:8000",
         "ctl site add docs.example.org /srv/docs --recipe website --dry-run",
+        "ctl site add admin.example.org dashboard",
     ],
 )
 def add(
     *,
     hosts: Annotated[str, typer.Argument(metavar="HOSTS", help="Host names, separated by commas.")],
     origins: Annotated[
-        list[str], typer.Argument(metavar="ORIGIN...", help="URL, or absolute path of a directory.")
+        list[str],
+        typer.Argument(
+            metavar="ORIGIN...", help="URL, absolute path of a directory, or `dashboard`."
+        ),
     ],
     recipe: Annotated[
         str,

@@ -15,7 +15,7 @@ from neuro.cli.error_output import print_warnings
 from neuro.cli.typer_extensions import fail
 from neuro.errors import ConfigError
 from neuro.util.config_paths import CONFIG_VARIABLE, default_files
-from neuro.util.units import Address
+from neuro.util.units import Address, to_destination
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,18 +28,12 @@ TLS_FILES: Final = {
     "key": "cluster.tls_key_file",
 }
 """Suffix of each `--tls-*` option, and the configuration key that provides its default."""
-_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}  # noqa: S104
 
 
 def find_admin_address(admin: Address | None, config_file: str | None) -> Address:
     """Return the admin address from the option, else from the configuration, else of node 1."""
     values = {} if admin and not config_file else read_configuration(config_file)
     return admin or to_destination(values.get("admin.bind", DEFAULT_ADMIN))
-
-
-def to_destination(listener: Address) -> Address:
-    """Return the address that reaches a listener from this host."""
-    return Address(_LOOPBACK_OF.get(listener.host, listener.host), listener.port)
 
 
 def read_configuration(config_file: str | None) -> dict[str, Any]:

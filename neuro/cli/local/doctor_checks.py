@@ -27,6 +27,7 @@ from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.config import cache_sizing
 from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.sites.bucket import read_credentials
+from neuro.config.sites.site_value_types import DASHBOARD
 from neuro.config.value_types import directory_of
 from neuro.errors import AdminError, AdminTimeout, AdminUnreachable, ConfigError, StartError
 from neuro.server.reports.alerts import check_supervisor
@@ -390,6 +391,7 @@ def check_origins(config: Config) -> Iterator[CheckResult]:
     """Check that each origin accepts connections."""
     origin_sets = (each for site in config.sites for each in site.origin_sets)
     urls = dict.fromkeys(entry.url for each in origin_sets for entry in each.origins)
+    urls.pop(DASHBOARD, None)  # It is the node itself.
     if not config.sites:
         fix = "set an origin, for example `--origin http://127.0.0.1:9000`"
         yield CheckResult(

@@ -54,6 +54,8 @@ TRAINING: Final = Owner("models/train")
 """The node that trains, and its progress."""
 ERASURES: Final = Owner("models/erased-prefixes/", NODE_COUNT_MAX, 13 * MIB)
 """Up to 48 KiB of requests to forget URLs for each node that has received any."""
+DASHBOARD_LOGINS: Final = Owner("dashboard-logins")
+"""One value, with the hashes of the dashboard's sessions and login codes."""
 UNDECLARED: Final = Owner("")
 """All other names, such as those that a newer build writes during a rolling upgrade."""
 

@@ -72,6 +72,11 @@ class ClusterTable(SystemTable):
             return False
         return True
 
+    async def replace(self, name: str, old: bytes, new: bytes) -> bool:
+        """Store an entry if its value is still `old`, and return whether it was stored."""
+        revision, current = self.find(name)
+        return current == old and await self.swap(name, new, revision)
+
     async def put(self, name: str, value: bytes | None) -> None:
         """Store an entry, or delete it if `value` is None. Returns once a quorum has it."""
         await self._propose(name, value or b"", ANY_REVISION)

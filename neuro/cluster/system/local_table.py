@@ -72,6 +72,13 @@ class LocalTable(SystemTable):
         if not self.get(name):
             await self.put(name, value)
 
+    async def replace(self, name: str, old: bytes, new: bytes) -> bool:
+        """Store an entry if its value is still `old`, and return whether it was stored."""
+        if self.get(name) != old:
+            return False
+        await self.put(name, new)
+        return True
+
     async def discard(self, name: str, value: bytes) -> None:
         if self.get(name) == value:
             await self.put(name, None)

@@ -13,6 +13,7 @@ from neuro.config.sites.conditions import KeyProblem
 from neuro.config.sites.rules import OriginRequestRule
 from neuro.config.sites.site_value_types import (
     BASE_PATH,
+    DASHBOARD,
     ORIGIN,
     STATUS,
     TARGET,
@@ -231,7 +232,9 @@ class OriginsConfig:
         "Requests are distributed by `weight`; 0 disables an origin. A `backup` origin is used "
         "for failover, only while no other origin is available. `file:///PATH` serves a "
         "directory that `node.directories` permits; its table accepts `fallback`, the file for "
-        "missing pages of a single-page application",
+        "missing pages of a single-page application. `dashboard`, as a site's only origin, "
+        "[publishes the dashboard](../guides/operations/dashboard.md#publish-the-dashboard) over "
+        "HTTPS",
         default=(),
         default_text="required, except in a site with a route, a redirect or a fixed response",
         effect=CacheEffect.ORIGIN_CONNECTION,
@@ -320,5 +323,8 @@ class RouteRule(OriginsConfig, OriginRequestRule):
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each invalid origin setting."""
         yield from self.find_origin_errors()
+        if any(each.url == DASHBOARD for each in self.origins):
+            text = "the scripts of the site's other pages could use the session"
+            yield "origins", f"`dashboard` needs its own site, because {text}"
         if self.base_path and self.bucket.is_enabled:
             yield "base_path", "cannot be combined with a bucket; use `bucket.prefix`"

@@ -58,7 +58,14 @@ from neuro.config.sites.rules import (
     StaleRule,
     TtlRule,
 )
-from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN, SITE_URL, OriginEntry, array
+from neuro.config.sites.site_value_types import (
+    DASHBOARD,
+    HOST_PATTERN,
+    ORIGIN,
+    SITE_URL,
+    OriginEntry,
+    array,
+)
 from neuro.config.sites.wildcard_values import (
     ALLOWED_COOKIE_PATTERN,
     ALLOWED_HEADER_PATTERN,
@@ -468,6 +475,11 @@ class SiteConfig(OriginsConfig, _CachesProperties):
         return DEFAULT_HOST in self.hosts
 
     @property
+    def serves_dashboard(self) -> bool:
+        """Whether the site's origin is the node's own dashboard."""
+        return any(each.url == DASHBOARD for each in self.origins)
+
+    @property
     def has_checks(self) -> bool:
         """Whether background checks keep the site's pages cached and current."""
         return self.checks.origin_percent > 0
@@ -503,6 +515,10 @@ class SiteConfig(OriginsConfig, _CachesProperties):
             yield from self._find_errors_without_origins()
         if any(directory_of(each.url) for each in self.shield):
             yield "shield", "expected other nodes, found a directory; move it to `origins`"
+        if any(each.url == DASHBOARD for each in self.shield):
+            yield "shield", "expected other nodes, found `dashboard`; move it to `origins`"
+        if self.serves_dashboard:
+            yield from self._find_dashboard_errors()
         yield from self.checks.find_host_errors(self.hosts)
         if self.public_url and self.hosts:
             host = re.sub(r":\d+$", "", urlsplit(self.public_url).netloc)
@@ -525,6 +541,18 @@ class SiteConfig(OriginsConfig, _CachesProperties):
         for name in ("shield", *(item.name for item in fields(OriginsConfig))):
             if name not in inherited and getattr(self, name) != getattr(SiteConfig(), name):
                 yield name, "applies only to the site's own `origins`, and it has none; remove it"
+
+    def _find_dashboard_errors(self) -> Iterator[KeyProblem]:
+        """Reject settings that could send the requests of a session to another server."""
+        if len(self.origins) > 1:
+            yield "origins", "`dashboard` must be the site's only origin"
+        if any("*" in host for host in self.hosts):
+            yield "hosts", "the origin `dashboard` does not support `*`; name each host"
+        if self.public_url.startswith("http:"):
+            yield "public_url", "the origin `dashboard` requires HTTPS; use `https://`"
+        for name in ("shield", "recipe", *(item.name for item in fields(OriginsConfig))):
+            if name != "origins" and getattr(self, name) != getattr(SiteConfig(), name):
+                yield name, "does not apply to the origin `dashboard`; remove it"
 
     def _find_unkeyed_conditions(self) -> Iterator[KeyProblem]:
         """Reject conditions through which one client could change what others are served."""

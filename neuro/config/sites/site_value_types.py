@@ -38,6 +38,8 @@ _RATE = re.compile(r"([1-9][0-9]{0,8})/(s|m|h)")
 _RATE_PERIOD_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000}
 _TARGET = re.compile(r"(https?://[A-Za-z0-9.:\[\]_-]+)?/[!-~]*")
 _WEB_ORIGIN = re.compile(r"([a-z][a-z0-9+.-]{0,31})://(\[.*\]|[^:]+)(?::([1-9][0-9]{0,4}|\*))?")
+DASHBOARD = "dashboard"
+"""The origin that stands for the admin port of the node that serves the request."""
 _DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 
@@ -93,6 +95,8 @@ class OriginType(ValueType):
     """Value type for an `OriginEntry`: a URL, or a table with its attributes."""
 
     def parse_toml(self, value: object) -> Any:
+        if value == DASHBOARD:
+            return OriginEntry(DASHBOARD)
         if isinstance(value, str):
             return OriginEntry(ORIGIN_OR_DIRECTORY.parse(value))
         if not isinstance(value, dict):
@@ -319,7 +323,7 @@ HOST_PATTERNS = ValueType(
 )
 ORIGIN = OriginType(
     "origin",
-    "`http://HOST[:PORT]`, `unix:/PATH`, `file:///PATH` or "
+    "`http://HOST[:PORT]`, `unix:/PATH`, `file:///PATH`, `dashboard` or "
     "`{ url = ..., weight = ..., backup = ... }`",
     "URL",
     ORIGIN_OR_DIRECTORY.parse,

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import (
+    AsyncGenerator,
     AsyncIterator,
     Awaitable,
     Callable,
@@ -32,7 +33,6 @@ from starlette.requests import ClientDisconnect
 from neuro.cluster.coordination.member_calls import Calls
 from neuro.config import LoadedConfig
 from neuro.edge.api.authorization import (
-    PROBES,
     error_response,
     is_login_required,
     require_bearer_token,
@@ -55,7 +55,8 @@ is still sending could make it lose the error response (RFC 9112, section 9.6).
 NUMBER_MAX: Final = 999_999_999
 """Upper bound of integer parameters that have no smaller one."""
 _SHOWN_LENGTH_MAX: Final = 80
-_OPEN_PATHS: Final = (*PROBES, "/api/v1/session")
+_LOGIN: Final = ("POST", "/api/v1/session")
+"""The only endpoint that never needs a session or a token. Its login code is the credential."""
 _RAW_TYPE: Final = "application/octet-stream"
 
 _Document = TypeVar("_Document")
@@ -92,6 +93,22 @@ class EventStream(StreamingResponse, Generic[_Document]):
     """A stream of server-sent events, with the type of their data for OpenAPI."""
 
     media_type = EVENT_STREAM_TYPE
+
+    def __init__(self, events: AsyncGenerator[str, None]) -> None:
+        super().__init__(events)
+        self._events = events
+
+    def limit_to(self, is_authorized: Callable[[], bool]) -> None:
+        """End the stream before the first event for which the client is no longer authorized."""
+
+        async def relay() -> AsyncGenerator[str, None]:
+            async with contextlib.aclosing(self._events):
+                async for event in self._events:
+                    if not is_authorized():
+                        return
+                    yield event
+
+        self.body_iterator = relay()
 
 
 class ConfigHolder(Protocol):
@@ -183,6 +200,8 @@ class AdminRoute(APIRoute):
 
         async def respond(request: Request) -> Response:
             response = await guard(request)
+            if isinstance(response, EventStream):  # A session can expire or be revoked.
+                response.limit_to(lambda: self._authorize(request) is None)
             if self._on_response is not None:
                 self._on_response(request, response)
             return response
@@ -192,7 +211,7 @@ class AdminRoute(APIRoute):
     def _authorize(self, request: Request) -> Response | None:
         tokens, subject = request.app.state.tokens, f"requests to `{self.path}`"
         if self.access is Access.PUBLIC:
-            is_open = self.path in _OPEN_PATHS or not is_login_required(request)
+            is_open = (self.method, self.path) == _LOGIN or not is_login_required(request)
             return None if is_open else require_read_access(request, tokens)
         if self.access is Access.READ:
             return require_read_access(request, tokens)

@@ -171,7 +171,7 @@ def compile_rules(
         *_access_lists(site),
         *_rate_limits(site),
         *_client_rules(site),
-        *_https_redirect(redirects_to_https),
+        *_https_redirect(site, is_enabled=redirects_to_https),
         *_redirects(site),
         *_preflight(site.cors),
         *_challenges(site),
@@ -368,11 +368,12 @@ def _client_rules(site: SiteConfig) -> Iterator[Row]:
         )
 
 
-def _https_redirect(is_enabled: bool) -> Iterator[Row]:
+def _https_redirect(site: SiteConfig, *, is_enabled: bool) -> Iterator[Row]:
     """Source: RFC 9110 section 15.4.9 (308 keeps the method and the body)."""
-    if is_enabled:
+    if is_enabled or site.serves_dashboard:
         action = ("redirect_to_https", _bodiless(308, "https-redirect"))
-        yield Row("https.redirect", 0, RequestRule(scheme="http"), action)
+        table = "https.redirect" if is_enabled else "hosts"
+        yield Row(table, 0, RequestRule(scheme="http"), action)
 
 
 def _redirects(site: SiteConfig) -> Iterator[Row]:
@@ -514,6 +515,8 @@ def _request_buffering(site: SiteConfig) -> Iterator[Row]:
 
 
 def _bypasses(site: SiteConfig) -> Iterator[Row]:
+    if site.serves_dashboard:
+        yield Row("origins", 0, _ALL, bypasses_cache=True)
     for index, rule in enumerate(site.bypass):
         yield Row("bypass", index, rule, bypasses_cache=True)
 

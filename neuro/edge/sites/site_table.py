@@ -52,7 +52,7 @@ _PER_SITE_SETTINGS: Final[dict[str, Any]] = {
     "public_url": "",
 }
 """Settings that may differ between sites that share engine rules, with neutral values. Their
-origins may differ too, but rules depend on whether there are any.
+origins may differ too, but rules depend on whether there are any, and on `dashboard`.
 """
 _COMPILED_FILE_KEYS: Final = [key for key, use in SITE_FILE_KEYS.items() if use.read_by == "rules"]
 _get_shared_settings = attrgetter(
@@ -78,8 +78,9 @@ class _Site:
         return self.settings.title
 
     def list_origin_urls(self) -> list[str]:
-        if (down := self.settings.down_site) is not None:
-            return [origin.url for each in down.origin_sets for origin in each.origins]
+        config = self.settings.down_site or self.settings.rules
+        if config is not None and (self.settings.down_site or config.serves_dashboard):
+            return [origin.url for each in config.origin_sets for origin in each.origins]
         return [origin.url for origin in self.settings.list_origins()]
 
 
@@ -319,7 +320,8 @@ class SiteTable:
                 SiteIdentity.of(settings.down_site or rules.config),
             )
         inherited = (settings.ignore_request_cache_control, settings.redirects_to_https)
-        seen = (inherited, settings.hsts_s, bool(config.origins), _get_shared_settings(config))
+        origin_kind = (bool(config.origins), config.serves_dashboard)
+        seen = (inherited, settings.hsts_s, origin_kind, _get_shared_settings(config))
         if (shared_rules := self._shared_rules_cache.get(seen)) is None:
             neutral = replace(settings, rules=replace(config, **_PER_SITE_SETTINGS))
             shared_rules = self._shared_rules_cache[seen] = make_rules(neutral)

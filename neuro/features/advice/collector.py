@@ -154,6 +154,8 @@ class AdviceCollector:
         event, now_s = query.request, self._now_s()
         if (site := self._get_sites().find(event.authority)) is None:
             return
+        if site.rules.config.serves_dashboard:  # It is never cached.
+            return
         sample = decode_sample(event, query.payload, site.rules.config, self._excluded_urls)
         self._count_hits()
         window = self._open_window(site, event.authority)

@@ -134,6 +134,8 @@ async def run_site_test(settings: SiteSettings, parser: Parser) -> SiteTest:
         rules = await asyncio.to_thread(make_rules, settings)
     except (ConfigError, OSError) as error:
         return _report_untested(error=f"the site's rules cannot be used: {error}")
+    if rules.config.serves_dashboard:
+        return _report_untested(summary="The dashboard is never cached, so it needs no test.")
     origins = settings.list_origins()
     if not origins or origins[0].bucket.is_enabled:
         return _report_untested(summary="The site has no application to test.")

@@ -32,7 +32,11 @@ from neuro.edge.api.routing import (
 )
 from neuro.errors import ConfigError, RevisionRejected
 from neuro.features.rollout.feature import RolloutFeature
-from neuro.features.rollout.site_edit_warnings import warn_about_admin_origins, warn_about_removal
+from neuro.features.rollout.site_edit_warnings import (
+    warn_about_admin_origins,
+    warn_about_lost_dashboard,
+    warn_about_removal,
+)
 from neuro.features.rollout.status import (
     Difference,
     Pushed,
@@ -249,6 +253,7 @@ async def edit_site(
         pushed["warnings"] = await asyncio.to_thread(warn_about_removal, sites, body.name or "")
     else:
         pushed["warnings"] = await warn_about_admin_origins(body.site, request.scope["server"][1])
+    pushed["warnings"] += warn_about_lost_dashboard(sites, body.name or "", body.site)
     return Json(pushed)
 
 

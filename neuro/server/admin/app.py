@@ -10,7 +10,6 @@ from importlib import import_module
 from fastapi import FastAPI, Request
 
 from neuro.edge.api.routing import Access, Json, Router
-from neuro.edge.api.session_store import SessionStore
 from neuro.server.admin import (
     access_log_routes,
     cache_inspection_routes,
@@ -61,7 +60,6 @@ def make_app() -> FastAPI:
     of_features = [import_module(name) for kind in FEATURES for name in kind.routes]
     for each in (*(module.router for module in (*_MODULES, *of_features)), router):
         app.router.routes += each.routes
-    app.state.sessions = SessionStore()
     app.state.live_feed = dashboard_event_stream.LiveFeed(lambda: describe_live(app.state.services))
     app.state.search_lock = asyncio.Lock()
     app.state.rankings = {}

@@ -52,7 +52,7 @@ class LazyApp:
         has_body = headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
         if has_body or (path.startswith("/api/") and request.query_params):
             return None
-        if path not in PROBES and is_login_required(request):
+        if is_login_required(request):
             token = headers.get("authorization", "").encode("latin-1")
             if not self.state.tokens.authorizes(token, is_operator=False):
                 return None

@@ -1,12 +1,14 @@
 """The response headers and the host checks that apply to every request on the admin port."""
 
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from email.utils import formatdate
 
+from starlette.requests import HTTPConnection
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from neuro.edge.api.authorization import PROBES, error_response
-from neuro.engine.http.hostname_classification import is_allowed_host
+from neuro.edge.api.authorization import error_response, is_from_edge, is_open_probe
+from neuro.engine.http.hostname_classification import host_of, is_allowed_host
+from neuro.server.startup_resources import AdminHosts
 
 _CONTENT_SECURITY_POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -21,6 +23,9 @@ _HOST_NOT_ALLOWED = (
     "host name not allowed on the admin port: use the node's IP address, or allow the "
     "name with `--set admin.names=NAME`"
 )
+_NOT_A_DASHBOARD_SITE = (
+    'this site\'s origin is the admin port: to publish the dashboard, set `origins = ["dashboard"]`'
+)
 _NO_STORE = (b"cache-control", b"no-store")
 
 
@@ -28,13 +33,13 @@ class SecurityMiddleware:
     """ASGI middleware that adds security headers and checks `Origin` and `Host`.
 
     Args:
-        get_allowed_hosts: Returns the lowercase host names that requests may use, in addition to
-            the built-in ones. Other names are rejected to prevent DNS rebinding.
+        get_allowed_hosts: Returns the host names that requests may use, in addition to the
+            built-in ones. Other names are rejected to prevent DNS rebinding.
         is_loopback: Whether the admin port is bound to a loopback address.
     """
 
     def __init__(
-        self, app: ASGIApp, get_allowed_hosts: Callable[[], Container[str]], *, is_loopback: bool
+        self, app: ASGIApp, get_allowed_hosts: Callable[[], AdminHosts], *, is_loopback: bool
     ) -> None:
         self._app = app
         self._get_allowed_hosts = get_allowed_hosts
@@ -65,13 +70,22 @@ class SecurityMiddleware:
             )
             await rejection(scope, receive, send_with_headers)
             return
-        is_probe = scope["path"] in PROBES
-        if not is_probe and not is_allowed_host(
-            host, self._get_allowed_hosts(), is_loopback=self._is_loopback
-        ):
-            rejection = error_response(421, "host_not_allowed", _HOST_NOT_ALLOWED)
+        if reason := self._find_host_error(HTTPConnection(scope), host):
+            rejection = error_response(421, "host_not_allowed", reason)
             await rejection(scope, receive, send_with_headers)
             return
         if scope["method"] == "HEAD":  # FastAPI does not route it like GET. uvicorn drops the body.
             scope = {**scope, "method": "GET"}
         await self._app(scope, receive, send_with_headers)
+
+    def _find_host_error(self, request: HTTPConnection, host: str) -> str:
+        """Return why `host` is not allowed for this request, or an empty string."""
+        allowed = self._get_allowed_hosts()
+        if is_from_edge(request):
+            # Any other site could cache the responses, or share a web origin with an application.
+            name = host_of(host).lower().rstrip(".")
+            return "" if name in allowed.through_edge else _NOT_A_DASHBOARD_SITE
+        if is_open_probe(request):
+            return ""
+        is_allowed = is_allowed_host(host, allowed.direct, is_loopback=self._is_loopback)
+        return "" if is_allowed else _HOST_NOT_ALLOWED

@@ -29,9 +29,10 @@ from neuro.util.tasks import TimeSlice
 from neuro.util.units import Address, unmap_ipv4
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Container, Generator
+    from collections.abc import AsyncIterator, Callable, Generator
 
     from neuro.server.reports.services import NodeServices
+    from neuro.server.startup_resources import AdminHosts
 
 _log = logging.getLogger("neuro.admin")
 
@@ -52,9 +53,9 @@ _BACKLOG = 32
 the excess can be closed.
 """
 _CONNECTIONS_MAX = 256  # Only operators and scrapers connect here.
-_TRUSTED_PROXIES = ["127.0.0.1", "::1"]
-"""Proxies whose `X-Forwarded-For` is trusted, so that requests through a local reverse proxy do not
-count as local. Set explicitly so that no environment variable overrides it.
+_TRUSTED_PROXIES = ("127.0.0.1", "::1")
+"""Proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` are trusted. So is the port's own
+address, from which the edge connects. Set explicitly so that no environment variable overrides it.
 """
 
 
@@ -250,12 +251,12 @@ class AdminServer:
         listener: socket.socket,
         services: NodeServices,
         tokens: Tokens,
-        get_allowed_hosts: Callable[[], Container[str]],
+        get_allowed_hosts: Callable[[], AdminHosts],
     ) -> AsyncIterator[None]:
         """Accept connections. The exit waits up to `STOP_TIMEOUT_S` for responses in progress.
 
         Args:
-            get_allowed_hosts: Returns the lowercase host names that requests may use.
+            get_allowed_hosts: Returns the host names that requests may use.
         """
         self.app.state.services, self.app.state.tokens = services, tokens
         host = listener.getsockname()[0]
@@ -272,7 +273,7 @@ class AdminServer:
             access_log=False,
             server_header=False,
             date_header=False,  # It needs uvicorn's loop, so the middleware adds it.
-            forwarded_allow_ips=_TRUSTED_PROXIES,
+            forwarded_allow_ips=[*_TRUSTED_PROXIES, host],
             backlog=_BACKLOG,
             limit_concurrency=_CONNECTIONS_MAX + 1,
             timeout_keep_alive=KEEP_ALIVE_S,

@@ -4,32 +4,41 @@ A token holder creates a single-use login code. The browser exchanges the code f
 and a proof value. Sessions and their lifetimes are managed by `neuro.edge.api.session_store`.
 """
 
-import asyncio
+import logging
 from typing import Final
 
-from fastapi import Request
+from fastapi import Request, Response
 from pydantic import Field
 
 from neuro.edge.api.authorization import (
     find_session,
+    is_from_this_host,
     is_local_request,
     is_login_required,
-    is_loopback_peer,
+    is_proxied,
+    name_session_cookie,
+    read_session_secret,
     require_bearer_token,
     require_read_access,
 )
-from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router
-from neuro.edge.api.session_store import CODE_TTL_S, SESSION_TTL_S
+from neuro.edge.api.routing import Access, Actor, ApiError, Json, RequestModel, Router
+from neuro.edge.api.session_store import CODE_TTL_S, SESSION_TTL_S, LoginsUnavailable
 from neuro.engine.http.hostname_classification import host_of
-from neuro.telemetry.schemas.sessions import Code, Opened, Session
+from neuro.server.admin.dependencies import Services
+from neuro.server.reports.services import NodeServices
+from neuro.telemetry.schemas.sessions import Code, Ended, Opened, Session
 
 BODY_BYTES_MAX: Final = 1_024
+_HTTPS_PORT: Final = 443
 _HINT: Final = (
-    "cannot open a session over unencrypted HTTP from another host; use HTTPS, or a "
-    "tunnel such as `ssh -L 9001:127.0.0.1:9001 HOST`. In a container, set `admin.require_login`"
+    "cannot open a session over unencrypted HTTP from another host or through a proxy; use a site "
+    "with the origin `dashboard`, or a tunnel such as `ssh -L 9001:127.0.0.1:9001 HOST`. In a "
+    "container, set `admin.require_login`"
 )
+_UNAVAILABLE: Final = "The cluster has no quorum, or the disk cannot be written"
+_CANNOT_STORE: Final = "because the cluster has no quorum or the disk cannot be written"
 
-
+_log = logging.getLogger("neuro.admin")
 router = Router("session_invalid")
 
 
@@ -46,18 +55,26 @@ class CodeUse(RequestModel):
 
 
 @router.route("POST", "/api/v1/session/code", Access.TOKEN, body_bytes_max=BODY_BYTES_MAX)
-async def create_code(body: CodeRequest, request: Request) -> Json[Code]:
+async def create_code(body: CodeRequest, request: Request, services: Services) -> Json[Code]:
     """Create a single-use login code for the dashboard, like `neurocache ctl dashboard`.
 
     The session gets the rights of the token. A session cannot create a code, because it could then
     renew itself forever.
     """
-    now_s, tokens = asyncio.get_running_loop().time(), request.app.state.tokens
+    tokens = request.app.state.tokens
     is_operator = require_bearer_token(request, tokens, "", is_operator=True) is None
-    code = request.app.state.sessions.create_code(
-        now_s, may_purge=not body.read_only, may_operate=is_operator and not body.read_only
+    code, is_stored = await services.sessions.create_code(
+        may_purge=not body.read_only, may_operate=is_operator and not body.read_only
     )
-    return Json({"code": code, "valid_s": CODE_TTL_S, "read_only": body.read_only})
+    return Json(
+        {
+            "code": code,
+            "valid_s": CODE_TTL_S,
+            "read_only": body.read_only,
+            "is_stored": is_stored,
+            "public_url": _find_public_url(services),
+        }
+    )
 
 
 @router.route("GET", "/api/v1/session", Access.PUBLIC)
@@ -70,6 +87,7 @@ async def get_permissions(request: Request) -> Json[Session]:
             "can_purge": session is not None and session.may_purge,
             "can_operate": session is not None and session.may_operate,
             "is_local": is_local_request(request),
+            "is_logged_in": session is not None,
         }
     )
 
@@ -79,33 +97,95 @@ async def get_permissions(request: Request) -> Json[Session]:
     "/api/v1/session",
     Access.PUBLIC,
     body_bytes_max=BODY_BYTES_MAX,
-    errors={403: "The code is used or expired, or it was sent unencrypted from another host"},
+    errors={
+        403: "The code is used or expired, or it was sent unencrypted from another host",
+        503: _UNAVAILABLE,
+    },
 )
-async def open_session(body: CodeUse, request: Request) -> Json[Opened]:
+async def open_session(
+    body: CodeUse, request: Request, services: Services, by: Actor
+) -> Json[Opened]:
     """Exchange a login code for a session cookie and its `proof`."""
-    # Through a container's published port, a browser on the same host has a gateway's address.
-    host = host_of(request.headers.get("host", ""))
-    is_forwarded = is_login_required(request) and host in ("localhost", "127.0.0.1", "::1")
-    if not (request.url.scheme == "https" or is_loopback_peer(request) or is_forwarded):
+    if not _is_private_connection(request):
         raise ApiError(403, _HINT, "session_requires_tls")
-    sessions = request.app.state.sessions
-    now_s = asyncio.get_running_loop().time()
-    secrets = sessions.open(body.code, now_s)
-    if secrets is None:
-        text = (
-            "login link is invalid, expired or already used; create a new one with "
-            "`neurocache ctl dashboard`"
-        )
+    new_link = "create a new one with `neurocache ctl dashboard`"
+    try:
+        secret = await services.sessions.open(body.code)
+    except LoginsUnavailable as error:
+        text = f"cannot use this login link, {_CANNOT_STORE}; {new_link}"
+        raise ApiError(503, text, "sessions_unavailable") from error
+    if secret is None:
+        text = f"login link is invalid, expired or already used; {new_link}"
         raise ApiError(403, text, "code_invalid")
-    cookie, proof = secrets
+    _log.info("dashboard session opened", extra={"by": by})
+    cookie, proof = secret
     response = Json[Opened]({"proof": proof})
+    _delete_cookie(request, response)
+    _set_cookie(request, response, proof, cookie, SESSION_TTL_S)
+    return response
+
+
+@router.route("POST", "/api/v1/session/logout", Access.READ, errors={503: _UNAVAILABLE})
+async def log_out(request: Request, services: Services) -> Json[Ended]:
+    """End the caller's session on all nodes."""
+    try:
+        await services.sessions.close(*read_session_secret(request))
+    except LoginsUnavailable as error:
+        text = f"cannot end the session, {_CANNOT_STORE}; try again later"
+        raise ApiError(503, text, "sessions_unavailable") from error
+    response = Json[Ended]({"ended": True})
+    _delete_cookie(request, response)
+    return response
+
+
+@router.route("POST", "/api/v1/session/revoke", Access.OPERATE, errors={503: _UNAVAILABLE})
+async def revoke_sessions(services: Services, by: Actor) -> Json[Ended]:
+    """End all sessions and unused login codes, like `neurocache ctl dashboard --revoke`."""
+    try:
+        await services.sessions.revoke_all()
+    except LoginsUnavailable as error:
+        text = f"cannot revoke the stored sessions, {_CANNOT_STORE}; try again later"
+        raise ApiError(503, text, "sessions_unavailable") from error
+    _log.info("dashboard sessions revoked", extra={"by": by})
+    return Json({"ended": True})
+
+
+def _is_private_connection(request: Request) -> bool:
+    """Whether a secret can be sent to the caller without being readable on a network."""
+    if request.url.scheme == "https" or is_from_this_host(request):
+        return True
+    # Through a container's published port, a browser on the same host has a gateway's address.
+    is_localhost = host_of(request.headers.get("host", "")) in ("localhost", "127.0.0.1", "::1")
+    return is_localhost and is_login_required(request) and not is_proxied(request)
+
+
+def _set_cookie(request: Request, response: Response, proof: str, value: str, ttl_s: int) -> None:
+    is_https = request.url.scheme == "https"
     response.set_cookie(
-        sessions.cookie_name,
-        cookie,
-        max_age=int(SESSION_TTL_S),
-        path=None,  # Defaults to the API's path, even under a proxy's path prefix.
+        name_session_cookie(request, proof),
+        value,
+        max_age=ttl_s,
+        path="/" if is_https else None,  # The prefix `__Host-` requires it. None is the API's path.
         httponly=True,
         samesite="strict",
-        secure=request.url.scheme == "https",
+        secure=is_https,
     )
-    return response
+
+
+def _delete_cookie(request: Request, response: Response) -> None:
+    """Delete the session cookie that the request has, if any."""
+    cookie, proof = read_session_secret(request)
+    if cookie:
+        _set_cookie(request, response, proof, "", 0)
+
+
+def _find_public_url(services: NodeServices) -> str | None:
+    """Return the URL of the first site that serves the dashboard, or None if there is none."""
+    config = services.reloader.loaded.config
+    site = next((each for each in config.sites if each.serves_dashboard), None)
+    if site is None:
+        return None
+    port = services.identity.edge_address.port
+    if _HTTPS_PORT in (port, *(address.port for address in config.edge.extra_binds)):
+        return site.public_url or f"https://{site.hosts[0]}"
+    return site.public_url or f"https://{site.hosts[0]}:{port}"

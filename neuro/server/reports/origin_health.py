@@ -143,7 +143,8 @@ class _Origin:
 class OriginHealth:
     """Health of each origin, from its recent requests and from test connections."""
 
-    def __init__(self) -> None:
+    def __init__(self, dashboard_url: str = "") -> None:
+        self._dashboard_url = dashboard_url
         self._origins: dict[str, _Origin] = {}
         self._sample_count = 0
         self._unsettled: set[str] = set()
@@ -157,8 +158,11 @@ class OriginHealth:
 
     @property
     def are_all_down(self) -> bool:
-        """Whether this node has origins and all of them are down."""
-        return 0 < len(self._origins) == len(self.down)
+        """Whether this node has origins other than its own dashboard, and all are down."""
+        count = len(self._origins)
+        if self._dashboard_url in self._origins and self._dashboard_url not in self.down:
+            count -= 1
+        return 0 < count == len(self.down)
 
     @property
     def confirmed_up(self) -> Collection[str]:

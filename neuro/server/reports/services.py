@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from neuro.cluster.coordination.member_calls import Calls
+    from neuro.edge.api.session_store import SessionStore
     from neuro.edge.feature import Features
     from neuro.edge.service import EdgeService
     from neuro.engine.storage import ObjectStore
@@ -71,6 +72,7 @@ class NodeServices:
     access_log: AccessLogController
     request_history: RequestHistory
     reloader: Reloader
+    sessions: SessionStore
     handover_changes: HandoverChanges
     describe_supervisor: Callable[[], SupervisorState | None]
     restart: Callable[[str], Awaitable[int]]

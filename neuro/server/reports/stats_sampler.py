@@ -56,11 +56,11 @@ _HITS: Final = frozenset(OUTCOMES.index(name) for name in HIT_OUTCOMES)
 class StatsSampler(Service):
     """Background sampler of rate history, origin health and top URLs for one node."""
 
-    def __init__(self, storage: RequestHistory, edge: EdgeService) -> None:
+    def __init__(self, storage: RequestHistory, edge: EdgeService, dashboard_url: str) -> None:
         self._storage = storage
         self._is_restored = False
         self._edge, self._clock = edge, edge.clock
-        self.health = OriginHealth()
+        self.health = OriginHealth(dashboard_url)
         self.history = RateHistory()
         self.traffic = TopTraffic(edge.store.find_key)
 

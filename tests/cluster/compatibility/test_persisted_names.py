@@ -47,6 +47,7 @@ CONSTANTS = {
     "features.tls.acme_challenges:PREFIX": "acme-challenge/",
     "features.tls.acme_challenges:_HTTP": "acme-challenge/http/",
     "cluster.pki.key_list:FILE_SUFFIX": ".accepted-keys",
+    "cluster.metadata.owners:DASHBOARD_LOGINS.prefix": "dashboard-logins",
     "cluster.metadata.owners:GENERATION.prefix": "generation",
     "features.tls.session_tickets:_GENERATION_NAME": "tickets-generation",
     "features.tls.acme_challenges:_TLS": "acme-challenge/tls/",
@@ -57,6 +58,7 @@ CONSTANTS = {
     "features.learning.train.gpt_task:_NAME": "models/training",
     "features.learning.train.gpt_task:_TRAINER": "models/trainer",
     # Files in the data directory
+    "edge.api.session_store:DIRECTORY_NAME": "sessions",
     "edge.origins.health_store:FILE_NAME": "origin-health",
     "features.rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
     "features.purge.outbox:DIRECTORY_NAME": "purge-outbox",

@@ -26,7 +26,6 @@ async def post(
         edge.is_serving.set()
     app = FastAPI(routes=list(router.routes), openapi_url=None)
     app.state.tokens = Tokens(for_purges=("secret",))
-    app.state.sessions = SimpleNamespace(cookie_name="session", find=lambda *_: None)
     app.state.services = SimpleNamespace(edge=edge, features={PurgeFeature: node.feature})
     request = httpx.Request(
         "POST",

@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any
 
 import httpx
 import pytest
 
 from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
-from neuro.edge.api.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
+from neuro.cluster.metadata.limits import SYSTEM_VALUE_BYTES_MAX
+from neuro.edge.api import session_store
+from neuro.edge.api.session_store import (
+    CODE_TTL_S,
+    CODES_MAX,
+    SESSION_TTL_S,
+    SESSIONS_MAX,
+    SessionStore,
+)
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import ClusterChangeRejected
 from tests.support.admin_node import TOKEN
 from tests.support.http_client import make_http_client
+from tests.support.manual_clock import ManualClock
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -26,6 +36,26 @@ with_purge_token = pytest.mark.parametrize(
     "admin", [Tokens(own=TOKEN, for_purges=(PURGE_TOKEN,))], indirect=True, ids=["purge token"]
 )
 LAST_NODE = 1
+
+
+class MemoryTable:
+    """A table with one entry. As in a cluster, other writes can overtake one that has begun."""
+
+    def __init__(self) -> None:
+        self.value = b""
+
+    def get(self, _name: str, /) -> bytes:
+        return self.value
+
+    async def replace(self, _name: str, old: bytes, new: bytes, /) -> bool:
+        await asyncio.sleep(0)
+        if self.value != old:
+            return False
+        self.value = new
+        return True
+
+    async def wait_current(self) -> None:
+        pass
 
 
 @pytest.fixture(autouse=True)
@@ -129,18 +159,54 @@ async def test_non_object_bodies_are_rejected(browser: httpx.AsyncClient, body: 
     assert response.status_code in (400, 413)
 
 
-def test_codes_and_sessions_end_and_are_bounded() -> None:
-    sessions = SessionStore()
-    late = sessions.create_code(0.0, may_purge=True)
-    assert sessions.open(late, CODE_TTL_S + 1) is None
-    first, *others = [sessions.create_code(0.0, may_purge=True) for _ in range(CODES_MAX + 1)]
-    assert sessions.open(first, 1.0) is None
-    halves = sessions.open(others[0], 1.0)
-    assert halves is not None
-    assert sessions.find(*halves, SESSION_TTL_S) is not None
-    assert sessions.find("".join(halves), "", SESSION_TTL_S) is None
-    assert sessions.find(*halves, SESSION_TTL_S + 2) is None
-    assert sessions.find("", "", 0.0) is None
+async def create_code(sessions: SessionStore) -> str:
+    code, _ = await sessions.create_code(may_purge=True, may_operate=False)
+    return code
+
+
+async def test_codes_and_sessions_end_and_are_bounded() -> None:
+    clock = ManualClock()
+    async with SessionStore(MemoryTable(), clock) as sessions:
+        late = await create_code(sessions)
+        clock.advance_ms((CODE_TTL_S + 1) * 1_000)
+        assert await sessions.open(late) is None
+        first, *others = [await create_code(sessions) for _ in range(CODES_MAX + 1)]
+        assert await sessions.open(first) is None
+        halves = await sessions.open(others[0])
+        assert halves is not None
+        clock.advance_ms(SESSION_TTL_S * 1_000)
+        assert sessions.find(*halves) is not None
+        assert sessions.find("".join(halves), "") is None
+        clock.advance_ms(1_000)
+        assert sessions.find(*halves) is None
+        assert sessions.find("", "") is None
+
+
+async def test_most_sessions_fit_into_one_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session_store, "SESSIONS_MAX", 2)
+    table = MemoryTable()
+    async with SessionStore(table, ManualClock()) as sessions:
+        opened = [await sessions.open(await create_code(sessions)) for _ in range(3)]
+        assert [bool(each and sessions.find(*each)) for each in opened] == [False, True, True]
+    assert len(table.value) / 2 * (SESSIONS_MAX + CODES_MAX) < SYSTEM_VALUE_BYTES_MAX
+
+
+async def test_concurrent_logins_lose_no_session_and_use_a_code_once() -> None:
+    table = MemoryTable()
+    async with (
+        SessionStore(table, ManualClock()) as one,
+        SessionStore(table, ManualClock()) as other,
+    ):
+        first, second = await asyncio.gather(create_code(one), create_code(other))
+        opened = await asyncio.gather(one.open(first), other.open(first), other.open(second))
+        assert [bool(each and one.find(*each)) for each in opened] == [True, False, True]
+
+
+async def test_guessed_code_causes_no_write() -> None:
+    table = MemoryTable()
+    async with SessionStore(table, ManualClock()) as sessions:
+        assert await sessions.open("guessed") is None
+    assert not table.value
 
 
 # -- Authorization and errors of cluster changes.

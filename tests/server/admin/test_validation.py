@@ -12,7 +12,7 @@ import sys
 from collections.abc import AsyncIterator, Iterable
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import httpx
 import pytest
@@ -27,7 +27,11 @@ from neuro.server.admin.openapi import make_document
 APP = make_app()
 APP.state.tokens = Tokens(own="secret")
 # A rejected purge raises an alert.
-APP.state.services = SimpleNamespace(features={PurgeFeature: SimpleNamespace(rejections=Mock())})
+APP.state.services = SimpleNamespace(
+    features={PurgeFeature: SimpleNamespace(rejections=Mock())},
+    sessions=SimpleNamespace(create_code=AsyncMock(return_value=("code", True))),
+    reloader=SimpleNamespace(loaded=SimpleNamespace(config=SimpleNamespace(sites=()))),
+)
 ROUTES = [route for route in APP.routes if isinstance(route, AdminRoute)]
 AUTHORIZED = {"Authorization": "Bearer secret", "X-NeuroCache-Action": "1"}
 VALID = {"array": ["a"], "string": "x", "integer": 1, "boolean": True}

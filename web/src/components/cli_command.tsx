@@ -39,7 +39,7 @@ export function LoginHint({ purpose }: { purpose: string }) {
   return <p className="notice">To {purpose} here, open the login link that this command prints: <Command text="neurocache ctl dashboard" /></p>;
 }
 
-/** The only content for a browser on another host, or outside the node's container, without a session. */
+/** The only content for a browser on another host, behind a proxy or outside the node's container, without a session. */
 export function LoginPage() {
   return (
     <section className="card welcome">

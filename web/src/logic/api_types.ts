@@ -217,6 +217,10 @@ export interface Code {
   /** Time until the code expires */
   valid_s: number;
   read_only: boolean;
+  /** False if the cluster has no quorum or the disk cannot be written. The code and its session then work only on this node, until it restarts */
+  is_stored: boolean;
+  /** URL of the first site with the origin `dashboard` */
+  public_url: string | null;
 }
 
 /** Options for a login code. */
@@ -345,6 +349,12 @@ export interface Edge {
   bytes_sent: number;
   /** Address that clients connect to */
   address: string;
+}
+
+/** The confirmation of a logout or a revocation. */
+export interface Ended {
+  /** Always true */
+  ended: boolean;
 }
 
 /** An error response. */
@@ -1559,6 +1569,8 @@ export interface Session {
   can_operate: boolean;
   /** Whether this is a local request */
   is_local: boolean;
+  /** Whether the caller has a session */
+  is_logged_in: boolean;
 }
 
 /** One value of the active configuration. */

@@ -30,7 +30,7 @@ async function connect(): Promise<void> {
   // Reload the history on every reconnect to fill in the points that were missed.
   const history = await callApi<History>("history");
   updateState({ history });
-  // The node may have restarted since the last check, which ends its sessions.
+  // The session may have ended, or become valid again, while the stream was closed.
   void refreshSession();
   for await (const message of streamEvents("live", IDLE_TIMEOUT_MS, new AbortController().signal)) {
     if (message === null) continue;

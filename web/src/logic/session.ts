@@ -3,17 +3,17 @@
 // for a session cookie and a second secret, `proof`.
 
 import { useSyncExternalStore } from "react";
-import { callApi, storeSessionProof } from "./admin_api_client.ts";
+import { ApiError, callApi, storeSessionProof } from "./admin_api_client.ts";
 import type { Opened, Session } from "./api_types.ts";
 
 export interface SessionState extends Session {
-  /** Why the login link was rejected; empty if there was no error. */
+  /** Why the login link was rejected, or the logout failed; empty if there was no error. */
   errorText: string;
 }
 
-let state: SessionState = {
-  can_read: true, can_purge: false, can_operate: false, is_local: true, errorText: "",
-};
+const LOGGED_OUT: Session = { can_read: false, can_purge: false, can_operate: false, is_local: false, is_logged_in: false };
+
+let state: SessionState = { ...LOGGED_OUT, can_read: true, is_local: true, errorText: "" };
 const listeners = new Set<() => void>();
 
 const CODE = /^#code=([\w-]+)$/;
@@ -41,12 +41,20 @@ export async function openSession(): Promise<void> {
   await refreshSession();
 }
 
+export async function logOut(): Promise<void> {
+  const errorText = await callApi("session/logout", {}).then(() => "", (error: Error) => error.message);
+  state = { ...state, errorText };
+  await refreshSession();
+}
+
+const isDenied = (error: unknown) => error instanceof ApiError && [401, 403].includes(error.status);
+
 let refreshCount = 0;
 
-/** Read the permissions again. A restart of the node ends its sessions. */
+/** Read the permissions again. A session can expire, or be revoked. */
 export async function refreshSession(): Promise<void> {
   const number = ++refreshCount;
-  const session = await callApi<Session>("session").catch(() => state);
+  const session = await callApi<Session>("session").catch((error) => (isDenied(error) ? LOGGED_OUT : state));
   if (number !== refreshCount) return;
   state = { ...state, ...session };
   for (const listener of listeners) listener();

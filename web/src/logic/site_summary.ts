@@ -88,6 +88,7 @@ export function findNextStep(facts: SiteFacts): NextStep {
   const row = findViews(facts);
   const outage = findOutage(facts, row?.checks);
   if (outage) return { tone: "bad", label: "Failing", text: outage };
+  if (facts.site.origins.includes("dashboard")) return { tone: "neutral", label: "Dashboard", text: "This site serves the dashboard, which is never cached." };
   if (!facts.report || !facts.advice) return { tone: "neutral", label: "Loading…", text: "" };
   const problem = findProblem(facts, facts.advice, row);
   if (problem) return { tone: "warn", label: "To fix", text: problem };

@@ -84,7 +84,7 @@ function SiteState({ site, live, query }: Pick<PageProps, "live" | "query"> & { 
         </>
       )}
       {access ? <VisitorAccess site={site} report={access} status={status} /> : <ErrorNotice text={errorText} />}
-      {access && traffic?.total.hits === 0 && describeHealth(site, status).text !== "down" && site.origins.length > 0 && (
+      {access && traffic?.total.hits === 0 && describeHealth(site, status).text !== "down" && site.origins.length > 0 && !site.origins.includes("dashboard") && (
         <section className="notice block" aria-label="Get a cache hit">
           <p><b>Get a cache hit.</b> Run this command twice on the node's host. The second <code>Cache-Status</code> header should contain <code>hit</code>.</p>
           <Command text={makeTestCommand(site, access, status)} />
