@@ -221,7 +221,7 @@ def test_no_rule_puts_a_response_into_the_cache(
             responses = [operator.get(path), anonymous.get(path)]
             assert all("fwd=bypass" in each.headers["cache-status"] for each in responses), path
             assert responses[1].status_code == 403 or path not in paths
-        anonymous.get("/control", headers={"Host": "control.test"})
+    request(node.edge, "GET", "/control", headers={"Host": "control.test"})
     run_ctl(node, "warm", "https://cached.test/", f"https://cached.test{script}")
 
     def list_urls() -> str:
