@@ -233,8 +233,7 @@ class OriginsConfig:
         "for failover, only while no other origin is available. `file:///PATH` serves a "
         "directory that `node.directories` permits; its table accepts `fallback`, the file for "
         "missing pages of a single-page application. `dashboard`, as a site's only origin, "
-        "[publishes the dashboard](../guides/operations/dashboard.md#publish-the-dashboard) over "
-        "HTTPS",
+        "publishes the node's dashboard over HTTPS",
         default=(),
         default_text="required, except in a site with a route, a redirect or a fixed response",
         effect=CacheEffect.ORIGIN_CONNECTION,

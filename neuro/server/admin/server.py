@@ -145,6 +145,10 @@ class _Protocol(H11Protocol):
         self.transport.pause_reading()
         self._queue.parse_or_add(self)
 
+    def _should_upgrade(self) -> bool:
+        """Ignore `Upgrade` silently. uvicorn would log two warnings for each such request."""
+        return False
+
     def eof_received(self) -> bool:  # type: ignore[override]
         """Keep a half-closed connection open until a complete request has its response."""
         cycle: RequestResponseCycle | None = self.cycle

@@ -13,10 +13,12 @@ from neuro.edge.sites.site_table import EAGER_SITES_MAX, SiteTable
 from neuro.errors import ConfigError
 from neuro.features.rollout.site_edit_warnings import warn_about_lost_dashboard
 from neuro.server.edge_settings import make_edge_settings
+from neuro.server.reports.origin_health import OriginHealth
 from tests.support.dashboard_site import ACTION, HOST, SITE, can_read, connect, create_code, log_in
 from tests.support.node_process import DEADLINE_S, request, served, wait_until
 from tests.support.ports import reserve_port
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+from tests.telemetry.samples import upstream_stats
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -130,6 +132,11 @@ def test_every_route_is_rejected_without_a_login(
         upgrade = {"Connection": "upgrade", "Upgrade": "websocket"}
         assert client.get("/api/v1/live", headers=upgrade).status_code == 403
         assert client.get("/").is_success, "the login page has no data"
+    assert not [
+        line
+        for line in node.log()
+        if line["logger"].startswith("uvicorn") and line["level"] != "info"
+    ]
 
 
 def test_ordinary_site_gets_nothing_from_the_admin_port(
@@ -292,6 +299,19 @@ def test_dashboard_does_not_share_the_rules_of_similar_sites(tmp_path: Path) -> 
     table = SiteTable(lambda *_: pytest.fail("no site is opened"), settings)
     rows = [site.shared_rules.table.rows for site in table._sites[-2:]]
     assert [any(row.bypasses_cache for row in each) for each in rows] == [False, True]
+
+
+def test_working_dashboard_does_not_hide_that_all_origins_are_down() -> None:
+    health = OriginHealth("http://dashboard")
+    origins = {"http://dashboard": upstream_stats()}
+    origins["http://dashboard"]["state"] = "up"
+    health.sample(origins)
+    assert not health.are_all_down
+    origins["http://origin"] = upstream_stats()
+    origins["http://origin"]["state"] = "unhealthy"
+    health.sample(origins)
+    assert list(health.down) == ["http://origin"]
+    assert health.are_all_down
 
 
 def test_edit_that_unpublishes_the_dashboard_has_a_warning(tmp_path: Path) -> None:
