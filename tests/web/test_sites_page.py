@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from playwright.async_api import expect
 
+from neuro.cli.main import main
 from tests.support.etcd_server import EtcdServer
 from tests.support.node_process import request
 from tests.support.ports import reserve_port
@@ -192,6 +193,9 @@ async def roll_back_and_restart(page: Page, cluster: Cluster) -> None:
         cluster.stop(node)
     start(cluster)
     assert read_redirects(cluster) == {"/new"}
+    admin = f"--admin={cluster.nodes[1].admin}"
+    assert main(["ctl", "dashboard", "--revoke", admin, "--timeout=60s"]) == 0
+    await page.evaluate("dispatchEvent(new Event('focus'))")  # The page then checks its session.
     await page.get_by_text("open the login link").wait_for()
     await page.goto(web.make_login_link(cluster.nodes[1]))
     await page.wait_for_url("**/#/")

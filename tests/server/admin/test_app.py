@@ -214,17 +214,19 @@ async def test_environment_cannot_set_the_trusted_proxies(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Some Python images set it to `*`, which would let any client claim to be local."""
+    """Some Python images set it to `*`, which would let any client claim to use HTTPS."""
     monkeypatch.setenv("FORWARDED_ALLOW_IPS", "*")
-    headers = {"X-NeuroCache-Action": "1", "X-Forwarded-For": "192.0.2.1"}
+    headers = {"X-Forwarded-Proto": "https"}
     found = {}
     async with run_admin(tmp_path) as admin:
         for peer in ("127.0.0.1", "127.0.0.2"):  # A local proxy, then any other peer.
             transport = httpx.AsyncHTTPTransport(verify=False, local_address=peer)
             async with make_http_client(transport=transport) as client:
-                response = await client.get(f"{admin.url}/api/v1/session", headers=headers)
-            found[peer] = response.json()["is_local"]
-    assert found == {"127.0.0.1": False, "127.0.0.2": True}
+                response = await client.post(
+                    f"{admin.url}/api/v1/session", json={"code": "x"}, headers=headers
+                )
+            found[peer] = response.json()["code"]
+    assert found == {"127.0.0.1": "code_invalid", "127.0.0.2": "session_requires_tls"}
 
 
 async def test_only_incomplete_request_headers_time_out(
