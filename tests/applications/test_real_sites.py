@@ -29,12 +29,13 @@ def wait_until_warm(site: Deployment, page_count: int) -> None:
     wait_for(is_warm, f"{page_count} pages are cached")
 
 
-def test_plone_is_cached_from_the_first_view() -> None:
+def test_plone_is_cached_after_the_first_view() -> None:
     with open_deployment() as site:
         other_sites.start_plone(site)
         site.start_nodes("website")
         for path in other_sites.PLONE_PAGES:
             site.view(path).raise_for_status()
+            site.view(path)  # This one may still wait for the refetch of the first.
             assert is_hit(site.view(path)), path
         alice = site.open_client()
         alice.auth = ("alice", PASSWORD)

@@ -50,6 +50,7 @@ class Blog(RecordingOrigin):
         self.checked: list[str] = []  # All page requests. Tests wait only for unviewed pages.
         self.has_had_concurrent_checks = False
         self.head = ""
+        self.sitemap_path = "/sitemap.xml"
         self.header_lines = [b"Cache-Control: max-age=3600, stale-while-revalidate=3600"]
         self.default, self._checking = self._respond, threading.Lock()
 
@@ -59,7 +60,7 @@ class Blog(RecordingOrigin):
             request.respond(b"firewall", status=b"403 Forbidden")
         elif request.method == b"POST":
             request.respond(b"", b"Location: /admin/", status=b"302 Found")
-        elif path == "/sitemap.xml":
+        elif path == self.sitemap_path:
             urls = "".join(
                 f"<url><loc>http://site.test{each}</loc></url>" for each in [*self.texts]
             )
@@ -592,3 +593,18 @@ def test_nonces_cause_no_purges_but_leave_no_older_copy(tmp_path: Path, blog: Bl
 
         wait_until(are_replaced, "a probe has replaced all copies", poll_s=0.5)
         assert not read_checks(nodes[0])["change_count"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ttl_source", ["origin", "rule"])
+def test_one_view_reveals_a_site_in_a_subdirectory(
+    tmp_path: Path, blog: Blog, ttl_source: str
+) -> None:
+    blog.texts = {f"/blog{path}": "old" for path in PATHS}
+    blog.sitemap_path = "/blog/sitemap.xml"
+    if ttl_source == "rule":  # The first view is then stored by a refetch.
+        blog.header_lines = []
+    with run_nodes(tmp_path, blog, more='ttl = [{ ttl = "1h" }]') as (node,):
+        wait_until(lambda: (read_checks(node) or {}).get("skipped"), "the first probe has ended")
+        view(node, f"/blog{PATHS[0]}", Referer="http://other.test/")
+        wait_until_cached(node, len(PATHS))
