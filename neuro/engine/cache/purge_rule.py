@@ -94,12 +94,12 @@ class Selector:
         return both_schemes(self.text) if self.kind is SelectorKind.PREFIX else ()
 
 
-def make_replacement_actor(keeper: int) -> str:
-    """Return the requester of a purge that node `keeper` skips, because its copy is current."""
-    return f"{_REPLACEMENT_ACTOR}{keeper}"
+def make_replacement_actor(exempt_node: int) -> str:
+    """Return the requester of a purge that `exempt_node` skips, because its copy is current."""
+    return f"{_REPLACEMENT_ACTOR}{exempt_node}"
 
 
-def find_keeper(actor: str) -> int | None:
+def find_exempt_node(actor: str) -> int | None:
     """Return the node that a requester from `make_replacement_actor` names, or else None."""
     number = actor.removeprefix(_REPLACEMENT_ACTOR)
     return int(number) if number != actor and number.isdecimal() else None

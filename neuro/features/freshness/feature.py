@@ -18,7 +18,7 @@ from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.comparison.fetch_results import US_PER_S, FetchResults
 from neuro.features.freshness.comparison.page_comparer import PageComparer
 from neuro.features.freshness.page_views import PageViewCounter
-from neuro.features.freshness.sending.origin_load import is_refusal
+from neuro.features.freshness.sending.origin_load import is_rejection
 from neuro.features.freshness.sending.queue import Reason
 from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.status import NodePageViews, sum_by_site
@@ -225,7 +225,7 @@ class FreshnessFeature(Feature):
         others = f" and {len(failed) - 1:,} more" if len(failed) > 1 else ""
         cause = f"responds with status {status}" if status else "does not respond"
         fix = "to show a maintenance page, purge the site"
-        if is_refusal(status):
+        if is_rejection(status):
             cause = f"refuses the background checks with status {status}"
             fix = (
                 f"allow the user agent `neurocache` and the address {ANONYMOUS_ADDRESS} there, or "

@@ -93,7 +93,7 @@ class Step(IntEnum):
     """The purpose of one of the requests that a check can need."""
 
     FIRST = auto()
-    """An empty response or a refusal leaves the copy as it is."""
+    """An empty response or a rejection leaves the copy as it is."""
     CONTROL = auto()
     """It requests another page without the cache, to see whether the origin refuses the node."""
     CONFIRMATION = auto()
@@ -122,7 +122,7 @@ class Action(IntEnum):
     EXPIRE_FILES = auto()
     """Revalidate the site's stylesheets, scripts and media before they are served again."""
     REPLACE_PAGE = auto()
-    """Remove the copies of a page, except on node `keeper` and those with the checksum `digest`."""
+    """Remove the copies of a page, except on `exempt_node` and those with the checksum `digest`."""
     REPORT_HINT = auto()
     """Pass a hint from another region to this region's watcher."""
 
@@ -132,7 +132,7 @@ class Order(NamedTuple):
 
     action: Action
     key: bytes = b""
-    keeper: int = 0
+    exempt_node: int = 0
     digest: int = 0
 
 

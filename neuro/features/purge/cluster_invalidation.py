@@ -68,10 +68,10 @@ class ClusterInvalidation(Service):
         async with run_tasks(self._send_invalidated, self._send_replaced):
             yield
 
-    def replace_copies(self, key: bytes, keeper: int) -> None:
-        """Queue a purge of a key's URL on all nodes except `keeper`."""
+    def replace_copies(self, key: bytes, exempt_node: int) -> None:
+        """Queue a purge of a key's URL on all nodes except `exempt_node`."""
         if self._has_peers():
-            _add_url(self._replaced, key, make_replacement_actor(keeper))
+            _add_url(self._replaced, key, make_replacement_actor(exempt_node))
 
     def _add_invalidated(self, query: Query) -> None:
         _add_url(self._invalidated, query.payload, INVALIDATION_ACTOR)

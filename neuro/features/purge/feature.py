@@ -116,13 +116,13 @@ class PurgeFeature(Feature):
                 await stack.enter_async_context(run_tasks(self._lag.run))
             yield
 
-    def replace_copies(self, key: bytes, keeper: int) -> None:
-        """Purge a page on all nodes except `keeper`, where a check has replaced or removed it.
+    def replace_copies(self, key: bytes, exempt_node: int) -> None:
+        """Purge a page on all nodes except `exempt_node`, where a check has replaced or removed it.
 
         This returns at once. The purge is batched, and retried until it is committed.
         """
         if self._control is not None:
-            self._invalidation.replace_copies(key, keeper)
+            self._invalidation.replace_copies(key, exempt_node)
 
     def add_listener(self, listener: PurgeListener) -> None:
         """Report each later purge to another feature."""

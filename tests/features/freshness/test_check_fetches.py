@@ -12,7 +12,7 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
-from neuro.features.freshness.sending.origin_load import is_refusal
+from neuro.features.freshness.sending.origin_load import is_rejection
 from tests.features.freshness.checked_edge import (
     BASE,
     BROWSER,
@@ -94,7 +94,7 @@ async def test_engine_and_watcher_agree_which_statuses_need_a_confirmation(
             await edge.check(b"/a")
             was_kept = edge.has(b"/a")
             await edge.check(b"/a", is_confirming=True)
-            assert (was_kept and not edge.has(b"/a")) == is_refusal(status), status
+            assert (was_kept and not edge.has(b"/a")) == is_rejection(status), status
 
 
 @pytest.mark.parametrize(

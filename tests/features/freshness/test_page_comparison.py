@@ -162,7 +162,7 @@ def test_only_the_differing_part_of_a_script_counts_toward_its_size() -> None:
     [
         (b"59 minutes ago", b"an hour ago", False, True),
         (b"vor 4 Minuten", b"vor 5 Minuten", True, False),
-        (b"Sold 2 days ago", b"Bought 3 days ago", False, False),
+        (b"Sold 2 days ago", b"Listed 3 days ago", False, False),
         (b'<script src="/a.js?v=1">', b'<script src="/a.js?v=2">', False, False),
     ],
 )

@@ -116,7 +116,7 @@ def read_check_statuses(folder: Path) -> set[int]:
 
 
 @pytest.mark.parametrize(
-    ("server", "refusal"),
+    ("server", "rejection"),
     [
         pytest.param(
             run_apache,
@@ -138,7 +138,7 @@ def read_check_statuses(folder: Path) -> set[int]:
         ),
     ],
 )
-def test_warming_and_a_sweep_cause_no_error(tmp_path: Path, server: Server, refusal: int) -> None:
+def test_warming_and_a_sweep_cause_no_error(tmp_path: Path, server: Server, rejection: int) -> None:
     with contextlib.ExitStack() as stack:
         # Apache's workers cannot read pytest's directory.
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -162,6 +162,6 @@ def test_warming_and_a_sweep_cause_no_error(tmp_path: Path, server: Server, refu
 
         def is_refused() -> bool:
             headers = {"X-Forwarded-For": "192.0.2.1"}
-            return request(Address("127.0.0.1", port), "GET", "/", headers=headers)[0] == refusal
+            return request(Address("127.0.0.1", port), "GET", "/", headers=headers)[0] == rejection
 
         wait_until(is_refused, "the limit is in effect", poll_s=0.001)

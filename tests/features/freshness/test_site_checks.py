@@ -371,17 +371,17 @@ def list_alerts(node: ServedNode) -> str:
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    ("status", "node_count", "spares_files"), [(403, 1, False), (401, 1, True), (418, 3, False)]
+    ("status", "node_count", "exempts_files"), [(403, 1, False), (401, 1, True), (418, 3, False)]
 )
 def test_ban_pauses_the_checks_and_keeps_the_copies_until_it_ends(
-    tmp_path: Path, blog: Blog, status: int, node_count: int, spares_files: bool
+    tmp_path: Path, blog: Blog, status: int, node_count: int, exempts_files: bool
 ) -> None:
     serve = blog.default
     refused = []
 
     def refuse(request: RecordedRequest) -> None:
-        is_spared = spares_files and b"." in request.target
-        if is_spared or b"bot" not in (request.get(b"user-agent") or b""):
+        is_exempt = exempts_files and b"." in request.target
+        if is_exempt or b"bot" not in (request.get(b"user-agent") or b""):
             serve(request)
             return
         refused.append(request.target)

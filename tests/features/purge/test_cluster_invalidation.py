@@ -94,15 +94,15 @@ async def test_url_that_no_request_can_have_is_ignored(nodes: Nodes, pair: list[
     assert not nodes.cluster.messages
 
 
-@pytest.mark.parametrize("keeper", [0, 1])
-async def test_replaced_page_is_purged_except_on_its_keeper(nodes: Nodes, keeper: int) -> None:
+@pytest.mark.parametrize("exempt", [0, 1])
+async def test_replaced_page_is_purged_except_on_one_node(nodes: Nodes, exempt: int) -> None:
     members = await nodes.start(3)
-    members[0].feature.replace_copies(url("a").text, members[keeper].id)
+    members[0].feature.replace_copies(url("a").text, members[exempt].id)
     await asyncio.sleep(4 * INTERVAL_S)
-    with members[keeper].open_synced_log() as log:
-        assert log.shared_position == members[keeper].member.purges.locate(1)
-    await members[keeper].restart()
-    assert [each.list_served() == "abcd" for each in members] == [n == keeper for n in range(3)]
+    with members[exempt].open_synced_log() as log:
+        assert log.shared_position == members[exempt].member.purges.locate(1)
+    await members[exempt].restart()
+    assert [each.list_served() == "abcd" for each in members] == [n == exempt for n in range(3)]
     assert [each.feature.get_position() for each in members] == [1, 1, 1]
 
 

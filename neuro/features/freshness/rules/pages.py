@@ -34,8 +34,10 @@ SINGLE_VIEWS_MAX: Final = 2_000
 CHECK_INTERVAL_S_MIN: Final = 600.0
 """The least time between routine checks of a page."""
 CHECK_INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
-DEMAND_PERIOD_S_MIN: Final = 600.0
-"""The least time over which views are averaged, so that a first one does not seem frequent."""
+DEMAND_PERIOD_S: Final = 600.0
+"""Views are averaged over a whole number of these periods. A first one then does not seem frequent,
+and a page's due time does not move a little further each time that it is reached.
+"""
 MEAN_CHECKS: Final = 32
 """Checks over which their cost is averaged."""
 CHECK_PRICE: Final = 0.005
@@ -461,6 +463,7 @@ class Pages:
         change_rate = self._rates.estimate_rate(
             CachedCopy.from_key(page.key, page.kind, 0, page.ttl_s)
         )
-        view_rate = page.demand / max(DEMAND_PERIOD_S_MIN, now_s - self._counted_since_s)
+        period_count = max(1, (now_s - self._counted_since_s) // DEMAND_PERIOD_S)
+        view_rate = page.demand / (period_count * DEMAND_PERIOD_S)
         interval_s = sqrt(2 * CHECK_PRICE / (change_rate * view_rate))
         return min(CHECK_INTERVAL_S_MAX, max(CHECK_INTERVAL_S_MIN, page.ttl_s, interval_s))

@@ -381,8 +381,8 @@ class SitePlan:
     # ------------------------------------------------------------ the copies
 
     def _replace(self, fetched: Fetched) -> None:
-        keeper = 0 if fetched.outcome == Outcome.NOT_STORED else fetched.node
-        self.orders.append(Order(Action.REPLACE_PAGE, fetched.key, keeper, fetched.digest))
+        exempt_node = 0 if fetched.outcome == Outcome.NOT_STORED else fetched.node
+        self.orders.append(Order(Action.REPLACE_PAGE, fetched.key, exempt_node, fetched.digest))
 
     def _mark_outdated(self, page: Page, now_s: float) -> None:
         page.outdated_s = now_s
@@ -576,8 +576,8 @@ class SitePlan:
         if front is not None and not front.is_failing and front is not self.pages.choose_probed():
             self._queue(front, Reason.PROBE, now_s)
         self.accounts.settle()
-        upkeep_s = len(self.pages.by_key) * self.pages.cost_s
-        is_large = upkeep_s > self.queue.budget.share * CHECK_INTERVAL_S_MAX / 2
+        required_s = len(self.pages.by_key) * self.pages.cost_s
+        is_large = required_s > self.queue.budget.share * CHECK_INTERVAL_S_MAX / 2
         self.queue.reserves = _LARGE_SITE_RESERVES if is_large else RESERVES
 
     def _start_sweep(self, now_s: float) -> None:

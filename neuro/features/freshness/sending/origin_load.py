@@ -3,7 +3,7 @@
 One pause applies to all of them. Prefetches may run in parallel, but only as many as together take
 `PARALLEL_S` at the origin's recent latency. An origin that slows down therefore gets fewer.
 
-A *refusal* is a status such as 403, which may concern a private page or the node itself. It proves
+A *rejection* is a status such as 403, which may concern a private page or the node itself. It proves
 nothing until the watcher has requested other pages, and has called `record_ban` if they fail too.
 """
 
@@ -41,7 +41,7 @@ def is_failure(status: int) -> bool:
     return not status or status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 
-def is_refusal(status: int) -> bool:
+def is_rejection(status: int) -> bool:
     """Whether a status may reject the client. Mirrors zig/src/http/classification.zig."""
     is_client_error = HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR
     return is_client_error and status not in _OTHER_CLIENT_ERRORS
@@ -68,7 +68,7 @@ class OriginLoad:
     @property
     def is_banned(self) -> bool:
         """Whether the origin has refused the node, and no request has succeeded since."""
-        return is_refusal(self.failed_status or 0)
+        return is_rejection(self.failed_status or 0)
 
     def record_latency(self, latency_s: float) -> None:
         """Record a prefetch's time to first byte."""
@@ -80,7 +80,7 @@ class OriginLoad:
             self._pause(status, retry_after_s, now_s)
         elif is_failure(status):
             self._record_failure(key, status, retry_after_s, now_s)
-        elif not is_refusal(status):
+        elif not is_rejection(status):
             self._record_success(key, now_s)
 
     def _record_failure(self, key: bytes, status: int, retry_after_s: int, now_s: float) -> None:

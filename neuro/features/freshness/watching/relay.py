@@ -137,7 +137,7 @@ class Relay(Service):
     def order(self, title: str, orders: Collection[Order]) -> None:
         """Pass a watcher's orders to this node, and to the others that may follow it."""
         for node in [self._node, *(() if self._peers is None else self._peers.list_peers())]:
-            self._add_orders(node, title, [each for each in orders if each.keeper != node])
+            self._add_orders(node, title, [each for each in orders if each.exempt_node != node])
 
     async def describe_check(self, title: str, key: bytes) -> PageCheck | None:
         """Return what a site's watcher knows about a page, or None if it does not respond."""

@@ -1,4 +1,4 @@
-"""Answers the engine's query whether an expired object may be served, by rule 5 of the package.
+"""Handles the engine's query whether an expired object may be served, by rule 5 of the package.
 
 The site's watcher decides about pages, which in a cluster takes one round trip within the region.
 The staleness budget decides about everything else. Without a reply, the client waits.
@@ -55,7 +55,7 @@ class StaleServer(BackgroundTasks):
         edge.queries.register("serve-stale", self._decide)
 
     def covers(self, key: bytes, at_s: float) -> bool:
-        """Whether an object would be served after its TTL. Another node's answer is assumed."""
+        """Whether an object would be served after its TTL. A peer's decision is assumed."""
         decision = Decision.BUDGET
         if (found := self._find_watched(key, at_s, is_for_crawler=False)) is not None:
             decision = self._watchers.predict_decision(*found)

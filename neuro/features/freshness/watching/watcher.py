@@ -39,7 +39,7 @@ from neuro.features.freshness.rules.pages import (
     State,
 )
 from neuro.features.freshness.rules.plan import CHECKS, PROBE_KEY, Change, SitePlan
-from neuro.features.freshness.sending.origin_load import is_refusal
+from neuro.features.freshness.sending.origin_load import is_rejection
 from neuro.features.freshness.sending.queue import Reason, Request
 from neuro.features.freshness.sending.sender import OVERDUE_S, find_gap_s
 from neuro.features.freshness.sitemaps.sitemap import SitemapReader
@@ -80,7 +80,7 @@ IDLE_PROBES_PER_S: Final = 4
 CONTROLS_MAX: Final = 2
 """Other pages that must be refused too before a pause. One may have become private as well."""
 CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
-"""The wait before a refusal is confirmed. It exceeds the time that a rate limit has needed to admit
+"""The wait before a rejection is confirmed. It exceeds the time that a rate limit has needed to admit
 the control request, so that such a limit does not remove a page.
 """
 PROBED_PAGES_MAX: Final = 2
@@ -340,8 +340,8 @@ class SiteWatcher:
         fetched, exchange, started_s = await self._send(owner, page, Step.FIRST, request.reason)
         origin_s = exchange.duration_s
         needs_confirmation = exchange.is_empty
-        if is_refusal(exchange.status):
-            needs_confirmation = await self._is_refusal_specific(owner, fetched, exchange)
+        if is_rejection(exchange.status):
+            needs_confirmation = await self._is_rejection_specific(owner, fetched, exchange)
         if needs_confirmation:
             fetched, exchange, started_s = await self._send(owner, page, Step.CONFIRMATION)
             origin_s += exchange.duration_s
@@ -378,8 +378,8 @@ class SiteWatcher:
             parts.sender.record_exchange(self.site, exchange, page.key, is_listed=check.is_listed)
         return fetched, exchange, started_s
 
-    async def _is_refusal_specific(
-        self, owner: int | None, refused: Fetched, refusal: Exchange
+    async def _is_rejection_specific(
+        self, owner: int | None, refused: Fetched, rejection: Exchange
     ) -> bool:
         """Whether the origin still serves another page to the node that it has refused.
 
@@ -390,10 +390,10 @@ class SiteWatcher:
             _, exchange, _ = await self._send(owner, control, Step.CONTROL)
             if origin.paused_for_s:
                 return False
-            if not is_refusal(exchange.status):
+            if not is_rejection(exchange.status):
                 await asyncio.sleep(CONFIRMATION_TURNS * find_gap_s(self.site, refused.key))
                 return True
-        origin.record_ban(refusal.status, refusal.retry_after_s)
+        origin.record_ban(rejection.status, rejection.retry_after_s)
         return False
 
     def _choose_controls(self, refused: Fetched) -> list[Page]:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
-from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_keeper
+from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_exempt_node
 from neuro.features.freshness.messages import Action, Decision, Gap, Hint, Outcome
 from neuro.features.freshness.stored_copies import (
     expire_copies,
@@ -72,7 +72,7 @@ class Purges(Protocol):
 
     def add_listener(self, listener: PurgeListener) -> None: ...
 
-    def replace_copies(self, key: bytes, keeper: int) -> None:
+    def replace_copies(self, key: bytes, exempt_node: int) -> None:
         """Purge a URL on all nodes except the one that has its current copy."""
 
 
@@ -308,12 +308,12 @@ class Watchers(Service):
 
     def _record_purged_url(self, selector: Selector, actor: str) -> None:
         title = self._edge.sites.find_title(split_key(selector.text).authority)
-        keeper = find_keeper(actor)
-        if (watcher := self.by_site.get(title)) is None or keeper in self.list_region(title):
+        exempt_node = find_exempt_node(actor)
+        if (watcher := self.by_site.get(title)) is None or exempt_node in self.list_region(title):
             return
         for page in filter(None, map(watcher.plan.pages.by_key.get, selector.urls())):
             watcher.plan.record_missing(page, monotonic())
-            if keeper is not None:
+            if exempt_node is not None:
                 watcher.plan.record_foreign_change(page, monotonic())
         watcher.wake()
 

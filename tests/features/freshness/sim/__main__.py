@@ -11,9 +11,13 @@ import gc
 import sys
 import time
 from collections import Counter
+from typing import Final
 
 from tests.features.freshness.sim.actors import simulate
 from tests.features.freshness.sim.report import describe_run
+
+GC_THRESHOLD: Final = 50_000
+"""Allocations between two collections. Most objects of a run live until its end."""
 
 
 def main() -> int:
@@ -25,6 +29,7 @@ def main() -> int:
     parser.add_argument("--keep-going", action="store_true", help="print one line for each failure")
     options = parser.parse_args()
     gc.freeze()  # Collections would otherwise scan all imported modules.
+    gc.set_threshold(GC_THRESHOLD)
     counts = Counter[str]()
     for seed in range(options.seed, options.seed + options.count):
         world = simulate(seed)

@@ -54,8 +54,8 @@ async def _run(world: World) -> None:
     world.spawn(_browse(world))
     if scenario.write_interval_s:
         world.spawn(_write_constantly(world, scenario.write_interval_s))
-    for kind in scenario.strangers:
-        world.spawn(_intrude(world, kind))
+    for kind in scenario.disruptions:
+        world.spawn(_disrupt(world, kind))
     await asyncio.sleep(scenario.page_count * scenario.turn_s + scenario.quiet_s)
     if scenario.node_count > 1 and random.random() < 0.6:
         _visit_everywhere(world)
@@ -313,8 +313,8 @@ async def _write_constantly(world: World, interval_s: float) -> None:
             world.write(node)
 
 
-async def _intrude(world: World, kind: str) -> None:
-    """Send the requests of strangers, who have many addresses."""
+async def _disrupt(world: World, kind: str) -> None:
+    """Send the requests of anonymous clients with many addresses."""
     random = world.random
     await asyncio.sleep(random.uniform(1, 30))
     for number in count(100):

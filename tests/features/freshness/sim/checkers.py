@@ -5,7 +5,7 @@ here are those of the guide, and none is imported from the product.
 
 1. `deadline`: no healthy node serves an older copy once a visible change's bound has passed.
 2. `ttl`: any other change reaches visitors with the second view after the TTL.
-3. `noise`: like 1, in a run with noise or strangers. They are no term of the bound.
+3. `noise`: like 1, in a run with noise or disruptive clients. They are no term of the bound.
 4. `origin`: the pace and the budget hold, and checks cause no visitor an error.
 5. `status`: the status gives a time that holds, and a reason if that exceeds a minute.
 """
@@ -188,7 +188,7 @@ class Checkers:
             return True
         if any(self._overlaps(fault, change) for fault in self._list_faults(_STORAGE_FAULTS)):
             return False  # The status says that the front page cannot be compared.
-        if "posts" in scenario.strangers and scenario.noise:
+        if "posts" in scenario.disruptions and scenario.noise:
             return False  # Each probe finds no copy, and other bytes.
         if change.kind == "rebuild":
             is_static = not scenario.noise or (
@@ -291,7 +291,7 @@ class Checkers:
             and stored.response.revision < change.revision
         ]
 
-    def judge_view(
+    def check_view(
         self, node: Node, path: str, started_s: float, response: Response, *, is_crawler: bool
     ) -> None:
         """Check what a client has got."""
@@ -306,7 +306,7 @@ class Checkers:
             return
         for change in self._changes:
             if change.revision > response.revision and path in change.paths:
-                self._judge_old_copy(change, node.number, path, started_s, is_crawler=is_crawler)
+                self._check_old_copy(change, node.number, path, started_s, is_crawler=is_crawler)
 
     def _is_origin_failing(self, path: str, since_s: float) -> bool:
         """Whether a client gets an old copy instead of an error."""
@@ -316,7 +316,7 @@ class Checkers:
             for fault in self._faults
         )
 
-    def _judge_old_copy(
+    def _check_old_copy(
         self, change: Change, node: int, path: str, at_s: float, *, is_crawler: bool
     ) -> None:
         scenario = self._scenario
@@ -328,7 +328,7 @@ class Checkers:
         if is_listed or (has_true_validators and not is_crawler):
             deadline_s = self._find_deadline_s(change, path, node)
             if at_s > deadline_s:
-                is_noisy = scenario.noise or scenario.strangers
+                is_noisy = scenario.noise or scenario.disruptions
                 self.fail("noise" if is_noisy else "deadline", text)
                 if at_s > change.ended_s + change.stated_s and not self._faults:
                     self.fail("status", f"{text}, but the status gave {change.stated_s} s")
@@ -367,9 +367,9 @@ class Checkers:
         self.counts["checks"] += len(origin.checks)
 
     def check_quiet_site(self) -> None:
-        """Check the cost and the status of a site that nobody has changed yet."""
+        """Check the cost and the status of a site that has not been changed yet."""
         scenario = self._scenario
-        if scenario.strangers or scenario.has_obstacle:
+        if scenario.disruptions or scenario.has_obstacle:
             return
         entry_count = len(self._log_entries_s)
         is_frequent = entry_count > 1 + (self._now_s - START_S) / MINUTE_S
@@ -402,7 +402,7 @@ class Checkers:
         """Whether nothing in the run is a reason for more than a minute."""
         scenario = self._scenario
         is_small = scenario.turn_s * self._count_pages() <= 0.9 * SMALL_SWEEP_S
-        is_undisturbed = not (self._faults or scenario.strangers or scenario.write_interval_s)
+        is_undisturbed = not (self._faults or scenario.disruptions or scenario.write_interval_s)
         is_short = self._now_s - START_S < CONSTANT_WRITES_S
         return is_small and is_undisturbed and is_short and not scenario.has_obstacle
 

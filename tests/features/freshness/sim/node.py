@@ -262,9 +262,9 @@ class Node:
     def add_listener(self, listener: Any) -> None:
         self._purge_listeners.append(listener)
 
-    def replace_copies(self, key: bytes, keeper: int) -> None:
+    def replace_copies(self, key: bytes, exempt_node: int) -> None:
         if self.world.scenario.node_count > 1:
-            self._outbox[key, keeper] = None
+            self._outbox[key, exempt_node] = None
             if not self._is_committing:
                 self._is_committing = True
                 self.world.loop.call_later(COMMIT_S, self._commit)
@@ -282,9 +282,9 @@ class Node:
         if not self.is_running or self.is_isolated:
             return
         for batch in self.world.log[self._log_position :]:
-            for key, keeper in batch:
-                if keeper != self.number:
-                    self._purge(key, make_replacement_actor(keeper))
+            for key, exempt_node in batch:
+                if exempt_node != self.number:
+                    self._purge(key, make_replacement_actor(exempt_node))
         self._log_position = len(self.world.log)
 
     def _purge(self, key: bytes, actor: str) -> None:

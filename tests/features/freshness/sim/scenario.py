@@ -16,7 +16,7 @@ DAY_SEEDS: Final = 1_000
 NOISES: Final = ("nonce", "clock", "counter", "time version", "teasers", "large teasers")
 ORIGIN_FAULTS: Final = ("outage", "ban", "failing page", "hanging page", "failing file")
 NODE_FAULTS: Final = ("restart", "crash", "partition", "full cache", "frozen disk")
-STRANGERS: Final = ("writes", "posts", "searches", "hosts", "ports")
+DISRUPTIONS: Final = ("writes", "posts", "searches", "hosts", "ports")
 _PAGE_RANGES: Final = {(5, 12): 800, (13, 45): 165, (46, 160): 30, (161, 500): 4, (501, 2_000): 1}
 """The weights make a typical seed cheap."""
 
@@ -43,7 +43,7 @@ class Scenario:
     node_count: int
     region_count: int
     has_staleness_budget: bool
-    strangers: tuple[str, ...]
+    disruptions: tuple[str, ...]
     faults: tuple[str, ...]
     quiet_s: float
     """The time before the first change."""
@@ -98,7 +98,7 @@ def draw_scenario(seed: int, random: Random) -> Scenario:
         node_count=node_count,
         region_count=random.randint(1, min(3, node_count)) if draw(0.3) else 1,
         has_staleness_budget=draw(0.5),
-        strangers=tuple(random.sample(STRANGERS, random.randint(1, 2))) if draw(0.15) else (),
+        disruptions=tuple(random.sample(DISRUPTIONS, random.randint(1, 2))) if draw(0.15) else (),
         faults=tuple(random.choices(faults, k=random.randint(1, 2))) if draw(0.35) else (),
         quiet_s=DAY_S if is_day else random.uniform(*random.choice([(5, 80)] * 11 + [(80, 700)])),
         change_count=random.choice((1, 1, 2, 2, 3, 5)),

@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from tests.features.freshness.sim.checkers import Checkers
+from tests.features.freshness.sim.loop import Loop
 from tests.features.freshness.sim.node import Node
 from tests.features.freshness.sim.origin import BASE, Origin
 from tests.features.freshness.sim.scenario import draw_scenario
@@ -20,30 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
 
 EPOCH_S: Final = 1_800_000_000
-_TICK_S: Final = 1e-6
-"""Added to each wait, so that rounding cannot stop the clock."""
 _TIMED_MODULES: Final = ("neuro.features.freshness", "neuro.util.tasks")
-
-
-class _Loop(asyncio.BaseEventLoop):
-    """An event loop without I/O. Unlike `VirtualLoop`, it makes no system call for each step."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._now_s = START_S
-        self._selector = self
-
-    def time(self) -> float:
-        return self._now_s
-
-    def select(self, timeout_s: float | None) -> tuple[()]:
-        assert timeout_s is not None, "all tasks wait for each other"
-        if timeout_s:
-            self._now_s += timeout_s + _TICK_S
-        return ()
-
-    def _process_events(self, _events: object) -> None:
-        pass
 
 
 class _LogReader(logging.Handler):
@@ -68,7 +46,7 @@ class World:
         self.seed = seed
         self.random = Random(seed)
         self.scenario = draw_scenario(seed, self.random)
-        self.loop = _Loop()
+        self.loop = Loop()
         self.origin = Origin(self.scenario, Random(seed), self.wall_s)
         self.nodes = {n: Node(self, n) for n in range(1, self.scenario.node_count + 1)}
         self.log: list[list[tuple[bytes, int]]] = []
@@ -169,11 +147,11 @@ class World:
     # --------------------------------------------------------------- clients
 
     async def view(self, node: Node, path: str, client: int, *, is_crawler: bool = False) -> None:
-        """Request a URL of the site, and let the checkers judge the response."""
+        """Request a URL of the site, and let the checkers evaluate the response."""
         started_s = self.loop.time()
         key = (BASE + path).encode()
         response = await node.engine.view(key, client, is_crawler=is_crawler)
-        self.checkers.judge_view(node, path, started_s, response, is_crawler=is_crawler)
+        self.checkers.check_view(node, path, started_s, response, is_crawler=is_crawler)
 
     def write(self, node: Node) -> None:
         """Send a write request with a session, which the origin accepts."""
