@@ -123,6 +123,8 @@ class Action(IntEnum):
     """Revalidate the site's stylesheets, scripts and media before they are served again."""
     REPLACE_PAGE = auto()
     """Remove the copies of a page, except on `exempt_node` and those with the checksum `digest`."""
+    REPORT_PAGES = auto()
+    """Report the pages that the node may have, because the watcher has started another plan."""
     REPORT_HINT = auto()
     """Pass a hint from another region to this region's watcher."""
 

@@ -21,12 +21,14 @@ from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.key import url_of
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.features.freshness.messages import (
+    Action,
     Check,
     Exchange,
     Fetched,
     Gap,
     Hint,
     Opened,
+    Order,
     Outcome,
     Step,
     View,
@@ -191,8 +193,7 @@ class SiteWatcher:
         if match := _FIRST_DIRECTORY.match(split_key(view.key).target):
             self._directory.record(match[0], view.client, now_s)
         if self._base.value != self._planned_base:
-            self._stop_plan()
-            self._start_plan()
+            self._replace_plan()
         elif view.variant:
             previous = self._variant.value or BROWSER_HEADERS.to_bytes()
             self._variant.record(view.variant, view.client, now_s)
@@ -251,6 +252,12 @@ class SiteWatcher:
         pages = Pages(base + b"/", parts.rates, parts.allowance, find_gap_s(self.site), now_s)
         self.plan = SitePlan(pages, self.queue, now_s, self._log_start)
         self.sitemap = None
+
+    def _replace_plan(self) -> None:
+        """Follow another base URL. Nodes may have pages that its sitemap no longer lists."""
+        self._stop_plan()
+        self._start_plan()
+        self.plan.orders.append(Order(Action.REPORT_PAGES))
 
     def _stop_plan(self) -> list[asyncio.Task[None]]:
         if self._timer is not None:
@@ -480,8 +487,7 @@ class SiteWatcher:
         self._base.record_listed(self._normalize_base(listed))
         if self._base.value == self._planned_base:
             return False
-        self._stop_plan()
-        self._start_plan()
+        self._replace_plan()
         self.wake()
         return True
 

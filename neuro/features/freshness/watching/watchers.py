@@ -259,6 +259,8 @@ class Watchers(Service):
                     yield
             case Action.REPLACE_PAGE:
                 remove_other_copies(slab, order.key, order.digest)
+            case Action.REPORT_PAGES:
+                self.observer.report_pages(title)
         yield
 
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:

@@ -86,6 +86,8 @@ class Fault:
     ended_s: float = inf
     noticed_s: float = inf
     """When the other nodes have taken over."""
+    affects_front: bool = False
+    """Whether the node that checks the front page may be unable to store it."""
 
 
 class Checkers:
@@ -130,6 +132,9 @@ class Checkers:
     @contextlib.contextmanager
     def record_fault(self, kind: str, node: int, path: str) -> Iterator[None]:
         fault = Fault(kind, node, path, self._now_s)
+        if kind in _STORAGE_FAULTS:
+            owner = self._world.nodes[node].find_site_owner(f"{BASE}/".encode())
+            fault.affects_front = owner is None
         self._faults.append(fault)
         self._world.note(f"fault: {kind} {node or path}")
         yield
@@ -184,10 +189,11 @@ class Checkers:
 
     def _shows_in_probes(self, change: Change) -> bool:
         scenario = self._scenario
-        if change.named and self._shows_in_sitemap(change):
+        # The files of an index are read in turn, unless they have dates.
+        if change.named and (scenario.sitemap != "index" or scenario.lastmod != "missing"):
             return True
-        if any(self._overlaps(fault, change) for fault in self._list_faults(_STORAGE_FAULTS)):
-            return False  # The status says that the front page cannot be compared.
+        if any(fault.affects_front and self._overlaps(fault, change) for fault in self._faults):
+            return False
         if "posts" in scenario.disruptions and scenario.noise:
             return False  # Each probe finds no copy, and other bytes.
         if change.kind == "rebuild":
@@ -196,14 +202,6 @@ class Checkers:
             )
             return scenario.validators == "true" and is_static
         return "/" in change.paths and scenario.noise != "large teasers"
-
-    def _shows_in_sitemap(self, change: Change) -> bool:
-        """Files of an index are read in turn, unless they have dates that can show the change."""
-        scenario = self._scenario
-        if scenario.sitemap != "index":
-            return True
-        is_hidden_removal = change.kind == "withdrawal" and scenario.index_lastmod == "true"
-        return scenario.lastmod != "missing" and not is_hidden_removal
 
     def _are_writes_constant(self, change: Change) -> bool:
         index = bisect(self._writes_s, change.ended_s + MINUTE_S) - 1
