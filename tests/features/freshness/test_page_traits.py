@@ -136,8 +136,7 @@ async def test_stream_of_hints_does_not_prevent_learning(
     monkeypatch.setattr(page_comparer, "monotonic", lambda: 1e9)
     page.comparer.record_purge()
     await page.check(ARTICLE + b"1")
-    await page.check(ARTICLE + b"2", is_second=True)
+    assert (await page.check(ARTICLE + b"2", is_second=True)).needs_second_rendering
     findings = [page.finding]
-    assert (await page.check(ARTICLE + b"3")).needs_second_rendering
-    await page.check(ARTICLE + b"4", is_second=True)
+    await page.check(ARTICLE + b"3", is_second=True)
     assert [*findings, page.finding] == [Finding.CHANGED, Finding.UNCHANGED]

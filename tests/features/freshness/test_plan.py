@@ -15,7 +15,7 @@ from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, P
 from neuro.features.freshness.rules.sweeps import UNCHANGED_MAX
 from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import OriginBudget
-from neuro.features.freshness.sending.queue import Reason, Request, RequestQueue
+from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, Reason, Request, RequestQueue
 from neuro.features.freshness.sitemaps.sitemap import Sitemap
 
 BASE = b"http://site.test"
@@ -119,6 +119,35 @@ def test_cause_can_exhaust_only_its_own_account(spent: Cause) -> None:
     budget.refill(NOW_S + 3_600)
     accounts.settle()
     assert accounts.find_level_s(spent) > 0
+
+
+def test_spent_account_leaves_sweeps_to_the_others_after_all_optional_checks() -> None:
+    for spent in Cause:
+        budget = OriginBudget(SHARE, NOW_S)
+        accounts = Accounts(budget)
+        budget.level_s = OPTIONAL_RESERVE * budget.capacity_s
+        while accounts.find_level_s(spent) > 0:
+            budget.charge(10)
+            accounts.charge(spent, 10)
+        others = {Cause.SAVE, Cause.SITEMAP, Cause.PAGE} - {spent}
+        assert min(map(accounts.find_level_s, others)) > 0.09 * budget.capacity_s
+
+
+def test_failed_check_is_repeated_although_a_client_has_revalidated_the_page() -> None:
+    keys = list_keys(2)
+    plan = make_warm_plan(keys)
+    record(plan, Fetched(keys[1], Outcome.FAILED), NOW_S + 1)
+    revalidated = Fetched(keys[1], Outcome.UNCHANGED, ttl_s=TTL_S)
+    plan.record_client_fetch(revalidated, NOW_S + 1.5, NOW_S + 1.5)
+    assert [each.key for each in pop_checks(plan, NOW_S + 3)] == [keys[1]]
+
+
+def test_retry_of_a_page_with_an_unknown_copy_precedes_a_sweep() -> None:
+    keys = list_keys(5)
+    plan = make_plan(keys)
+    record(plan, Fetched(keys[-1], Outcome.FAILED))
+    plan.record_hint(NOW_S + 2)
+    assert pop_checks(plan, NOW_S + 2)[0].key == keys[-1]
 
 
 def test_popular_page_that_changes_often_is_checked_sooner() -> None:

@@ -177,6 +177,15 @@ def test_failures_pause_an_origin_only_if_they_concern_several_urls() -> None:
     assert load.paused_until_s == 70 + 600
 
 
+def test_hints_do_not_make_a_pause_longer_than_the_fault() -> None:
+    load, now_s = OriginLoad(), 0.0
+    for _ in range(5):
+        load.record_ban(403, 0, now_s)
+        assert load.paused_until_s <= 2 * now_s + PAUSE_S_MIN
+        load.record_hint()
+        now_s = load.paused_until_s
+
+
 def test_origin_that_slows_down_gets_fewer_parallel_prefetches() -> None:
     load, limits = OriginLoad(), []
     for latency_s in (0.01, 0.45, 5, 0.01):

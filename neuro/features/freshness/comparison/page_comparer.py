@@ -213,10 +213,12 @@ class PageComparer(Service):
         site = self._open_site(fetch.site_title)
         last = self._pages.get(hash(fetch.key), _LastComparison())
         has_ignored_edit = False
+        is_conclusive = False
         if first is None:
             site.learn_repeated(comparison, last.hidden_regions, now_s)
         else:
             unedited = self._exclude_edits(comparison, first, report)
+            is_conclusive = unedited == comparison
             site.learn_pair(unedited, first.ignored_regions, now_s)
             has_ignored_edit = site.forget_constant(first.ignored_regions, comparison, now_s)
         ignored = site.list_ignored(comparison, includes_visible=fetch.has_checks)
@@ -227,7 +229,7 @@ class PageComparer(Service):
         is_changed = bool(changes) or comparison.is_restructured or has_ignored_edit
         report = report._replace(finding=Finding.CHANGED if is_changed else Finding.UNCHANGED)
         needs_second = False
-        if first is None and _may_render_again(fetch) and site.needs_test(comparison, now_s):
+        if not is_conclusive and _may_render_again(fetch) and site.needs_test(comparison, now_s):
             needs_second = site.admit_second_rendering(now_s, ignored)
         if needs_second:
             self._record_first_rendering(report, comparison.differences, ignored)

@@ -431,7 +431,7 @@ class Pages:
             page.due_s = inf
             if (due_s := self.find_due_s(page, now_s)) > now_s:
                 self._schedule_at(page, due_s)
-            elif page.is_failing and page.state == State.CACHED and self.is_evidence(page):
+            elif page.is_failing and self.is_evidence(page):
                 return page, Reason.NAMED  # Sweeps have skipped it.
             elif self._needs_copy(page) or now_s >= page.fetched_s + CHECK_INTERVAL_S_MAX:
                 return page, Reason.REQUIRED

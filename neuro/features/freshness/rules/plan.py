@@ -22,7 +22,13 @@ from neuro.features.freshness.rules.probes import Probes
 from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S, Sweeps
 from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import COST_S_MIN
-from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, RESERVES, Reason, Request
+from neuro.features.freshness.sending.queue import (
+    LARGE_SITE_RESERVE,
+    OPTIONAL,
+    RESERVES,
+    Reason,
+    Request,
+)
 from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
@@ -76,9 +82,7 @@ CHECKS: Final = tuple(RESERVES)
 _BY_URGENCY: Final = sorted(CHECKS)
 _FOR_CLIENTS: Final = (Reason.OPENED, Reason.VIEWED)
 _CLIENTS_LAST: Final = sorted(_BY_URGENCY, key=lambda reason: reason in _FOR_CLIENTS)
-_OPTIONAL: Final = (Reason.VIEWED, Reason.UNLISTED, Reason.ROUTINE)
-_LARGE_SITE_RESERVES: Final = RESERVES | {Reason.REQUIRED: OPTIONAL_RESERVE}
-"""If the income cannot keep all pages cached, doing so must leave the sweeps' share."""
+_LARGE_SITE_RESERVES: Final = RESERVES | {Reason.REQUIRED: LARGE_SITE_RESERVE}
 
 Evidence = Literal["page", "assets", "sitemap"]
 
@@ -239,7 +243,7 @@ class SitePlan:
         Returns:
             Whether the page has changed, so that all regions must purge it.
         """
-        if cost_s and (request.cause is not None or request.reason in _OPTIONAL):
+        if cost_s and (request.cause is not None or request.reason in OPTIONAL):
             self.accounts.charge(request.cause, max(COST_S_MIN, cost_s))
         if (page := self._find_fetched_page(fetched, started_s, now_s)) is None:
             return False
@@ -285,6 +289,8 @@ class SitePlan:
                 page.has_lost_copy = True
                 if self.pages.is_evidence(page):
                     self._queue(page, Reason.VIEWED, now_s)
+        if page.is_failing and self.pages.is_evidence(page):  # Its retry is still needed.
+            self._queue(page, Reason.NAMED, now_s)
         self._record_state(page, fetched, started_s, now_s)
         return is_changed
 

@@ -34,7 +34,7 @@ and as the repeat of a sweep that its account cannot easily pay.
 """
 COMPLETE_SWEEPS_MIN: Final = 4
 """A longer sweep is complete if its account could pay for this many."""
-SPENT_SHARE: Final = 0.3
+SPENT_SHARE: Final = 0.2
 """The share of its account that a longer sweep may spend. The rest is for the most visited pages
 after the next change.
 """
@@ -221,7 +221,8 @@ class Sweeps:
         """Whether a sweep for a cause would be complete, whatever it finds."""
         cost_s = self._pages.swept_count * self._pages.cost_s
         is_short = self._pages.sweep_s <= SHORT_SWEEP_S
-        return is_short or COMPLETE_SWEEPS_MIN * cost_s <= self._accounts.find_level_s(cause)
+        level_s = self._accounts.find_level_s(cause, may_overdraw=False)
+        return is_short or COMPLETE_SWEEPS_MIN * cost_s <= level_s
 
     def _plan(self, cause: Cause, now_s: float) -> Sweep:
         signs = self._signs[cause]

@@ -28,9 +28,11 @@ class Cause(StrEnum):
 
 
 class _Terms(NamedTuple):
-    """The limits of an account. The first two are shares of the budget's capacity."""
+    """The limits of an account. The first three are shares of the budget's capacity."""
 
     debt_max: float
+    overdraft: float
+    """What it may spend beyond that on a busy day. Long sweeps then reach only visited pages."""
     reserve: float
     """What it leaves unspent if other requests have used the budget."""
     income_max: float = 1.0
@@ -38,13 +40,13 @@ class _Terms(NamedTuple):
 
 
 _TERMS: Final = {
-    Cause.RECURRING: _Terms(debt_max=0.08, reserve=0.4, income_max=0.1),
-    Cause.SITEMAP: _Terms(debt_max=0.2, reserve=0.05),
-    Cause.PAGE: _Terms(debt_max=0.2, reserve=0.2),
-    Cause.SAVE: _Terms(debt_max=0.4, reserve=0.15),
+    Cause.RECURRING: _Terms(debt_max=0.08, overdraft=0.0, reserve=0.4, income_max=0.1),
+    Cause.SITEMAP: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.05),
+    Cause.PAGE: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.15),
+    Cause.SAVE: _Terms(debt_max=0.4, overdraft=0.15, reserve=0.1),
 }
-"""Saves have the largest account, because only a complete sweep finds the page of a save. The
-debts leave 12% to probes and to the pages that the sitemap names.
+"""Saves have the largest account, because only a complete sweep finds the page of a save. If
+several accounts are overdrawn, the reserves stop pages first, then saves, and the sitemap last.
 """
 
 
@@ -57,10 +59,12 @@ class Accounts:
         self._debts_s = {cause: terms.debt_max * spent_s for cause, terms in _TERMS.items()}
         self._settled_s = budget.income_s - budget.charged_s
 
-    def find_level_s(self, cause: Cause) -> float:
+    def find_level_s(self, cause: Cause, *, may_overdraw: bool = True) -> float:
         """Return the origin time that a cause may still spend. It can be negative."""
         terms, capacity_s = _TERMS[cause], self._budget.capacity_s
         own_s = terms.debt_max * capacity_s - self._debts_s[cause]
+        if may_overdraw:
+            own_s += terms.overdraft * capacity_s
         return min(own_s, self._budget.level_s - terms.reserve * capacity_s)
 
     def charge(self, cause: Cause | None, cost_s: float) -> None:

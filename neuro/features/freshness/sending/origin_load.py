@@ -54,6 +54,7 @@ class OriginLoad:
         self.paused_until_s = -inf
         self.failed_status: int | None = None
         """The status that has started the last pause, until a request succeeds. 0: no response."""
+        self._first_failed_s = -inf
         self._failed_s = -inf
         self._pause_s = 0.0
         self._failed_keys: set[bytes] = set()  # Since the last success.
@@ -104,8 +105,12 @@ class OriginLoad:
         self._pause(status, retry_after_s, now_s)
 
     def _pause(self, status: int, retry_after_s: int, now_s: float) -> None:
+        if not self._pause_s:
+            self._first_failed_s = now_s
         if now_s >= self.paused_until_s:
-            self._pause_s = min(PAUSE_S_MAX, max(PAUSE_S_MIN, 2 * self._pause_s))
+            # Hints cause earlier retries, which must not make the pause longer than the fault.
+            doubled_s = min(2 * self._pause_s, PAUSE_S_MIN + now_s - self._first_failed_s)
+            self._pause_s = min(PAUSE_S_MAX, max(PAUSE_S_MIN, doubled_s))
         pause_s = max(self._pause_s, min(retry_after_s, RETRY_AFTER_S_MAX))
         self.paused_until_s = max(self.paused_until_s, now_s + pause_s)
         self.failed_status = status

@@ -50,8 +50,12 @@ PROBE_RESERVE: Final = 0.02
 EDITOR_RESERVE: Final = 0.15
 """Anyone can forge a session, so opened pages leave this share to the sitemap's changes."""
 PREFETCH_RESERVE: Final = 0.5
-OPTIONAL_RESERVE: Final = 0.6
-"""The share that is kept for sweeps. A day's changes rarely need more."""
+LARGE_SITE_RESERVE: Final = 0.6
+"""If the income cannot keep all pages cached, doing so leaves this share to sweeps."""
+OPTIONAL_RESERVE: Final = 0.8
+"""The share that is kept for sweeps, so that one spent account leaves enough for the others."""
+OPTIONAL: Final = (Reason.VIEWED, Reason.UNLISTED, Reason.ROUTINE)
+"""The reasons of the checks on which the promise does not depend."""
 RESERVES: Final = {
     Reason.PROBE: 0.0,
     Reason.NAMED: PROBE_RESERVE,

@@ -13,6 +13,7 @@ from neuro.features.freshness.rules.pages import State
 from neuro.features.freshness.rules.plan import CHECKS
 from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S
 from neuro.features.freshness.sending.accounts import Cause
+from neuro.features.freshness.sending.queue import OPTIONAL
 
 if TYPE_CHECKING:
     from neuro.features.freshness.status import CheckState, SiteChecks, SkippedPage
@@ -25,6 +26,7 @@ REPLACEMENT_S: Final = 5.0
 FAILED_PROBES_MIN: Final = 2
 """One probe can fail only because a purge has intervened."""
 _CHANGE_CAUSES: Final = (Cause.SAVE, Cause.SITEMAP, Cause.PAGE)
+_NECESSARY: Final = tuple(reason for reason in CHECKS if reason not in OPTIONAL)
 
 
 def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
@@ -142,7 +144,7 @@ def _find_state(watcher: SiteWatcher) -> CheckState:
     if (
         is_spent
         or watcher.is_limited
-        or any(queue.count(reason) and not queue.may_pay(reason) for reason in CHECKS)
+        or any(queue.count(reason) and not queue.may_pay(reason) for reason in _NECESSARY)
     ):
         return "out_of_budget"
     return "running"

@@ -292,8 +292,12 @@ class Watchers(Service):
     # ---------------------------------------------------------------- purges
 
     def on_purge_begun(self, purge: Purge) -> None:
-        """Keep the renderings before and after a purge from being compared as a pair."""
-        if purge.actor != INVALIDATION_ACTOR:
+        """Keep the renderings before and after a purge from being compared as a pair.
+
+        A check's own purge does not count. A nonce that one node takes for a change would otherwise
+        keep the other nodes from learning it.
+        """
+        if purge.actor != INVALIDATION_ACTOR and find_exempt_node(purge.actor) is None:
             self._comparer.record_purge()
 
     def on_purge_ended(self, purge: Purge) -> None:

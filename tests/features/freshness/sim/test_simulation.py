@@ -28,12 +28,16 @@ SPECIAL_CASES = {
     201: "a withdrawal during a restart",
     246: "a failed check amid forged saves",
     559: "slow searches on a site without a sitemap",
+    709: "a withdrawal while clients invent a host",
     884: "slow probes for forged saves",
     1_054: "a front page that is invalidated during each probe",
     1_083: "an invented port after a restart",
     1_469: "an edit between two renderings, after their limit",
     1_998: "one edit between the renderings of two pages",
     2_206: "slow probes amid a sweep of 40 s",
+    3_135: "a ban of a page's first check after a restart, amid sweeps",
+    3_218: "a client's 304 between a failed check and its retry",
+    3_667: "a save during a ban",
 }
 """The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
 
