@@ -12,7 +12,7 @@ from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Op
 from neuro.features.freshness.rules.pages import LISTED_MAX, UNLISTED_MAX, PageAllowance, Pages
 from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, WAITING_MAX, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
-from neuro.features.freshness.rules.sweeps import UNCHANGED_MAX
+from neuro.features.freshness.rules.sweeps import SAMPLED_MAX, SHORT_SWEEP_S, UNCHANGED_MAX
 from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, Reason, Request, RequestQueue
@@ -108,6 +108,18 @@ def test_expensive_sweep_goes_by_demand_and_stops_after_30_unchanged_pages() -> 
     assert (swept[0], len(swept)) == (keys[-1], UNCHANGED_MAX)
 
 
+def test_sweep_with_a_low_account_continues_only_after_a_change() -> None:
+    keys = list_keys(1_000)
+    plan = make_warm_plan(keys, cost_s=1)
+    plan.accounts.charge(Cause.SAVE, plan.accounts.find_level_s(Cause.SAVE, may_overdraw=False))
+    plan.record_hint(NOW_S + 1)
+    assert len(pop_checks(plan, NOW_S + 1, cost_s=1)) == SAMPLED_MAX
+    plan.record_hint(NOW_S + 20)
+    assert plan.pop_check(NOW_S + 20) is not None
+    record(plan, Fetched(FRONT, Outcome.CHANGED), NOW_S + 20, cost_s=1)
+    assert len(pop_checks(plan, NOW_S + 20, cost_s=1)) == UNCHANGED_MAX
+
+
 @pytest.mark.parametrize("spent", list(Cause))
 def test_cause_can_exhaust_only_its_own_account(spent: Cause) -> None:
     budget = OriginBudget(SHARE, NOW_S)
@@ -130,7 +142,7 @@ def test_spent_account_leaves_sweeps_to_the_others_after_all_optional_checks() -
             budget.charge(10)
             accounts.charge(spent, 10)
         others = {Cause.SAVE, Cause.SITEMAP, Cause.PAGE} - {spent}
-        assert min(map(accounts.find_level_s, others)) > 0.09 * budget.capacity_s
+        assert min(map(accounts.find_level_s, others)) > 4 * SHORT_SWEEP_S
 
 
 def test_failed_check_is_repeated_although_a_client_has_revalidated_the_page() -> None:

@@ -29,12 +29,12 @@ this long is always complete, and no later one interrupts it.
 UNCHANGED_MAX: Final = 30
 """Unchanged pages in a row that end a sweep, unless it is complete."""
 SAMPLED_MAX: Final = 4
-"""The same for a sweep that looks only for a change of all pages: after a recurring difference,
-and as the repeat of a sweep that its account cannot easily pay.
+"""The same for a sweep that looks only for a change of all pages: after a recurring difference, as
+the repeat of an incomplete sweep, and while its account is low.
 """
 COMPLETE_SWEEPS_MIN: Final = 4
 """A longer sweep is complete if its account could pay for this many."""
-SPENT_SHARE: Final = 0.2
+SPENT_SHARE: Final = 0.15
 """The share of its account that a longer sweep may spend. The rest is for the most visited pages
 after the next change.
 """
@@ -121,6 +121,8 @@ class Sweep:
         if changed_s >= self.since_s:
             self.has_found = True
             self._unchanged_count = 0
+            if self.cause != Cause.RECURRING:
+                self.unchanged_max = max(self.unchanged_max, UNCHANGED_MAX)
         else:
             self._unchanged_count += 1
 
@@ -232,7 +234,8 @@ class Sweeps:
             spent_s = SPENT_SHARE * max(0.0, self._accounts.find_level_s(cause))
             del pages[max(UNCHANGED_MAX, int(spent_s / self._pages.cost_s)) :]
             if not signs.is_site_wide:
-                unchanged_max = SAMPLED_MAX if signs.phase == _Phase.REPEAT else UNCHANGED_MAX
+                is_sample = signs.phase == _Phase.REPEAT or self._accounts.is_low(cause)
+                unchanged_max = SAMPLED_MAX if is_sample else UNCHANGED_MAX
         if cause == Cause.RECURRING:
             pages = [page for page in pages if page.state == State.CACHED and page.key != signs.key]
             unchanged_max = SAMPLED_MAX

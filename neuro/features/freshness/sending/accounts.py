@@ -42,8 +42,8 @@ class _Terms(NamedTuple):
 _TERMS: Final = {
     Cause.RECURRING: _Terms(debt_max=0.08, overdraft=0.0, reserve=0.4, income_max=0.1),
     Cause.SITEMAP: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.05),
-    Cause.PAGE: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.15),
-    Cause.SAVE: _Terms(debt_max=0.4, overdraft=0.15, reserve=0.1),
+    Cause.PAGE: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.12),
+    Cause.SAVE: _Terms(debt_max=0.4, overdraft=0.25, reserve=0.1),
 }
 """Saves have the largest account, because only a complete sweep finds the page of a save. If
 several accounts are overdrawn, the reserves stop pages first, then saves, and the sitemap last.
@@ -66,6 +66,10 @@ class Accounts:
         if may_overdraw:
             own_s += terms.overdraft * capacity_s
         return min(own_s, self._budget.level_s - terms.reserve * capacity_s)
+
+    def is_low(self, cause: Cause) -> bool:
+        """Whether a cause has spent half of its account."""
+        return 2 * self._debts_s[cause] > _TERMS[cause].debt_max * self._budget.capacity_s
 
     def charge(self, cause: Cause | None, cost_s: float) -> None:
         """Record a check that the budget has paid, but that does not reduce the others' income.
