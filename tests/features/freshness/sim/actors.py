@@ -192,8 +192,9 @@ class Editor:
             server.build = change.revision
             server.contents["/"] = server.contents["/"]._replace(build=change.revision)
         for path, entry in entries.items():
-            if self._origin.show_entry(entry) != self._origin.show_entry(server.entries.get(path)):
-                change.named.add(path)
+            old_entry, new_entry = map(self._origin.show_entry, (server.entries.get(path), entry))
+            if old_entry != new_entry:
+                change.named[path] = (old_entry, new_entry)
             if entry is None:
                 server.entries.pop(path, None)
             else:

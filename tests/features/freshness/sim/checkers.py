@@ -71,8 +71,8 @@ class Change:
     is_saved: bool = False
     is_rolling: bool = False
     paths: set[str] = field(default_factory=set)
-    named: set[str] = field(default_factory=set)
-    """The pages whose entries in the sitemap or the feed differ."""
+    named: dict[str, tuple[str | None, str | None]] = field(default_factory=dict)
+    """The pages whose entries in the sitemap or the feed differ, with the old and the new one."""
     stated_s: float = 0.0
     """The longest time that the status has given while the change was due."""
 
@@ -127,7 +127,17 @@ class Checkers:
         self._world.note(
             f"change {change.revision} is complete; {len(change.named)} entries differ"
         )
+        self._forget_undone_entries(change)
         self._audits.append(self._world.spawn(self._audit(change)))
+
+    def _forget_undone_entries(self, change: Change) -> None:
+        """An entry that is restored within a minute may look the same at each probe."""
+        for earlier in self._changes[:-1]:
+            if earlier.ended_s < change.ended_s - MINUTE_S:
+                continue
+            for path, (old, new) in [*change.named.items()]:
+                if earlier.named.get(path) == (new, old):
+                    del earlier.named[path], change.named[path]
 
     @contextlib.contextmanager
     def record_fault(self, kind: str, node: int, path: str) -> Iterator[None]:

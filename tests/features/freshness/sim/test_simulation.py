@@ -38,6 +38,7 @@ SPECIAL_CASES = {
     3_135: "a ban of a page's first check after a restart, amid sweeps",
     3_218: "a client's 304 between a failed check and its retry",
     3_667: "a save during a ban",
+    5_482: "a withdrawal that is undone between two probes",
 }
 """The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
 
