@@ -40,7 +40,7 @@ class _Terms(NamedTuple):
 
 
 _TERMS: Final = {
-    Cause.RECURRING: _Terms(debt_max=0.08, overdraft=0.0, reserve=0.4, income_max=0.1),
+    Cause.RECURRING: _Terms(debt_max=0.08, overdraft=0.0, reserve=0.3, income_max=0.1),
     Cause.SITEMAP: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.05),
     Cause.PAGE: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.12),
     Cause.SAVE: _Terms(debt_max=0.4, overdraft=0.25, reserve=0.1),
