@@ -62,6 +62,7 @@ class Page:
     """One page of a site."""
 
     key: bytes
+    added_s: float = -inf
     demand: float = 0.0
     """Its views, halved every `HALF_LIFE_S`."""
     state: State = State.UNKNOWN
@@ -189,7 +190,7 @@ class Pages:
             self._remove_least_demanded()
         if len(key) > URL_LENGTH_MAX or self._allowance.free_count <= 0:
             return None
-        page = self.by_key[key] = Page(key)
+        page = self.by_key[key] = Page(key, now_s)
         self._allowance.free_count -= 1
         if b"?" in key:
             self._query_count += 1

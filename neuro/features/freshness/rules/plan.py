@@ -475,8 +475,10 @@ class SitePlan:
         is_swept = self.pages.is_evidence(page)
         if now_s - copy.age_s < page.outdated_s and (is_swept or not copy.is_for_crawler):
             waiting_count = sum(1 for since_s, _ in self._waiting if now_s - since_s < WAIT_S_MAX)
-            is_crowded = waiting_count >= WAITING_MAX and is_swept and page.is_outdated
-            return Decision.SERVE_OUTDATED if is_crowded else Decision.WAIT
+            # A page that was added after the change is in none of its sweeps.
+            is_pending = is_swept and page.is_outdated and page.added_s <= page.outdated_s
+            is_crowded = waiting_count >= WAITING_MAX
+            return Decision.SERVE_OUTDATED if is_pending and is_crowded else Decision.WAIT
         if not self.probes.is_recent(now_s) or (copy.has_origin_ttl and not page.is_stable):
             return Decision.BUDGET
         return Decision.SERVE

@@ -93,6 +93,8 @@ class Sweep:
     pages: deque[Page]
     unchanged_max: float
     is_repeat: bool
+    deferred: list[Page] = field(default_factory=list)
+    """The pages that it checks only if another one differs."""
     has_found: bool = False
     _unchanged_count: int = 0
     _requested: deque[Page] = field(default_factory=lambda: deque(maxlen=UNCOUNTED_MAX))
@@ -121,6 +123,8 @@ class Sweep:
         if changed_s >= self.since_s:
             self.has_found = True
             self._unchanged_count = 0
+            self.pages += self.deferred
+            self.deferred.clear()
             if self.cause != Cause.RECURRING:
                 self.unchanged_max = max(self.unchanged_max, UNCHANGED_MAX)
         else:
@@ -236,10 +240,14 @@ class Sweeps:
             if not signs.is_site_wide:
                 is_sample = signs.phase == _Phase.REPEAT or self._accounts.is_low(cause)
                 unchanged_max = SAMPLED_MAX if is_sample else UNCHANGED_MAX
+        deferred = []
         if cause == Cause.RECURRING:
+            # The page of the sign may have a counter, which says nothing about the others.
+            deferred = [page for page in pages if page.key == signs.key]
             pages = [page for page in pages if page.state == State.CACHED and page.key != signs.key]
             unchanged_max = SAMPLED_MAX
-        return Sweep(cause, now_s, deque(pages), unchanged_max, signs.phase == _Phase.REPEAT)
+        is_repeat = signs.phase == _Phase.REPEAT
+        return Sweep(cause, now_s, deque(pages), unchanged_max, is_repeat, deferred)
 
     def _add(self, sweep: Sweep) -> None:
         """Add a sweep. It takes over from the others of its cause, except the oldest one."""

@@ -187,7 +187,7 @@ class SiteWatcher:
         if not self._may_request(view.key):
             return
         self.plan.record_view(view, now_s)
-        if view.is_crawler:
+        if view.is_crawler and self._planned_base:  # After a failover, any cached page will do.
             return
         self._base.record_visit(split_key(view.key).base, view.client, now_s)
         if match := _FIRST_DIRECTORY.match(split_key(view.key).target):

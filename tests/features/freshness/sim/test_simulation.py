@@ -39,6 +39,9 @@ SPECIAL_CASES = {
     3_218: "a client's 304 between a failed check and its retry",
     3_667: "a save during a ban",
     5_482: "a withdrawal that is undone between two probes",
+    6_018: "a second change of a number during the repeat of a sweep",
+    6_053: "the second visitor of an expired page while others wait",
+    6_054: "a failover of a site with a wildcard host and without visitors",
 }
 """The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
 
