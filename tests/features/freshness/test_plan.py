@@ -12,7 +12,13 @@ from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Op
 from neuro.features.freshness.rules.pages import LISTED_MAX, UNLISTED_MAX, PageAllowance, Pages
 from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, WAITING_MAX, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
-from neuro.features.freshness.rules.sweeps import SAMPLED_MAX, SHORT_SWEEP_S, UNCHANGED_MAX
+from neuro.features.freshness.rules.sweeps import (
+    CONSTANT_S,
+    SAMPLED_MAX,
+    SERIES_PAUSE_S,
+    SHORT_SWEEP_S,
+    UNCHANGED_MAX,
+)
 from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, Reason, Request, RequestQueue
@@ -118,6 +124,17 @@ def test_sweep_with_a_low_account_continues_only_after_a_change() -> None:
     assert plan.pop_check(NOW_S + 20) is not None
     record(plan, Fetched(FRONT, Outcome.CHANGED), NOW_S + 20, cost_s=1)
     assert len(pop_checks(plan, NOW_S + 20, cost_s=1)) == UNCHANGED_MAX
+
+
+@pytest.mark.parametrize(("page_count", "is_deferred"), [(100, False), (1_000, True)])
+def test_constant_writes_sweep_a_large_site_only_when_they_pause(
+    page_count: int, is_deferred: bool
+) -> None:
+    plan = make_warm_plan(list_keys(page_count), cost_s=1)
+    last_s = NOW_S + 2 * CONSTANT_S
+    for now_s in range(int(NOW_S), int(last_s) + 1, 60):
+        plan.record_hint(now_s)
+    assert plan.sweeps.due_s == last_s + (SERIES_PAUSE_S if is_deferred else 0)
 
 
 @pytest.mark.parametrize("spent", list(Cause))

@@ -71,6 +71,8 @@ class _Signs:
     key: bytes = b""
     """The page that has given the last one, if any."""
     is_site_wide: bool = False
+    awaits_pause: bool = False
+    """Whether the next sweep waits for the end of their series."""
     swept_s: float = -inf
     swept_sign_s: float = -inf
     """The last one before the start of the last sweep."""
@@ -80,6 +82,8 @@ class _Signs:
     def due_s(self) -> float:
         if self.phase == _Phase.NONE:
             return inf
+        if self.awaits_pause:
+            return self.last_s + SERIES_PAUSE_S
         settled_s = self.last_s + SETTLE_S if self.phase == _Phase.REPEAT else self.last_s
         return max(settled_s, self.swept_s + self.gap_s)
 
@@ -165,7 +169,8 @@ class Sweeps:
 
     def get_gap_s(self, cause: Cause) -> float:
         """Return the present time between two sweeps for a cause."""
-        return self._signs[cause].gap_s
+        signs = self._signs[cause]
+        return GAP_S_MAX if signs.awaits_pause else signs.gap_s
 
     # ----------------------------------------------------------------- signs
 
@@ -180,6 +185,9 @@ class Sweeps:
         if is_site_wide:
             signs.is_site_wide = True
             signs.gap_s = GAP_S_MIN
+        # Sweeps for constant writes would spend what the real changes of a large site need.
+        is_constant = cause == Cause.SAVE and now_s - signs.first_s > CONSTANT_S
+        signs.awaits_pause = is_constant and self._is_site_large
         signs.phase = _Phase.FIRST
         signs.last_s = now_s
         signs.key = key
@@ -215,6 +223,7 @@ class Sweeps:
         self._add(sweep)
         signs.phase = _Phase.NONE if sweep.is_repeat else _Phase.REPEAT
         signs.is_site_wide = False
+        signs.awaits_pause = False
         signs.swept_s = now_s
         signs.swept_sign_s = signs.last_s
         if signs.last_s - signs.first_s > CONSTANT_S:
@@ -229,6 +238,13 @@ class Sweeps:
         is_short = self._pages.sweep_s <= SHORT_SWEEP_S
         level_s = self._accounts.find_level_s(cause, may_overdraw=False)
         return is_short or COMPLETE_SWEEPS_MIN * cost_s <= level_s
+
+    @property
+    def _is_site_large(self) -> bool:
+        """Whether not even a full account makes the sweep for a changed page complete."""
+        cost_s = self._pages.swept_count * self._pages.cost_s
+        is_long = self._pages.sweep_s > SHORT_SWEEP_S
+        return is_long and COMPLETE_SWEEPS_MIN * cost_s > self._accounts.get_size_s(Cause.PAGE)
 
     def _plan(self, cause: Cause, now_s: float) -> Sweep:
         signs = self._signs[cause]

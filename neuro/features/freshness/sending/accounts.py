@@ -67,9 +67,13 @@ class Accounts:
             own_s += terms.overdraft * capacity_s
         return min(own_s, self._budget.level_s - terms.reserve * capacity_s)
 
+    def get_size_s(self, cause: Cause) -> float:
+        """Return the origin time of a cause's full account, without its overdraft."""
+        return _TERMS[cause].debt_max * self._budget.capacity_s
+
     def is_low(self, cause: Cause) -> bool:
         """Whether a cause has spent half of its account."""
-        return 2 * self._debts_s[cause] > _TERMS[cause].debt_max * self._budget.capacity_s
+        return 2 * self._debts_s[cause] > self.get_size_s(cause)
 
     def charge(self, cause: Cause | None, cost_s: float) -> None:
         """Record a check that the budget has paid, but that does not reduce the others' income.
