@@ -176,6 +176,8 @@ class SiteWatcher:
                 # The first view of a page has no event if the page is stored only after it.
                 self._record_view(View(event.key, client=0), now_s)
             case Fetched():
+                if event.outcome == Outcome.STORED:  # This may be all that a first view causes.
+                    self._record_directory(event.key, 0, now_s)
                 started_s = self._to_monotonic_s(event.born_s)
                 is_changed = self.plan.record_client_fetch(event, started_s, now_s)
                 self._parts.record_result(event, is_changed)
@@ -190,8 +192,7 @@ class SiteWatcher:
         if view.is_crawler and self._planned_base:  # After a failover, any cached page will do.
             return
         self._base.record_visit(split_key(view.key).base, view.client, now_s)
-        if match := _FIRST_DIRECTORY.match(split_key(view.key).target):
-            self._directory.record(match[0], view.client, now_s)
+        self._record_directory(view.key, view.client, now_s)
         if self._base.value != self._planned_base:
             self._replace_plan()
         elif view.variant:
@@ -200,6 +201,14 @@ class SiteWatcher:
             if self._variant.value not in (b"", previous):
                 for page in self.plan.pages.by_key.values():
                     self.plan.record_missing(page, now_s)
+
+    def _record_directory(self, key: bytes, client: int, now_s: float) -> None:
+        """Count the top-level directory of a cached page, which may have the site's sitemap."""
+        previous = self._directory.value
+        if match := _FIRST_DIRECTORY.match(split_key(key).target):
+            self._directory.record(match[0], client, now_s)
+        if self._directory.value != previous:
+            self.plan.probes.record_copy()
 
     def _may_request(self, key: bytes) -> bool:
         pages = self.plan.pages
