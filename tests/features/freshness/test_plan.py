@@ -12,10 +12,16 @@ from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Op
 from neuro.features.freshness.rules.pages import LISTED_MAX, UNLISTED_MAX, PageAllowance, Pages
 from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, WAITING_MAX, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
-from neuro.features.freshness.rules.sweeps import UNCHANGED_MAX
+from neuro.features.freshness.rules.sweeps import (
+    CONSTANT_S,
+    SAMPLED_MAX,
+    SERIES_PAUSE_S,
+    SHORT_SWEEP_S,
+    UNCHANGED_MAX,
+)
 from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import OriginBudget
-from neuro.features.freshness.sending.queue import Reason, Request, RequestQueue
+from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, Reason, Request, RequestQueue
 from neuro.features.freshness.sitemaps.sitemap import Sitemap
 
 BASE = b"http://site.test"
@@ -108,6 +114,29 @@ def test_expensive_sweep_goes_by_demand_and_stops_after_30_unchanged_pages() -> 
     assert (swept[0], len(swept)) == (keys[-1], UNCHANGED_MAX)
 
 
+def test_sweep_with_a_low_account_continues_only_after_a_change() -> None:
+    keys = list_keys(1_000)
+    plan = make_warm_plan(keys, cost_s=1)
+    plan.accounts.charge(Cause.SAVE, plan.accounts.find_level_s(Cause.SAVE, may_overdraw=False))
+    plan.record_hint(NOW_S + 1)
+    assert len(pop_checks(plan, NOW_S + 1, cost_s=1)) == SAMPLED_MAX
+    plan.record_hint(NOW_S + 20)
+    assert plan.pop_check(NOW_S + 20) is not None
+    record(plan, Fetched(FRONT, Outcome.CHANGED), NOW_S + 20, cost_s=1)
+    assert len(pop_checks(plan, NOW_S + 20, cost_s=1)) == UNCHANGED_MAX
+
+
+@pytest.mark.parametrize(("page_count", "is_deferred"), [(100, False), (1_000, True)])
+def test_constant_writes_sweep_a_large_site_only_when_they_pause(
+    page_count: int, is_deferred: bool
+) -> None:
+    plan = make_warm_plan(list_keys(page_count), cost_s=1)
+    last_s = NOW_S + 2 * CONSTANT_S
+    for now_s in range(int(NOW_S), int(last_s) + 1, 60):
+        plan.record_hint(now_s)
+    assert plan.sweeps.due_s == last_s + (SERIES_PAUSE_S if is_deferred else 0)
+
+
 @pytest.mark.parametrize("spent", list(Cause))
 def test_cause_can_exhaust_only_its_own_account(spent: Cause) -> None:
     budget = OriginBudget(SHARE, NOW_S)
@@ -119,6 +148,35 @@ def test_cause_can_exhaust_only_its_own_account(spent: Cause) -> None:
     budget.refill(NOW_S + 3_600)
     accounts.settle()
     assert accounts.find_level_s(spent) > 0
+
+
+def test_spent_account_leaves_sweeps_to_the_others_after_all_optional_checks() -> None:
+    for spent in Cause:
+        budget = OriginBudget(SHARE, NOW_S)
+        accounts = Accounts(budget)
+        budget.level_s = OPTIONAL_RESERVE * budget.capacity_s
+        while accounts.find_level_s(spent) > 0:
+            budget.charge(10)
+            accounts.charge(spent, 10)
+        others = {Cause.SAVE, Cause.SITEMAP, Cause.PAGE} - {spent}
+        assert min(map(accounts.find_level_s, others)) > 4 * SHORT_SWEEP_S
+
+
+def test_failed_check_is_repeated_although_a_client_has_revalidated_the_page() -> None:
+    keys = list_keys(2)
+    plan = make_warm_plan(keys)
+    record(plan, Fetched(keys[1], Outcome.FAILED), NOW_S + 1)
+    revalidated = Fetched(keys[1], Outcome.UNCHANGED, ttl_s=TTL_S)
+    plan.record_client_fetch(revalidated, NOW_S + 1.5, NOW_S + 1.5)
+    assert [each.key for each in pop_checks(plan, NOW_S + 3)] == [keys[1]]
+
+
+def test_retry_of_a_page_with_an_unknown_copy_precedes_a_sweep() -> None:
+    keys = list_keys(5)
+    plan = make_plan(keys)
+    record(plan, Fetched(keys[-1], Outcome.FAILED))
+    plan.record_hint(NOW_S + 2)
+    assert pop_checks(plan, NOW_S + 2)[0].key == keys[-1]
 
 
 def test_popular_page_that_changes_often_is_checked_sooner() -> None:

@@ -34,8 +34,10 @@ SINGLE_VIEWS_MAX: Final = 2_000
 CHECK_INTERVAL_S_MIN: Final = 600.0
 """The least time between routine checks of a page."""
 CHECK_INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
-DEMAND_PERIOD_S_MIN: Final = 600.0
-"""The least time over which views are averaged, so that a first one does not seem frequent."""
+DEMAND_PERIOD_S: Final = 600.0
+"""Views are averaged over a whole number of these periods. A first one then does not seem frequent,
+and a page's due time does not move a little further each time that it is reached.
+"""
 MEAN_CHECKS: Final = 32
 """Checks over which their cost is averaged."""
 CHECK_PRICE: Final = 0.005
@@ -60,6 +62,7 @@ class Page:
     """One page of a site."""
 
     key: bytes
+    added_s: float = -inf
     demand: float = 0.0
     """Its views, halved every `HALF_LIFE_S`."""
     state: State = State.UNKNOWN
@@ -187,7 +190,7 @@ class Pages:
             self._remove_least_demanded()
         if len(key) > URL_LENGTH_MAX or self._allowance.free_count <= 0:
             return None
-        page = self.by_key[key] = Page(key)
+        page = self.by_key[key] = Page(key, now_s)
         self._allowance.free_count -= 1
         if b"?" in key:
             self._query_count += 1
@@ -429,7 +432,7 @@ class Pages:
             page.due_s = inf
             if (due_s := self.find_due_s(page, now_s)) > now_s:
                 self._schedule_at(page, due_s)
-            elif page.is_failing and page.state == State.CACHED and self.is_evidence(page):
+            elif page.is_failing and self.is_evidence(page):
                 return page, Reason.NAMED  # Sweeps have skipped it.
             elif self._needs_copy(page) or now_s >= page.fetched_s + CHECK_INTERVAL_S_MAX:
                 return page, Reason.REQUIRED
@@ -461,6 +464,7 @@ class Pages:
         change_rate = self._rates.estimate_rate(
             CachedCopy.from_key(page.key, page.kind, 0, page.ttl_s)
         )
-        view_rate = page.demand / max(DEMAND_PERIOD_S_MIN, now_s - self._counted_since_s)
+        period_count = max(1, (now_s - self._counted_since_s) // DEMAND_PERIOD_S)
+        view_rate = page.demand / (period_count * DEMAND_PERIOD_S)
         interval_s = sqrt(2 * CHECK_PRICE / (change_rate * view_rate))
         return min(CHECK_INTERVAL_S_MAX, max(CHECK_INTERVAL_S_MIN, page.ttl_s, interval_s))
