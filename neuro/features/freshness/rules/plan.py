@@ -22,7 +22,13 @@ from neuro.features.freshness.rules.probes import Probes
 from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S, Sweeps
 from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import COST_S_MIN
-from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, RESERVES, Reason, Request
+from neuro.features.freshness.sending.queue import (
+    LARGE_SITE_RESERVE,
+    OPTIONAL,
+    RESERVES,
+    Reason,
+    Request,
+)
 from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
@@ -76,9 +82,7 @@ CHECKS: Final = tuple(RESERVES)
 _BY_URGENCY: Final = sorted(CHECKS)
 _FOR_CLIENTS: Final = (Reason.OPENED, Reason.VIEWED)
 _CLIENTS_LAST: Final = sorted(_BY_URGENCY, key=lambda reason: reason in _FOR_CLIENTS)
-_OPTIONAL: Final = (Reason.VIEWED, Reason.UNLISTED, Reason.ROUTINE)
-_LARGE_SITE_RESERVES: Final = RESERVES | {Reason.REQUIRED: OPTIONAL_RESERVE}
-"""If the income cannot keep all pages cached, doing so must leave the sweeps' share."""
+_LARGE_SITE_RESERVES: Final = RESERVES | {Reason.REQUIRED: LARGE_SITE_RESERVE}
 
 Evidence = Literal["page", "assets", "sitemap"]
 
@@ -239,7 +243,7 @@ class SitePlan:
         Returns:
             Whether the page has changed, so that all regions must purge it.
         """
-        if cost_s and (request.cause is not None or request.reason in _OPTIONAL):
+        if cost_s and (request.cause is not None or request.reason in OPTIONAL):
             self.accounts.charge(request.cause, max(COST_S_MIN, cost_s))
         if (page := self._find_fetched_page(fetched, started_s, now_s)) is None:
             return False
@@ -285,6 +289,8 @@ class SitePlan:
                 page.has_lost_copy = True
                 if self.pages.is_evidence(page):
                     self._queue(page, Reason.VIEWED, now_s)
+        if page.is_failing and self.pages.is_evidence(page):  # Its retry is still needed.
+            self._queue(page, Reason.NAMED, now_s)
         self._record_state(page, fetched, started_s, now_s)
         return is_changed
 
@@ -381,8 +387,8 @@ class SitePlan:
     # ------------------------------------------------------------ the copies
 
     def _replace(self, fetched: Fetched) -> None:
-        keeper = 0 if fetched.outcome == Outcome.NOT_STORED else fetched.node
-        self.orders.append(Order(Action.REPLACE_PAGE, fetched.key, keeper, fetched.digest))
+        exempt_node = 0 if fetched.outcome == Outcome.NOT_STORED else fetched.node
+        self.orders.append(Order(Action.REPLACE_PAGE, fetched.key, exempt_node, fetched.digest))
 
     def _mark_outdated(self, page: Page, now_s: float) -> None:
         page.outdated_s = now_s
@@ -469,8 +475,10 @@ class SitePlan:
         is_swept = self.pages.is_evidence(page)
         if now_s - copy.age_s < page.outdated_s and (is_swept or not copy.is_for_crawler):
             waiting_count = sum(1 for since_s, _ in self._waiting if now_s - since_s < WAIT_S_MAX)
-            is_crowded = waiting_count >= WAITING_MAX and is_swept and page.is_outdated
-            return Decision.SERVE_OUTDATED if is_crowded else Decision.WAIT
+            # A page that was added after the change is in none of its sweeps.
+            is_pending = is_swept and page.is_outdated and page.added_s <= page.outdated_s
+            is_crowded = waiting_count >= WAITING_MAX
+            return Decision.SERVE_OUTDATED if is_pending and is_crowded else Decision.WAIT
         if not self.probes.is_recent(now_s) or (copy.has_origin_ttl and not page.is_stable):
             return Decision.BUDGET
         return Decision.SERVE
@@ -576,8 +584,8 @@ class SitePlan:
         if front is not None and not front.is_failing and front is not self.pages.choose_probed():
             self._queue(front, Reason.PROBE, now_s)
         self.accounts.settle()
-        upkeep_s = len(self.pages.by_key) * self.pages.cost_s
-        is_large = upkeep_s > self.queue.budget.share * CHECK_INTERVAL_S_MAX / 2
+        required_s = len(self.pages.by_key) * self.pages.cost_s
+        is_large = required_s > self.queue.budget.share * CHECK_INTERVAL_S_MAX / 2
         self.queue.reserves = _LARGE_SITE_RESERVES if is_large else RESERVES
 
     def _start_sweep(self, now_s: float) -> None:

@@ -29,12 +29,12 @@ this long is always complete, and no later one interrupts it.
 UNCHANGED_MAX: Final = 30
 """Unchanged pages in a row that end a sweep, unless it is complete."""
 SAMPLED_MAX: Final = 4
-"""The same for a sweep that looks only for a change of all pages: after a recurring difference,
-and as the repeat of a sweep that its account cannot easily pay.
+"""The same for a sweep that looks only for a change of all pages: after a recurring difference, as
+the repeat of an incomplete sweep, and while its account is low.
 """
 COMPLETE_SWEEPS_MIN: Final = 4
 """A longer sweep is complete if its account could pay for this many."""
-SPENT_SHARE: Final = 0.3
+SPENT_SHARE: Final = 0.15
 """The share of its account that a longer sweep may spend. The rest is for the most visited pages
 after the next change.
 """
@@ -71,6 +71,8 @@ class _Signs:
     key: bytes = b""
     """The page that has given the last one, if any."""
     is_site_wide: bool = False
+    awaits_pause: bool = False
+    """Whether the next sweep waits for the end of their series."""
     swept_s: float = -inf
     swept_sign_s: float = -inf
     """The last one before the start of the last sweep."""
@@ -80,6 +82,8 @@ class _Signs:
     def due_s(self) -> float:
         if self.phase == _Phase.NONE:
             return inf
+        if self.awaits_pause:
+            return self.last_s + SERIES_PAUSE_S
         settled_s = self.last_s + SETTLE_S if self.phase == _Phase.REPEAT else self.last_s
         return max(settled_s, self.swept_s + self.gap_s)
 
@@ -93,6 +97,8 @@ class Sweep:
     pages: deque[Page]
     unchanged_max: float
     is_repeat: bool
+    deferred: list[Page] = field(default_factory=list)
+    """The pages that it checks only if another one differs."""
     has_found: bool = False
     _unchanged_count: int = 0
     _requested: deque[Page] = field(default_factory=lambda: deque(maxlen=UNCOUNTED_MAX))
@@ -121,6 +127,10 @@ class Sweep:
         if changed_s >= self.since_s:
             self.has_found = True
             self._unchanged_count = 0
+            self.pages += self.deferred
+            self.deferred.clear()
+            if self.cause != Cause.RECURRING:
+                self.unchanged_max = max(self.unchanged_max, UNCHANGED_MAX)
         else:
             self._unchanged_count += 1
 
@@ -159,7 +169,8 @@ class Sweeps:
 
     def get_gap_s(self, cause: Cause) -> float:
         """Return the present time between two sweeps for a cause."""
-        return self._signs[cause].gap_s
+        signs = self._signs[cause]
+        return GAP_S_MAX if signs.awaits_pause else signs.gap_s
 
     # ----------------------------------------------------------------- signs
 
@@ -174,6 +185,9 @@ class Sweeps:
         if is_site_wide:
             signs.is_site_wide = True
             signs.gap_s = GAP_S_MIN
+        # Sweeps for constant writes would spend what the real changes of a large site need.
+        is_constant = cause == Cause.SAVE and now_s - signs.first_s > CONSTANT_S
+        signs.awaits_pause = is_constant and self._is_site_large
         signs.phase = _Phase.FIRST
         signs.last_s = now_s
         signs.key = key
@@ -209,6 +223,7 @@ class Sweeps:
         self._add(sweep)
         signs.phase = _Phase.NONE if sweep.is_repeat else _Phase.REPEAT
         signs.is_site_wide = False
+        signs.awaits_pause = False
         signs.swept_s = now_s
         signs.swept_sign_s = signs.last_s
         if signs.last_s - signs.first_s > CONSTANT_S:
@@ -221,7 +236,15 @@ class Sweeps:
         """Whether a sweep for a cause would be complete, whatever it finds."""
         cost_s = self._pages.swept_count * self._pages.cost_s
         is_short = self._pages.sweep_s <= SHORT_SWEEP_S
-        return is_short or COMPLETE_SWEEPS_MIN * cost_s <= self._accounts.find_level_s(cause)
+        level_s = self._accounts.find_level_s(cause, may_overdraw=False)
+        return is_short or COMPLETE_SWEEPS_MIN * cost_s <= level_s
+
+    @property
+    def _is_site_large(self) -> bool:
+        """Whether not even a full account makes the sweep for a changed page complete."""
+        cost_s = self._pages.swept_count * self._pages.cost_s
+        is_long = self._pages.sweep_s > SHORT_SWEEP_S
+        return is_long and COMPLETE_SWEEPS_MIN * cost_s > self._accounts.get_size_s(Cause.PAGE)
 
     def _plan(self, cause: Cause, now_s: float) -> Sweep:
         signs = self._signs[cause]
@@ -231,11 +254,16 @@ class Sweeps:
             spent_s = SPENT_SHARE * max(0.0, self._accounts.find_level_s(cause))
             del pages[max(UNCHANGED_MAX, int(spent_s / self._pages.cost_s)) :]
             if not signs.is_site_wide:
-                unchanged_max = SAMPLED_MAX if signs.phase == _Phase.REPEAT else UNCHANGED_MAX
+                is_sample = signs.phase == _Phase.REPEAT or self._accounts.is_low(cause)
+                unchanged_max = SAMPLED_MAX if is_sample else UNCHANGED_MAX
+        deferred = []
         if cause == Cause.RECURRING:
+            # The page of the sign may have a counter, which says nothing about the others.
+            deferred = [page for page in pages if page.key == signs.key]
             pages = [page for page in pages if page.state == State.CACHED and page.key != signs.key]
             unchanged_max = SAMPLED_MAX
-        return Sweep(cause, now_s, deque(pages), unchanged_max, signs.phase == _Phase.REPEAT)
+        is_repeat = signs.phase == _Phase.REPEAT
+        return Sweep(cause, now_s, deque(pages), unchanged_max, is_repeat, deferred)
 
     def _add(self, sweep: Sweep) -> None:
         """Add a sweep. It takes over from the others of its cause, except the oldest one."""

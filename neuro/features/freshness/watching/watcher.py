@@ -21,12 +21,14 @@ from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.key import url_of
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.features.freshness.messages import (
+    Action,
     Check,
     Exchange,
     Fetched,
     Gap,
     Hint,
     Opened,
+    Order,
     Outcome,
     Step,
     View,
@@ -39,7 +41,7 @@ from neuro.features.freshness.rules.pages import (
     State,
 )
 from neuro.features.freshness.rules.plan import CHECKS, PROBE_KEY, Change, SitePlan
-from neuro.features.freshness.sending.origin_load import is_refusal
+from neuro.features.freshness.sending.origin_load import is_rejection
 from neuro.features.freshness.sending.queue import Reason, Request
 from neuro.features.freshness.sending.sender import OVERDUE_S, find_gap_s
 from neuro.features.freshness.sitemaps.sitemap import SitemapReader
@@ -80,7 +82,7 @@ IDLE_PROBES_PER_S: Final = 4
 CONTROLS_MAX: Final = 2
 """Other pages that must be refused too before a pause. One may have become private as well."""
 CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
-"""The wait before a refusal is confirmed. It exceeds the time that a rate limit has needed to admit
+"""The wait before a rejection is confirmed. It exceeds the time that a rate limit has needed to admit
 the control request, so that such a limit does not remove a page.
 """
 PROBED_PAGES_MAX: Final = 2
@@ -174,6 +176,8 @@ class SiteWatcher:
                 # The first view of a page has no event if the page is stored only after it.
                 self._record_view(View(event.key, client=0), now_s)
             case Fetched():
+                if event.outcome == Outcome.STORED:  # This may be all that a first view causes.
+                    self._record_directory(event.key, 0, now_s)
                 started_s = self._to_monotonic_s(event.born_s)
                 is_changed = self.plan.record_client_fetch(event, started_s, now_s)
                 self._parts.record_result(event, is_changed)
@@ -185,20 +189,26 @@ class SiteWatcher:
         if not self._may_request(view.key):
             return
         self.plan.record_view(view, now_s)
-        if view.is_crawler:
+        if view.is_crawler and self._planned_base:  # After a failover, any cached page will do.
             return
         self._base.record_visit(split_key(view.key).base, view.client, now_s)
-        if match := _FIRST_DIRECTORY.match(split_key(view.key).target):
-            self._directory.record(match[0], view.client, now_s)
+        self._record_directory(view.key, view.client, now_s)
         if self._base.value != self._planned_base:
-            self._stop_plan()
-            self._start_plan()
+            self._replace_plan()
         elif view.variant:
             previous = self._variant.value or BROWSER_HEADERS.to_bytes()
             self._variant.record(view.variant, view.client, now_s)
             if self._variant.value not in (b"", previous):
                 for page in self.plan.pages.by_key.values():
                     self.plan.record_missing(page, now_s)
+
+    def _record_directory(self, key: bytes, client: int, now_s: float) -> None:
+        """Count the top-level directory of a cached page, which may have the site's sitemap."""
+        previous = self._directory.value
+        if match := _FIRST_DIRECTORY.match(split_key(key).target):
+            self._directory.record(match[0], client, now_s)
+        if self._directory.value != previous:
+            self.plan.probes.record_copy()
 
     def _may_request(self, key: bytes) -> bool:
         pages = self.plan.pages
@@ -251,6 +261,12 @@ class SiteWatcher:
         pages = Pages(base + b"/", parts.rates, parts.allowance, find_gap_s(self.site), now_s)
         self.plan = SitePlan(pages, self.queue, now_s, self._log_start)
         self.sitemap = None
+
+    def _replace_plan(self) -> None:
+        """Follow another base URL. Nodes may have pages that its sitemap no longer lists."""
+        self._stop_plan()
+        self._start_plan()
+        self.plan.orders.append(Order(Action.REPORT_PAGES))
 
     def _stop_plan(self) -> list[asyncio.Task[None]]:
         if self._timer is not None:
@@ -340,8 +356,8 @@ class SiteWatcher:
         fetched, exchange, started_s = await self._send(owner, page, Step.FIRST, request.reason)
         origin_s = exchange.duration_s
         needs_confirmation = exchange.is_empty
-        if is_refusal(exchange.status):
-            needs_confirmation = await self._is_refusal_specific(owner, fetched, exchange)
+        if is_rejection(exchange.status):
+            needs_confirmation = await self._is_rejection_specific(owner, fetched, exchange)
         if needs_confirmation:
             fetched, exchange, started_s = await self._send(owner, page, Step.CONFIRMATION)
             origin_s += exchange.duration_s
@@ -378,8 +394,8 @@ class SiteWatcher:
             parts.sender.record_exchange(self.site, exchange, page.key, is_listed=check.is_listed)
         return fetched, exchange, started_s
 
-    async def _is_refusal_specific(
-        self, owner: int | None, refused: Fetched, refusal: Exchange
+    async def _is_rejection_specific(
+        self, owner: int | None, refused: Fetched, rejection: Exchange
     ) -> bool:
         """Whether the origin still serves another page to the node that it has refused.
 
@@ -390,10 +406,10 @@ class SiteWatcher:
             _, exchange, _ = await self._send(owner, control, Step.CONTROL)
             if origin.paused_for_s:
                 return False
-            if not is_refusal(exchange.status):
+            if not is_rejection(exchange.status):
                 await asyncio.sleep(CONFIRMATION_TURNS * find_gap_s(self.site, refused.key))
                 return True
-        origin.record_ban(refusal.status, refusal.retry_after_s)
+        origin.record_ban(rejection.status, rejection.retry_after_s)
         return False
 
     def _choose_controls(self, refused: Fetched) -> list[Page]:
@@ -421,7 +437,8 @@ class SiteWatcher:
             return
         is_complete, plan.needs_complete_sitemap = plan.needs_complete_sitemap, False
         self._download_s = 0.0
-        self._reader.record_directory(self._directory.value)
+        directory = self._directory.value
+        self._reader.record_directory(directory)
         sitemap = await self._reader.read(
             is_complete=is_complete,
             time_s_max=plan.probes.time_s_max,
@@ -445,6 +462,8 @@ class SiteWatcher:
             if outcome not in _WITHOUT_COMPARISON:
                 break
         plan.probes.end(monotonic(), None if is_complete else cost_s, has_succeeded=has_succeeded)
+        if self._directory.value != directory:  # This probe has not searched it.
+            plan.probes.record_copy()
         self.wake()
 
     async def _has_ban_ended(self) -> bool:
@@ -480,8 +499,7 @@ class SiteWatcher:
         self._base.record_listed(self._normalize_base(listed))
         if self._base.value == self._planned_base:
             return False
-        self._stop_plan()
-        self._start_plan()
+        self._replace_plan()
         self.wake()
         return True
 

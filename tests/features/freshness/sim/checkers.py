@@ -5,7 +5,7 @@ here are those of the guide, and none is imported from the product.
 
 1. `deadline`: no healthy node serves an older copy once a visible change's bound has passed.
 2. `ttl`: any other change reaches visitors with the second view after the TTL.
-3. `noise`: like 1, in a run with noise or strangers. They are no term of the bound.
+3. `noise`: like 1, in a run with noise or disruptive clients. They are no term of the bound.
 4. `origin`: the pace and the budget hold, and checks cause no visitor an error.
 5. `status`: the status gives a time that holds, and a reason if that exceeds a minute.
 """
@@ -71,8 +71,8 @@ class Change:
     is_saved: bool = False
     is_rolling: bool = False
     paths: set[str] = field(default_factory=set)
-    named: set[str] = field(default_factory=set)
-    """The pages whose entries in the sitemap or the feed differ."""
+    named: dict[str, tuple[str | None, str | None]] = field(default_factory=dict)
+    """The pages whose entries in the sitemap or the feed differ, with the old and the new one."""
     stated_s: float = 0.0
     """The longest time that the status has given while the change was due."""
 
@@ -86,6 +86,8 @@ class Fault:
     ended_s: float = inf
     noticed_s: float = inf
     """When the other nodes have taken over."""
+    affects_front: bool = False
+    """Whether the node that checks the front page may be unable to store it."""
 
 
 class Checkers:
@@ -125,11 +127,24 @@ class Checkers:
         self._world.note(
             f"change {change.revision} is complete; {len(change.named)} entries differ"
         )
+        self._forget_undone_entries(change)
         self._audits.append(self._world.spawn(self._audit(change)))
+
+    def _forget_undone_entries(self, change: Change) -> None:
+        """An entry that is restored within a minute may look the same at each probe."""
+        for earlier in self._changes[:-1]:
+            if earlier.ended_s < change.ended_s - MINUTE_S:
+                continue
+            for path, (old, new) in [*change.named.items()]:
+                if earlier.named.get(path) == (new, old):
+                    del earlier.named[path], change.named[path]
 
     @contextlib.contextmanager
     def record_fault(self, kind: str, node: int, path: str) -> Iterator[None]:
         fault = Fault(kind, node, path, self._now_s)
+        if kind in _STORAGE_FAULTS:
+            owner = self._world.nodes[node].find_site_owner(f"{BASE}/".encode())
+            fault.affects_front = owner is None
         self._faults.append(fault)
         self._world.note(f"fault: {kind} {node or path}")
         yield
@@ -184,11 +199,12 @@ class Checkers:
 
     def _shows_in_probes(self, change: Change) -> bool:
         scenario = self._scenario
-        if change.named and self._shows_in_sitemap(change):
+        # The files of an index are read in turn, unless they have dates.
+        if change.named and (scenario.sitemap != "index" or scenario.lastmod != "missing"):
             return True
-        if any(self._overlaps(fault, change) for fault in self._list_faults(_STORAGE_FAULTS)):
-            return False  # The status says that the front page cannot be compared.
-        if "posts" in scenario.strangers and scenario.noise:
+        if any(fault.affects_front and self._overlaps(fault, change) for fault in self._faults):
+            return False
+        if "posts" in scenario.disruptions and scenario.noise:
             return False  # Each probe finds no copy, and other bytes.
         if change.kind == "rebuild":
             is_static = not scenario.noise or (
@@ -196,14 +212,6 @@ class Checkers:
             )
             return scenario.validators == "true" and is_static
         return "/" in change.paths and scenario.noise != "large teasers"
-
-    def _shows_in_sitemap(self, change: Change) -> bool:
-        """Files of an index are read in turn, unless they have dates that can show the change."""
-        scenario = self._scenario
-        if scenario.sitemap != "index":
-            return True
-        is_hidden_removal = change.kind == "withdrawal" and scenario.index_lastmod == "true"
-        return scenario.lastmod != "missing" and not is_hidden_removal
 
     def _are_writes_constant(self, change: Change) -> bool:
         index = bisect(self._writes_s, change.ended_s + MINUTE_S) - 1
@@ -291,7 +299,7 @@ class Checkers:
             and stored.response.revision < change.revision
         ]
 
-    def judge_view(
+    def check_view(
         self, node: Node, path: str, started_s: float, response: Response, *, is_crawler: bool
     ) -> None:
         """Check what a client has got."""
@@ -306,7 +314,7 @@ class Checkers:
             return
         for change in self._changes:
             if change.revision > response.revision and path in change.paths:
-                self._judge_old_copy(change, node.number, path, started_s, is_crawler=is_crawler)
+                self._check_old_copy(change, node.number, path, started_s, is_crawler=is_crawler)
 
     def _is_origin_failing(self, path: str, since_s: float) -> bool:
         """Whether a client gets an old copy instead of an error."""
@@ -316,7 +324,7 @@ class Checkers:
             for fault in self._faults
         )
 
-    def _judge_old_copy(
+    def _check_old_copy(
         self, change: Change, node: int, path: str, at_s: float, *, is_crawler: bool
     ) -> None:
         scenario = self._scenario
@@ -328,7 +336,7 @@ class Checkers:
         if is_listed or (has_true_validators and not is_crawler):
             deadline_s = self._find_deadline_s(change, path, node)
             if at_s > deadline_s:
-                is_noisy = scenario.noise or scenario.strangers
+                is_noisy = scenario.noise or scenario.disruptions
                 self.fail("noise" if is_noisy else "deadline", text)
                 if at_s > change.ended_s + change.stated_s and not self._faults:
                     self.fail("status", f"{text}, but the status gave {change.stated_s} s")
@@ -367,9 +375,9 @@ class Checkers:
         self.counts["checks"] += len(origin.checks)
 
     def check_quiet_site(self) -> None:
-        """Check the cost and the status of a site that nobody has changed yet."""
+        """Check the cost and the status of a site that has not been changed yet."""
         scenario = self._scenario
-        if scenario.strangers or scenario.has_obstacle:
+        if scenario.disruptions or scenario.has_obstacle:
             return
         entry_count = len(self._log_entries_s)
         is_frequent = entry_count > 1 + (self._now_s - START_S) / MINUTE_S
@@ -402,7 +410,7 @@ class Checkers:
         """Whether nothing in the run is a reason for more than a minute."""
         scenario = self._scenario
         is_small = scenario.turn_s * self._count_pages() <= 0.9 * SMALL_SWEEP_S
-        is_undisturbed = not (self._faults or scenario.strangers or scenario.write_interval_s)
+        is_undisturbed = not (self._faults or scenario.disruptions or scenario.write_interval_s)
         is_short = self._now_s - START_S < CONSTANT_WRITES_S
         return is_small and is_undisturbed and is_short and not scenario.has_obstacle
 
