@@ -1,7 +1,7 @@
 """The output of `neurocache ctl predict status` without `--verbose`.
 
-It has the same statistics as the dashboard's Learning page. Its length does not depend on the number
-of sites, origins or nodes, so that it fits a terminal of 25 lines.
+It has the same statistics as the dashboard's Learning page. Its length does not depend on the
+number of sites, origins or nodes, so that it fits a terminal of 25 lines.
 """
 
 from collections.abc import Iterator
