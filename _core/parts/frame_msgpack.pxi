@@ -52,24 +52,24 @@ cdef enum:
 # ---------------------------------------------------------------- encoding
 
 cdef struct Writer:
-    uint8_t *out  # NULL while the message is only measured.
+    uint8_t *out
+    Py_ssize_t capacity_bytes  # What does not fit is only counted.
     Py_ssize_t size_bytes
     Py_ssize_t items
 
 
 cdef bytes encode_msgpack_frame(object message):
-    """Measure and check a message, and then write it into a frame of exactly that size.
-
-    No Python code runs in between, so the message cannot change.
-    """
-    cdef Writer writer = Writer(NULL, 0, 0)
+    """Measure and check a message, and then write it into a frame of exactly that size."""
+    cdef Writer writer = Writer(NULL, -1, 0, 0)
     write_value(&writer, message, 1)
     cdef Py_ssize_t payload_bytes = writer.size_bytes
     check_size(payload_bytes, FRAME_LIMIT)
     cdef bytes frame = PyBytes_FromStringAndSize(NULL, HEADER + payload_bytes)
-    writer = Writer(<uint8_t *>PyBytes_AS_STRING(frame), 0, 0)
+    writer = Writer(<uint8_t *>PyBytes_AS_STRING(frame), len(frame), 0, 0)
     write_big_endian(&writer, payload_bytes, HEADER)
     write_value(&writer, message, 1)
+    if writer.size_bytes != writer.capacity_bytes:  # The methods of a subclass can cause that.
+        raise malformed("type_unsupported", "the message has changed during its encoding")
     return frame
 
 
@@ -197,14 +197,14 @@ cdef inline void write_tagged(Writer *writer, int tag, uint64_t number, int size
 
 cdef inline void write_big_endian(Writer *writer, uint64_t number, int size_bytes) noexcept:
     cdef int at
-    if writer.out != NULL:
+    if writer.size_bytes + size_bytes <= writer.capacity_bytes:
         for at in range(size_bytes):
             writer.out[writer.size_bytes + at] = <uint8_t>(number >> 8 * (size_bytes - 1 - at))
     writer.size_bytes += size_bytes
 
 
 cdef inline void write_bytes(Writer *writer, const void *data, Py_ssize_t size_bytes) noexcept:
-    if writer.out != NULL:
+    if writer.size_bytes + size_bytes <= writer.capacity_bytes:
         memcpy(writer.out + writer.size_bytes, data, size_bytes)
     writer.size_bytes += size_bytes
 

@@ -293,7 +293,7 @@ def _run(flags: dict[str, str], config_file: Path | None) -> int:
             channel.exit_with_supervisor()
         loaded = load()
         if not fd:
-            loaded = _prepare_first_start(loaded, load)
+            loaded = _prepare_directory(loaded, load)
         if (loaded.config.node.user or "") != user:
             raise StartError("node.user: cannot be changed by a restart; stop and start the node")
         return _run_template(loaded, load, channel)
@@ -305,11 +305,13 @@ def _run(flags: dict[str, str], config_file: Path | None) -> int:
         raise
 
 
-def _prepare_first_start(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> LoadedConfig:
+def _prepare_directory(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> LoadedConfig:
     """Check the data directory before the slow imports, and return the configuration to run.
 
+    If a standalone node without user data gets peers, this deletes its Raft log.
+
     Raises:
-        StartError: A node is already running in the directory.
+        StartError: A node is already running in the directory, or the directory is unusable.
     """
     from neuro.engine.storage.data_format import check_data_format  # noqa: PLC0415
     from neuro.server.startup_resources import DataDirectory  # noqa: PLC0415
@@ -317,12 +319,14 @@ def _prepare_first_start(loaded: LoadedConfig, load: Callable[[], LoadedConfig])
     node, cluster = loaded.config.node, loaded.config.cluster
     check_data_format(node.data_dir)
     DataDirectory(node.data_dir).reject_running_node(node.id)
-    if cluster.enabled and any(peer.node != node.id for peer in cluster.peers or ()):
-        from neuro.cluster.lifecycle.standalone_reset import discard_unused_log  # noqa: PLC0415
+    if not cluster.enabled or all(peer.node == node.id for peer in cluster.peers or ()):
+        return loaded
+    from neuro.cluster.lifecycle import standalone_reset  # noqa: PLC0415
 
-        if discard_unused_log(node.data_dir, loaded.own.digest):
-            return load()
-    return loaded
+    if not standalone_reset.has_unused_log(node.data_dir, loaded.own.digest):
+        return loaded
+    standalone_reset.discard_log(node.data_dir)
+    return load()
 
 
 def _run_template(

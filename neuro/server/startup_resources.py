@@ -97,8 +97,9 @@ class DataDirectory:
         if self._is_locked() and list_children(pid):
             raise StartError(
                 f"a node is already running in `{self.path}`, with pid {pid}",
-                hint=f"inspect it with `neurocache ctl status`, stop it with `kill {pid}`, or give "
-                f"this node its own ports and default directory with `--id {node_id + 1}`",
+                hint=f"inspect it with `neurocache ctl status --node {node_id}`, or stop it with "
+                f"`kill {pid}`; another node needs its own ID, such as `--id {node_id + 1}`, and "
+                "its own `--data` if you set that",
             )
 
     async def wait_until_unlocked(self) -> None:

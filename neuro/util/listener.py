@@ -197,8 +197,8 @@ def describe_bind_error(error: OSError, address: Address, option: str) -> StartE
         hint = f"stop the other program, or choose another port with `{prefix}{other}`"
         if owner.endswith("(neurocache)"):
             hint = (
-                "stop the other node with Ctrl-C, or the demo with `neurocache test stop`; or give "
-                "this node other default ports with an unused ID, such as `--id 4`"
+                "stop the other node with Ctrl-C, or the demo with `neurocache test stop`; or "
+                f"choose another port with `{prefix}{other}`, or other default ports with `--id 4`"
             )
         return AddressInUse(
             f"port {address.port} on `{address.host}` is in use{by_whom}",

@@ -7,6 +7,7 @@ from typing import Final
 NODE_ID_MAX: Final = 65_535
 """Highest node ID. The peer protocol and the replicated commands have 16 bits for it."""
 CLIENT_PORT_BASE: Final = 3_000
+"""The `base` of the port on which a node serves the KV store."""
 _PORTS_PER_RANGE: Final = 255
 
 

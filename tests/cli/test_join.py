@@ -20,7 +20,7 @@ from neuro.cli.setup.install_layout import write_file
 from neuro.cli.setup.service_launcher import let_group_read
 from neuro.util.linux_process import find_worker_pid
 from tests.cli.hosts import HOST, Host, find_tokens, new_host
-from tests.support.node_process import wait_until
+from tests.support.node_process import served, wait_until
 from tests.support.program import SOURCES
 from tests.support.recording_origin import RecordingOrigin, build_response
 from tests.support.stepped_clock import DAY_S, clock, step  # noqa: F401  (a fixture)
@@ -115,6 +115,21 @@ def test_detectable_errors_do_not_consume_a_join_token(
     assert first.file.read_text().endswith('recipe = "wordpress"\n')
     assert (second.place / "data").stat().st_mode & 0o777 == 0o700
     assert (second.place / "data/tls/node.key").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.slow
+def test_standalone_node_without_user_data_joins_and_keeps_its_log_until_then(
+    new_host: Callable[[], Host],
+) -> None:
+    first, second = new_host(), new_host()
+    token, _ = find_tokens(first.up("http://127.0.0.1:1"))
+    second.place.mkdir()
+    with served(second.place):
+        assert "contains the data of another node" in second.run("join", token, code=1)
+    with socket.create_server(("127.0.0.1", second.port)):
+        second.run("join", token, code=1)
+    assert (second.place / "data/raft").exists()
+    assert "node 2 is a voter" in second.run("join", token)
 
 
 def test_up_writes_nothing_on_error_and_never_overwrites_a_node(

@@ -18,7 +18,7 @@ from neuro.cli.ctl.target_node import (
     read_configuration,
 )
 from neuro.cli.option_value_parsers import parse_destination, parser_for
-from neuro.cli.typer_extensions import Shared
+from neuro.cli.typer_extensions import Shared, fail
 from neuro.util.node_ids import CLIENT_PORT_BASE, derive_port
 from neuro.util.units import Address, to_destination
 
@@ -106,14 +106,17 @@ class ClusterOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreOptions(ClusterOptions):
-    """`ClusterOptions` with `--node`, for the commands in which that names nothing else."""
+    """`ClusterOptions` with `--node`, for the commands that have no `--node` of their own."""
 
     node_id: NodeIdOption = None
 
     def __post_init__(self) -> None:
-        if self.node_id is not None:
-            port = derive_port(CLIENT_PORT_BASE, self.node_id)
-            object.__setattr__(self, "endpoints", [Address(DEFAULT_ENDPOINT.host, port)])
+        if self.node_id is None:
+            return
+        if self.endpoints:
+            fail("`--node` cannot be combined with `--endpoints` or $NEUROCACHE_ENDPOINTS")
+        port = derive_port(CLIENT_PORT_BASE, self.node_id)
+        object.__setattr__(self, "endpoints", [Address(DEFAULT_ENDPOINT.host, port)])
 
 
 Cluster = Annotated[ClusterOptions, Shared(ClusterOptions)]

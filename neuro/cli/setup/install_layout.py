@@ -21,7 +21,7 @@ from neuro.cli import exit_codes
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
-from neuro.cluster.lifecycle.standalone_reset import discard_unused_log
+from neuro.cluster.lifecycle.standalone_reset import has_unused_log
 from neuro.config import OPTIONS, Config, load_config
 from neuro.config.load import load_values
 from neuro.config.overrides import SITE_FLAG, resolve_arguments
@@ -117,8 +117,11 @@ class Home:
         directory = self.data_dir / "tls"
         return TlsFiles(directory / "ca.pem", directory / "node.pem", directory / "node.key")
 
-    def read_member(self) -> dict[str, Any] | None:
+    def read_member(self, *, is_joining: bool = False) -> dict[str, Any] | None:
         """Return the options of the node that `up` or `join` installed here, if any.
+
+        Args:
+            is_joining: Whether to accept the unused log of a standalone node.
 
         Raises:
             StartError: The files belong to another node. A configuration without sites, as
@@ -137,7 +140,8 @@ class Home:
                     "choose another file with `--config`",
                 )
         check_data_format(self.data_dir)
-        if (self.data_dir / "raft").exists() and not discard_unused_log(self.data_dir):
+        is_replaceable = is_joining and has_unused_log(self.data_dir)
+        if (self.data_dir / "raft").exists() and not is_replaceable:
             raise StartError(
                 f"`{self.data_dir}` contains the data of another node",
                 hint=f"choose another directory with `--data {self.data_dir}-new`",

@@ -32,6 +32,7 @@ from neuro.cluster.join.join_token import (
     JoinToken,
     derive_token_id,
 )
+from neuro.cluster.lifecycle.standalone_reset import discard_log, has_unused_log
 from neuro.cluster.pki.ca import encode_key, read_key
 from neuro.config.revision import is_shared
 from neuro.edge.peers.round_trips import measure_round_trips
@@ -94,7 +95,7 @@ def join(
 
 def _join(home: Home, host: str, token: JoinToken) -> None:
     replaces = 0
-    if (values := home.read_member()) is None:
+    if (values := home.read_member(is_joining=True)) is None:
         replaces = _redeem(home, host, token)
     else:
         redeemed = values["cluster.tls_key_file"].with_name(_REDEEMED_FILE_NAME)
@@ -168,6 +169,9 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     print(
         f"the cluster at {token.endpoint} registered this host as node {redeemed['node']} at {host}"
     )
+    if has_unused_log(home.data_dir):
+        discard_log(home.data_dir)
+        print("deleted the Raft log of the standalone node, which had no keys or sites")
     homes.write_file(tls.ca, response.ca_certificate.public_bytes(Encoding.PEM), 0o644)
     homes.write_file(tls.certificate, redeemed["certificate"].encode(), 0o644)
     homes.write_file(

@@ -382,8 +382,8 @@ class RaftControlPlane(Service):
     def _check_bootstrap(self, configuration: Configuration) -> None:
         """Reject `--peers` or `--join` on a node that still has the log of a standalone node.
 
-        `discard_unused_log` has left it, so it has user data. Other differences from `--peers` are
-        allowed, because the log records the membership.
+        `standalone_reset` deletes such a log only if it has no user data. Other differences from
+        `--peers` are allowed, because the log records the membership.
         """
         config = self._config
         node = config.node.id
@@ -400,8 +400,8 @@ class RaftControlPlane(Service):
                 f"and start node {peer.node} with `--join` and `--peers`; {hint}"
             )
         raise StartError(
-            f"node {node} has run standalone and has stored keys or sites, so it cannot become "
-            "part of another cluster; nothing was changed",
+            f"node {node} has run standalone and has stored keys, sites or certificates, so it "
+            "cannot become part of another cluster; nothing was changed",
             hint=hint,
         )
 

@@ -8,8 +8,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
-from neuro.cluster.lifecycle.standalone_reset import discard_unused_log
+from neuro.cluster.lifecycle.standalone_reset import has_unused_log
 from neuro.config.revision import load_saved_revision
+from neuro.config.shared_sections import digest_settings
+from neuro.kvstore.log import offline_recovery
+from neuro.kvstore.log.filesystem_interface import RealDisk
 from tests.support.cluster import Cluster
 from tests.support.node_process import request, wait_until
 
@@ -69,7 +72,7 @@ def test_node_without_user_data_joins_a_cluster(tmp_path: Path) -> None:
         wait_until(lambda: ctl(cluster, 2, "get", "k", "--local") == 0, "the node has the key")
         cluster.stop(2)
         (tmp_path / "2" / "data" / "members.json").unlink()
-        assert not discard_unused_log(tmp_path / "2" / "data")
+        assert not has_unused_log(tmp_path / "2" / "data")
 
 
 @pytest.mark.parametrize("data", ["key", "site"])
@@ -77,7 +80,7 @@ def test_node_with_user_data_rejects_peers_and_loses_nothing(tmp_path: Path, dat
     with Cluster(tmp_path) as cluster:
         with run_standalone(cluster, 1, SITE if data == "site" else ""):
             assert data == "site" or ctl(cluster, 1, "put", "k", "v") == 0
-            assert not discard_unused_log(tmp_path / "1" / "data"), "the node is running"
+            assert not has_unused_log(tmp_path / "1" / "data"), "the node is running"
         (tmp_path / "1" / "neurocache.toml").unlink(missing_ok=True)
 
         for flags in ((), ("--join",)):
@@ -88,3 +91,13 @@ def test_node_with_user_data_rejects_peers_and_loses_nothing(tmp_path: Path, dat
         with run_standalone(cluster, 1):
             assert cluster.nodes[1].find_all("ready")[0]["sites"] == ["a.test"] * (data == "site")
             assert (ctl(cluster, 1, "get", "k") == 0) == (data == "key")
+
+
+def test_restored_backup_with_sites_counts_as_user_data(tmp_path: Path) -> None:
+    backup, restored = tmp_path / "backup", tmp_path / "restored"
+    with Cluster(tmp_path) as cluster, run_standalone(cluster, 1, SITE):
+        assert ctl(cluster, 1, "cluster", "backup", str(backup)) == 0
+    with contextlib.closing(RealDisk(restored / "raft")) as disk:
+        offline_recovery.restore(disk, backup, "restored", 1)
+    assert has_unused_log(tmp_path / "1" / "data", digest_settings(SITE))
+    assert not has_unused_log(restored, digest_settings(SITE))

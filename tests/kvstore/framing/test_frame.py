@@ -268,6 +268,18 @@ def test_frame_of_exactly_the_limit_passes_and_one_byte_more_does_not(encoding: 
         FrameEncoder().encode({"a": body + "x"}, encoding)
 
 
+def test_message_that_grows_during_its_encoding_is_rejected() -> None:
+    growing = bytearray()
+
+    class Text(str):  # noqa: SLOT000
+        def encode(self, *_args: Any, **_options: Any) -> bytes:
+            growing.extend(bytes(4_096))
+            return b""
+
+    with pytest.raises(FrameMalformed, match="has changed"):
+        FrameEncoder().encode({"a": Text("é"), "b": growing})
+
+
 def test_unknown_encoding_is_a_programming_error() -> None:
     with pytest.raises(ValueError, match="unknown encoding: 'xml'") as caught:
         FrameEncoder().encode({}, "xml")  # type: ignore[arg-type]

@@ -36,8 +36,8 @@ export function RecentPredictions({ nodes }: { nodes: NodeLearning[] }) {
         }))}
         summary={clicks > 0 && (
           <dl className="comparison">
-            <div><dt>Clicks that GPT-2 predicted</dt><dd><RatioBar ratio={share("recall")} text={percent(share("recall"))} /></dd></div>
-            <div><dt>With a hand-written rule</dt><dd><RatioBar ratio={share("rule_recall")} text={percent(share("rule_recall"))} /></dd></div>
+            <div><dt>Predicted clicks</dt><dd><RatioBar ratio={share("recall")} text={percent(share("recall"))} /></dd></div>
+            <div><dt>With the hand-written rule alone</dt><dd><RatioBar ratio={share("rule_recall")} text={percent(share("rule_recall"))} /></dd></div>
           </dl>
         )}
         footer={clicks > 0 && (
