@@ -32,6 +32,8 @@ spent, they are too far apart for the minute.
 """
 AFTER_HINT_S: Final = (0, 5, 15, 60)
 """The delays of the probes after a hint, because an edit can take effect late."""
+TIME_SHARE_MAX: Final = 1 / 3
+"""The share of the time that slow probes may take from a sweep, which then takes 50% longer."""
 HINT_TIME_SHARE: Final = 0.1
 """The share of the time that probes for hints may take from the sweep for the same hints."""
 MISSED_MAX: Final = 3
@@ -122,5 +124,6 @@ class Probes:
         useful_s = PROBE_INTERVAL_S_MAX - self.duration_s
         if (sweep_s := self._pages.sweep_s) < useful_s:
             useful_s -= min(sweep_s, SHORT_SWEEP_S)  # More probes would delay a longer one.
-        interval_s = max(PROBE_INTERVAL_S_MIN, min(useful_s, paying_s / USUAL_SHARE))
+        least_s = max(PROBE_INTERVAL_S_MIN, min(self._costs_s) / TIME_SHARE_MAX)
+        interval_s = max(least_s, min(useful_s, paying_s / USUAL_SHARE))
         return interval_s if self.has_savings else max(interval_s, paying_s / INCOME_SHARE_MAX)
