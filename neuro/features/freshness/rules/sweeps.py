@@ -261,6 +261,8 @@ class Sweeps:
             # The page of the sign may have a counter, which says nothing about the others.
             deferred = [page for page in pages if page.key == signs.key]
             pages = [page for page in pages if page.state == State.CACHED and page.key != signs.key]
+            # Pages that were checked since the change would end the sweep before the others.
+            pages.sort(key=lambda page: page.checked_s)
             unchanged_max = SAMPLED_MAX
         is_repeat = signs.phase == _Phase.REPEAT
         return Sweep(cause, now_s, deque(pages), unchanged_max, is_repeat, deferred)
