@@ -437,7 +437,8 @@ class SiteWatcher:
             return
         is_complete, plan.needs_complete_sitemap = plan.needs_complete_sitemap, False
         self._download_s = 0.0
-        self._reader.record_directory(self._directory.value)
+        directory = self._directory.value
+        self._reader.record_directory(directory)
         sitemap = await self._reader.read(
             is_complete=is_complete,
             time_s_max=plan.probes.time_s_max,
@@ -461,6 +462,8 @@ class SiteWatcher:
             if outcome not in _WITHOUT_COMPARISON:
                 break
         plan.probes.end(monotonic(), None if is_complete else cost_s, has_succeeded=has_succeeded)
+        if self._directory.value != directory:  # This probe has not searched it.
+            plan.probes.record_copy()
         self.wake()
 
     async def _has_ban_ended(self) -> bool:
