@@ -86,6 +86,8 @@ class Fault:
     ended_s: float = inf
     noticed_s: float = inf
     """When the other nodes have taken over."""
+    watched_region: int | None = None
+    """The region for which a failed node has watched the site, as it will after its return."""
     affects_front: bool = False
     """Whether the node that checks the front page may be unable to store it."""
 
@@ -145,6 +147,8 @@ class Checkers:
         if kind in _STORAGE_FAULTS:
             owner = self._world.nodes[node].find_site_owner(f"{BASE}/".encode())
             fault.affects_front = owner is None
+        if kind in _NODE_FAILURES and self._world.nodes[node].read_status() is not None:
+            fault.watched_region = self._scenario.find_region(node)
         self._faults.append(fault)
         self._world.note(f"fault: {kind} {node or path}")
         yield
@@ -250,6 +254,9 @@ class Checkers:
                 is_own = fault.node == node or (change.is_saved and fault.kind == "partition")
                 resumed_s = fault.ended_s if is_own else min(fault.noticed_s, fault.ended_s)
                 since_s = max(since_s, resumed_s)
+                is_watcher = fault.watched_region == self._scenario.find_region(node)
+                if is_watcher and fault.ended_s < since_s + delay_s:  # Its sweep starts anew.
+                    since_s = max(since_s, fault.ended_s)
             elif self._delays(fault, change, path, node):
                 # Retries back off, and a fault before the next retry continues the previous one.
                 if fault.started_s > recovered_s + MINUTE_S / 2:

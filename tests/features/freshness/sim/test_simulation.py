@@ -43,6 +43,7 @@ SPECIAL_CASES = {
     6_053: "the second visitor of an expired page while others wait",
     6_054: "a failover of a site with a wildcard host and without visitors",
     7_562: "a probe of 6 slow files amid a sweep of 33 s",
+    8_185: "the return of a watcher during a sweep",
     9_419: "a change of a number just after a sweep's first pages",
 }
 """The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
