@@ -3,8 +3,9 @@
 One pause applies to all of them. Prefetches may run in parallel, but only as many as together take
 `PARALLEL_S` at the origin's recent latency. An origin that slows down therefore gets fewer.
 
-A *rejection* is a status such as 403, which may concern a private page or the node itself. It proves
-nothing until the watcher has requested other pages, and has called `record_ban` if they fail too.
+A *rejection* is a status such as 403, which may concern a private page or the node itself. It
+proves nothing until the watcher has requested other pages, and has called `record_ban` if they fail
+too.
 """
 
 from __future__ import annotations

@@ -82,8 +82,8 @@ IDLE_PROBES_PER_S: Final = 4
 CONTROLS_MAX: Final = 2
 """Other pages that must be refused too before a pause. One may have become private as well."""
 CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
-"""The wait before a rejection is confirmed. It exceeds the time that a rate limit has needed to admit
-the control request, so that such a limit does not remove a page.
+"""The wait before a rejection is confirmed. It exceeds the time that a rate limit has needed to
+admit the control request, so that such a limit does not remove a page.
 """
 PROBED_PAGES_MAX: Final = 2
 """If the first page of a probe fails or cannot be stored, another one takes its place."""

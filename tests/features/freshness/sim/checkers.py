@@ -255,7 +255,7 @@ class Checkers:
                 resumed_s = fault.ended_s if is_own else min(fault.noticed_s, fault.ended_s)
                 since_s = max(since_s, resumed_s)
                 is_watcher = fault.watched_region == self._scenario.find_region(node)
-                if is_watcher and fault.ended_s < since_s + delay_s:  # Its sweep starts anew.
+                if is_watcher and fault.ended_s < since_s + delay_s:  # Its sweep starts again.
                     since_s = max(since_s, fault.ended_s)
             elif self._delays(fault, change, path, node):
                 # Retries back off, and a fault before the next retry continues the previous one.

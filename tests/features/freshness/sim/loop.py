@@ -77,5 +77,5 @@ class Loop(asyncio.BaseEventLoop):
     def _run_call(self, callback: Callable[..., object], arguments: tuple[object, ...]) -> None:
         try:
             callback(*arguments)
-        except Exception as error:  # noqa: BLE001  (the run records it as a violation)
+        except Exception as error:
             self.call_exception_handler({"message": "callback failed", "exception": error})
