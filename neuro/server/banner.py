@@ -89,7 +89,7 @@ def _list_rows(services: NodeServices) -> Iterator[tuple[str, str]]:
     yield "admin", f"http://{services.identity.admin_address}/  (dashboard)"
     yield "cluster", describe_cluster(config, control)
     if control is not None and not control.has_peers and not config.cluster.managed_ca:
-        yield "", f"to run three nodes as one cluster, give each `--peers {_LOCAL_PEERS}`"
+        yield "", f"three nodes without stored data form a cluster with `--peers {_LOCAL_PEERS}`"
     yield "config", describe_source(loaded)
     if control is not None and (hint := _explain_saved_copy(services, control)):
         yield "", hint

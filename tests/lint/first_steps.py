@@ -174,8 +174,9 @@ def _grow_cluster(user: User) -> None:
     user.stop_nodes()
     rejected = user.run(f"{serve[0]} --peers {PEERS}")
     assert not rejected.has_worked
-    (add_member,) = _NAMED_COMMAND.findall(rejected.output)
-    for command in (serve[0], add_member, f"{serve[1]} --join --peers {PEERS}"):
+    assert user.run(f"{serve[1]} --peers {PEERS}").has_worked
+    user.stop_nodes()
+    for command in (serve[0], *_NAMED_COMMAND.findall(rejected.output)):
         assert user.run(command).has_worked
     assert user.run("neurocache ctl get k --node 2 --timeout 60s") == (True, "v")
 

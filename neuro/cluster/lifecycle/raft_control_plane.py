@@ -393,16 +393,26 @@ class RaftControlPlane(Service):
             return
         hint = f"to start without that data, add `--data {config.node.data_dir}-new`"
         if not config.cluster.join:
-            peer = others[0]
-            hint = (
-                "to keep the data, start this node without `--peers`, run `neurocache ctl members "
-                f"add {peer.node} {peer.raft} {peer.client} --endpoints {self.client_address}`, "
-                f"and start node {peer.node} with `--join` and `--peers`; {hint}"
-            )
+            hint = f"{self._explain_growth(others[0])}; {hint}"
         raise StartError(
             f"node {node} has run standalone and has stored keys, sites or certificates, so it "
             "cannot become part of another cluster; nothing was changed",
             hint=hint,
+        )
+
+    def _explain_growth(self, peer: Any) -> str:
+        """Return how to keep this node's log, and to add `peer` to it."""
+        peers = ",".join(
+            f"{each.node}={each.raft}/{each.client.port}"
+            for each in self._config.cluster.peers or ()
+        )
+        add = f"members add {peer.node} {peer.raft} {peer.client} --endpoints {self.client_address}"
+        # If the peer has been started with `--peers`, it already has the log of another cluster.
+        serve = f"serve --id {peer.node} --join --peers {peers} --data node-{peer.node}-new"
+        return (
+            "to keep the data, stop the other nodes, start this one without `--peers`, and add "
+            f"each of the others with an empty directory: `neurocache ctl {add}`, then "
+            f"`neurocache {serve}`"
         )
 
     def _settings(self, disk: Disk, tls: TlsFiles | None) -> TransportSettings:
