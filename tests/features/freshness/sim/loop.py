@@ -47,15 +47,21 @@ class Loop(asyncio.BaseEventLoop):
     def time(self) -> float:
         return self._now_s
 
-    def call_soon(self, callback: Any, *arguments: Any, context: object = None) -> Any:
+    def call_soon(  # type: ignore[override]
+        self, callback: Any, *arguments: Any, context: object = None
+    ) -> Any:
         call = _Call(callback, arguments)
         self._calls.append(call)
         return call
 
-    def call_later(self, delay: float, callback: Any, *arguments: Any, context: Any = None) -> Any:
+    def call_later(  # type: ignore[override]
+        self, delay: float, callback: Any, *arguments: Any, context: Any = None
+    ) -> Any:
         return self.call_at(self._now_s + delay, callback, *arguments)
 
-    def call_at(self, when: float, callback: Any, *arguments: Any, context: Any = None) -> Any:
+    def call_at(  # type: ignore[override]
+        self, when: float, callback: Any, *arguments: Any, context: Any = None
+    ) -> Any:
         call = _Call(callback, arguments)
         heapq.heappush(self._timers, (when, next(self._numbers), call))
         return call
