@@ -18,7 +18,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import zstandard
 
@@ -45,14 +45,14 @@ RUN_ERRORS: Final = (
     subprocess.SubprocessError,
 )
 """What a failing server or load generator can raise."""
-SATURATION_SHARE: Final = 1 / 15
-"""Duration of a run at saturation, relative to one at a fixed rate."""
+SATURATION_SHARE: Final = 1 / 5
+"""Duration of a round at saturation, relative to one at a fixed rate."""
 ACCEPT_ENCODING: Final = "gzip, deflate, br, zstd"
-_FILL_RATE: Final = 2_500
+_FILL_RATE: Final = 2_000
 _FILL_REQUESTS_PER_MIB: Final = 250
 """The misses among these requests are about 1.5 times the size of the cache."""
 _SETTLE_S_MAX: Final = 10
-_READING_S: Final = 0.5
+_READING_S: Final = 1
 _OVERTIME_S_MAX: Final = 120
 _MAINTENANCE_S: Final = 0.2
 _TRAINING_POLL_S: Final = 0.5
@@ -62,9 +62,11 @@ _ORIGIN_SHARE: Final = 0.05
 
 @dataclass(frozen=True)
 class Run:
-    """The totals of one cache at one rate.
+    """The totals of one cache in one round.
 
     Attributes:
+        pair: The two servers that shared the core. The second is the reference.
+        is_reference: Whether this is the second one.
         rate: Requests per second; 0 is saturation.
         requests: Pages and subresources that visitors needed. A used prefetch counts as one.
         speculative_requests: Requests for speculation rules, and all prefetches.
@@ -80,7 +82,7 @@ class Run:
         training_us: CPU time of training jobs.
         training_bytes: The largest proportional set size of a training job.
         native_us: CPU time of NeuroCache's native threads. All the rest counts as Python's.
-        load_us: CPU time of the load generator, the origin and the editor.
+        load_us: CPU time of the load generators, the origins and the editors of both servers.
         failed_purges: Purges after which a body differed from the origin's.
         memory_bytes: Proportional set size of all other processes, with a cache in files counted as
             `cache_bytes` instead of the size of its mapping.
@@ -117,6 +119,8 @@ class Run:
     log_bytes: int
     cache_bytes: int
     memory_bytes: int
+    pair: str = ""
+    is_reference: bool = False
 
 
 def make_client_context() -> ssl.SSLContext:
@@ -238,12 +242,22 @@ def _read_counters(cache: Cache, editor: Editor, jobs: TrainingJobs) -> dict[str
         "cpu_us": sum(tree.values()) - training_us,
         "training_us": training_us,
         "native_us": native_ns // 1000,
-        "load_us": sum(us for pid, us in read_process_tree(os.getpid()).items() if pid not in tree),
+        "load_us": _sum_load_us(cache.core),
         "origin_requests": count_origin(cache.origin_port),
         "origin_ms": int(read_text(cache.origin_port, "/time")),
         "log_bytes": log.stat().st_size if log.exists() else 0,
         **editor.counts,
     }
+
+
+def _sum_load_us(server_core: int) -> int:
+    """Return the CPU time of the benchmark's processes that do not run on the servers' core."""
+    total_us = 0
+    for pid, cpu_us in read_process_tree(os.getpid()).items():
+        with contextlib.suppress(OSError):
+            if os.sched_getaffinity(pid) != {server_core}:
+                total_us += cpu_us
+    return total_us
 
 
 def read_mappings(pid: int, file: str = "smaps") -> Iterator[tuple[str, int]]:
@@ -273,36 +287,48 @@ def _measure_lock_wait_s(cache: Cache, log_offset: int, log_bytes: int) -> float
         return cache.measure_lock_wait_s(log.read(log_bytes))
 
 
-def _plan_phases(
-    cache: Cache, rates: Sequence[int], seconds: float
-) -> list[tuple[int, float, int]]:
-    """Return the rate, the minimum duration and the minimum requests of each phase."""
+class _Phase(NamedTuple):
+    rate: int
+    seconds: float
+    is_measured: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.rate}:{self.seconds}:{100 if self.is_measured else 1}"
+
+
+def _plan_phases(cache: Cache, rates: Sequence[int], seconds: float, rounds: int) -> list[_Phase]:
+    """Return the phases. They end by the clock, so two servers pass through them together."""
     fill_requests = _FILL_REQUESTS_PER_MIB * (cache.disk_bytes >> 20)
-    phases = [(_FILL_RATE, fill_requests / _FILL_RATE, fill_requests * 9 // 10)]
+    phases = [_Phase(_FILL_RATE, fill_requests / _FILL_RATE)]
     for rate in rates:
-        run_s = seconds if rate else SATURATION_SHARE * seconds
-        settle_s = 1 if rate == phases[-1][0] else min(_SETTLE_S_MAX, run_s / 3)
-        # The third phase keeps the load constant while the counters and the memory are read.
-        phases += [(rate, settle_s, 1), (rate, run_s, 100), (rate, _READING_S, 1)]
-    return [*phases, (100, 60, 1)]
+        total_s = seconds if rate else SATURATION_SHARE * seconds
+        phases.append(_Phase(rate, min(_SETTLE_S_MAX, total_s / 3)))
+        # The second phase keeps the load constant while the counters and the memory are read.
+        phases += [_Phase(rate, total_s / rounds, True), _Phase(rate, _READING_S)] * rounds
+    return [*phases, _Phase(phases[-1].rate, _OVERTIME_S_MAX)]
 
 
-def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> Iterator[Run]:
-    """Fill a running cache, then yield a run for each rate. The traffic never pauses.
+def measure(
+    cache: Cache, site: Site, rates: Sequence[int], seconds: float, rounds: int = 1
+) -> Iterator[Run]:
+    """Fill a running cache, then yield the rounds of each rate. The traffic never pauses.
+
+    Args:
+        seconds: The duration of all rounds at one fixed rate.
 
     Raises:
         RuntimeError: The load generator failed or timed out, and has printed the reason. Or a node
             runs other models than it should.
     """
     folder, editor, jobs = cache.folder.parent, Editor(cache, site), TrainingJobs(cache)
-    phases = _plan_phases(cache, rates, seconds)
+    phases = _plan_phases(cache, rates, seconds, rounds)
     command = [f"{folder}/load", HOST, str(cache.port), cache.protocols, f"{folder}/plan"]
-    command += [f"{folder}/versions", *(":".join(map(str, phase)) for phase in phases)]
+    command += [f"{folder}/versions", *map(str, phases)]
     with ThreadPoolExecutor() as pool, subprocess.Popen(command, stdout=subprocess.PIPE) as load:
 
         def wait_for_phase() -> bytes:
             assert load.stdout is not None
-            timeout_s = phases.pop(0)[1] + _OVERTIME_S_MAX
+            timeout_s = phases.pop(0).seconds + _OVERTIME_S_MAX
             with contextlib.suppress(TimeoutError):
                 if line := pool.submit(load.stdout.readline).result(timeout_s):
                     return line
@@ -312,10 +338,11 @@ def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> I
         tasks.append(pool.submit(jobs.watch, editor.stopped))
         tasks += [pool.submit(editor.crawl)] if cache.has_crawler else []
         try:
-            for rate in rates:
-                wait_for_phase()
-                wait_for_phase()
-                print_progress(f"measuring {cache.title}, PID {cache.pid}, in {cache.folder}")
+            print_progress(f"measuring {cache.title}, PID {cache.pid}, in {cache.folder}")
+            while any(phase.is_measured for phase in phases):
+                while not phases[0].is_measured:
+                    wait_for_phase()
+                rate = phases[0].rate
                 jobs.peak_bytes = 0
                 before = _read_counters(cache, editor, jobs)
                 totals = json.loads(wait_for_phase())

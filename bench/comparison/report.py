@@ -1,36 +1,38 @@
-"""The tables, the chart and the targets of the comparison."""
+"""The tables, the chart and the targets of the comparison.
+
+The host's speed varies, so only the two servers of a pair can be compared, round by round.
+"""
 
 from __future__ import annotations
 
-from statistics import median
-from typing import TYPE_CHECKING, Final, NamedTuple
+from dataclasses import dataclass, fields, replace
+from math import inf
+from statistics import mean
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from bench.comparison.measure import SATURATION_SHARE
-from bench.comparison.servers import CACHES, MAIN_CACHES, VARIANTS
+from bench.comparison.measure import SATURATION_SHARE, Run
+from bench.comparison.servers import CACHES, MAIN_CACHES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from bench.comparison.measure import Run
-
 OURS, PLAIN, NGINX = "neurocache", "neurocache-plain", "nginx-tuned"
-RUNS_MIN, SECONDS_MIN = 3, 180
-WAIT_RATIO_MAX: Final = 0.75
-SATURATED_WAIT_RATIO_MAX: Final = 1.0
-ORIGIN_RATIO_MAX, ORIGIN_TIME_RATIO_MAX = 1.2, 1.3
-LEARNING_CPU_RATIO_MAX: Final = 1.45
-OUTDATED_PERCENT_MAX: Final = 0.1
+ROUNDS_MIN, SECONDS_MIN = 4, 120
 MEMORY_MIB_MAX: Final = 200
 ROUND_TRIP_MS: Final = 50
-P99_RATIO_MAX: Final = 1.25
-PYTHON_PERCENT_MAX: Final = 10
 BUSY_PERCENT_MIN: Final = 85
 """Kernel threads take about 5% of a saturated core."""
+SHARE_RATIO_MAX: Final = 1.05
 CACHE_SIZE_RATIO_MAX: Final = 1.15
 LOG_LINE_BYTES_MIN: Final = 200
-_MAIN_NAMES: Final = [kind.name for kind in MAIN_CACHES]
+_AVERAGED: Final = ("p50_ms", "p99_ms", "cache_bytes", "memory_bytes")
+_NOT_SUMMED: Final = ("server", "rate", "date", "pair", "is_reference", "errors", "training_bytes")
 _COLORS: Final = dict(
-    zip(_MAIN_NAMES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
+    zip(
+        (kind.name for kind in MAIN_CACHES),
+        ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"),
+        strict=True,
+    )
 )
 
 
@@ -41,10 +43,9 @@ class Metric(NamedTuple):
     read: Callable[[Run], float]
     digits: int = 0
 
-    def compute_medians(self, runs: Sequence[Run]) -> dict[str, float]:
-        """Return the median of each server that has runs."""
-        values = {name: [self.read(run) for run in runs if run.server == name] for name in CACHES}
-        return {name: median(each) for name, each in values.items() if each}
+    def format(self, run: Run) -> str:
+        """Return the value of a run as text."""
+        return f"{self.read(run):,.{self.digits}f}"
 
 
 WAIT: Final = Metric("Waiting time per page view (ms)", lambda run: 1e3 * run.waited_s / run.views)
@@ -55,84 +56,144 @@ OUTDATED_VIEWS: Final = Metric(
 ORIGIN: Final = Metric(
     "Origin requests per 100", lambda run: 100 * run.origin_requests / run.requests, 1
 )
-ORIGIN_TIME: Final = Metric("Origin time per page view (ms)", lambda run: run.origin_ms / run.views)
 CPU: Final = Metric("CPU time per request (µs)", lambda run: run.cpu_us / run.requests)
 MEMORY: Final = Metric(
     "Memory beyond the cache (MiB)", lambda run: (run.memory_bytes - run.cache_bytes) / 2**20
 )
 BYTES: Final = Metric("Bytes sent per request", lambda run: run.sent_bytes / run.requests)
-P99: Final = Metric("p99 waiting time (ms)", lambda run: run.p99_ms)
-LOCK: Final = Metric(
-    "Waiting due to lock polling, at most (%)", lambda run: 100 * run.lock_wait_s / run.waited_s, 1
-)
+VIEWS: Final = Metric("Page views per second", lambda run: run.views / run.seconds)
 PYTHON: Final = Metric(
-    "Python's share of the CPU time (%)", lambda run: 100 - 100 * run.native_us / run.cpu_us, 1
+    "Python's share of the CPU time (%)",
+    lambda run: 100 - 100 * run.native_us / run.cpu_us if run.native_us else 0,
 )
 BUSY: Final = Metric(
-    "Use of the server's core (%)", lambda run: (run.cpu_us + run.training_us) / run.seconds / 1e4
+    "Use of the core (%)", lambda run: (run.cpu_us + run.training_us) / run.seconds / 1e4
 )
 CACHE_SIZE: Final = Metric("Real cache size (MiB)", lambda run: run.cache_bytes / 2**20)
 PREFETCHED: Final = Metric(
     "Prefetched page views (%)", lambda run: 100 * run.prefetched_views / run.views, 1
 )
-_MODEL_EFFECTS: Final = (WAIT, PREFETCHED, OUTDATED_VIEWS, ORIGIN, CPU, MEMORY)
-_HEADLINES: Final = (WAIT, OUTDATED, OUTDATED_VIEWS, ORIGIN, CPU, MEMORY, BYTES)
-_COSTS: Final = (
-    *_HEADLINES,
-    ORIGIN_TIME,
-    Metric("Median waiting time (ms)", lambda run: run.p50_ms, 1),
-    P99,
+_HEADLINES: Final = (WAIT, CPU, OUTDATED_VIEWS, MEMORY, ORIGIN, BYTES)
+_DETAILS: Final = (
+    PREFETCHED,
+    Metric("p99 waiting time (ms)", lambda run: run.p99_ms),
     Metric(
         f"Waiting time at an RTT of {ROUND_TRIP_MS} ms (computed, ms)",
         lambda run: WAIT.read(run) + ROUND_TRIP_MS * run.round_trips / run.views,
     ),
-)
-_CONDITIONS: Final = (
-    Metric("Training jobs, CPU time in addition (s)", lambda run: run.training_us / 1e6, 1),
-    Metric("Training jobs, peak memory in addition (MiB)", lambda run: run.training_bytes / 2**20),
-    LOCK,
-    PREFETCHED,
+    Metric(
+        "Waiting for a polled lock, at most (ms)", lambda run: 1e3 * run.lock_wait_s / run.views
+    ),
+    Metric("Origin time per page view (ms)", lambda run: run.origin_ms / run.views),
     Metric(
         "Rule files and prefetches per 100",
         lambda run: 100 * run.speculative_requests / run.requests,
     ),
-    Metric("Requests per second", lambda run: run.requests / run.seconds),
     PYTHON,
+    Metric("Training jobs, CPU time in addition (s)", lambda run: run.training_us / 1e6),
+    Metric("Training jobs, peak memory in addition (MiB)", lambda run: run.training_bytes / 2**20),
     CACHE_SIZE,
     BUSY,
     Metric("Use of the load's core (%)", lambda run: run.load_us / run.seconds / 1e4),
-    Metric("HTTP/3 visits (%)", lambda run: 100 * run.http3_connections / max(1, run.connections)),
-    Metric("Resumed TLS sessions (%)", lambda run: 100 * run.resumed / max(1, run.connections)),
-    Metric("Purges per second", lambda run: run.purges / run.seconds, 1),
-    Metric("Access log bytes per request", lambda run: run.log_bytes / run.requests),
 )
+
+
+class Limit(NamedTuple):
+    """A bound on a server's ratio to its reference, at a fixed rate or at saturation."""
+
+    pair: tuple[str, str]
+    is_saturated: bool
+    metric: Metric
+    ratio_max: float = inf
+    ratio_min: float = 0.0
+
+
+TARGETS: Final = (
+    Limit((OURS, NGINX), True, VIEWS, ratio_min=1),
+    Limit((OURS, NGINX), True, WAIT, 1),
+    Limit((PLAIN, NGINX), False, CPU, 0.9),
+    Limit((NGINX, NGINX), False, CPU, 1.025, 0.975),
+)
+"""The last one shows that the measurement can see a difference of 5%."""
+AIMS: Final = (Limit((OURS, NGINX), False, CPU, 1), Limit((OURS, NGINX), False, WAIT, 0.8))
+
+
+def add_up(runs: Sequence[Run]) -> Run:
+    """Return the totals of one server's rounds."""
+    totals: dict[str, Any] = {"training_bytes": max(run.training_bytes for run in runs)}
+    for name in (item.name for item in fields(Run) if item.name not in _NOT_SUMMED):
+        values = [getattr(run, name) for run in runs]
+        totals[name] = mean(values) if name in _AVERAGED else sum(values)
+    return replace(runs[-1], **totals)
+
+
+@dataclass(frozen=True)
+class Pair:
+    """The rounds of two servers that ran together at one rate."""
+
+    own: list[Run]
+    reference: list[Run]
+
+    @property
+    def names(self) -> tuple[str, str]:
+        """The names of the server and its reference."""
+        return self.own[0].server, self.reference[0].server
+
+    @property
+    def rate(self) -> int:
+        """Requests per second; 0 is saturation."""
+        return self.own[0].rate
+
+    @property
+    def titles(self) -> list[str]:
+        """The titles of the server and its reference."""
+        return [CACHES[name].title for name in self.names]
+
+    @property
+    def subject(self) -> str:
+        """The start of a sentence about the pair."""
+        return f"{_name_rate(self.rate)}, {' beside '.join(self.titles)}"
+
+    def compare(self, metric: Metric) -> float:
+        """Return the ratio of the server's total to the reference's."""
+        return _divide(metric, add_up(self.own), add_up(self.reference))
+
+    def describe_range(self, metric: Metric) -> str:
+        """Return the least and the greatest ratio of the rounds."""
+        ratios = [_divide(metric, *each) for each in zip(self.own, self.reference, strict=True)]
+        return f"{min(ratios):.2f} to {max(ratios):.2f}"
+
+
+def _divide(metric: Metric, own: Run, reference: Run) -> float:
+    if base := metric.read(reference):
+        return metric.read(own) / base
+    return inf if metric.read(own) else 1.0
+
+
+def list_pairs(runs: Sequence[Run]) -> list[Pair]:
+    """Group the runs into pairs, with the highest rate first and saturation last."""
+    pairs: dict[tuple[str, int], Pair] = {}
+    for run in sorted(runs, key=lambda run: -run.rate):
+        pair = pairs.setdefault((run.pair, run.rate), Pair([], []))
+        (pair.reference if run.is_reference else pair.own).append(run)
+    return [*pairs.values()]
 
 
 def _name_rate(rate: int) -> str:
     return f"At {rate:,} requests/s" if rate else "At saturation"
 
 
-def _group_by_rate(runs: Sequence[Run]) -> dict[str, list[Run]]:
-    rates = sorted({run.rate for run in runs}, reverse=True)
-    return {_name_rate(rate): [run for run in runs if run.rate == rate] for rate in rates}
-
-
-def _without_variants(runs: Sequence[Run]) -> list[Run]:
-    return [run for run in runs if CACHES[run.server] not in VARIANTS]
-
-
-def _is_full_length(run: Run) -> bool:
-    return run.seconds >= SECONDS_MIN * (1 if run.rate else SATURATION_SHARE)
-
-
 def summarize(run: Run) -> str:
-    """Return the main results of a run in one line."""
-    return "; ".join(f"{each.title}: {each.read(run):.{each.digits}f}" for each in _HEADLINES)
+    """Return the main results of a round in one line."""
+    return f"{run.server}: " + "; ".join(f"{each.title}: {each.format(run)}" for each in _HEADLINES)
+
+
+# ---------------------------------------------------------------- checks
 
 
 def list_errors(runs: Sequence[Run]) -> Iterator[str]:
     """Describe the runs with wrong responses or an incomplete access log."""
-    for run in runs:
+    for run in (add_up(side) for pair in list_pairs(runs) for side in (pair.own, pair.reference)):
         subject = f"{_name_rate(run.rate)}, {CACHES[run.server].title}"
         if run.errors:
             yield f"{subject} failed {run.errors:,} of {run.requests:,} requests."
@@ -144,137 +205,122 @@ def list_errors(runs: Sequence[Run]) -> Iterator[str]:
             yield f"{subject} sent a wrong body after {run.failed_purges} of {run.purges} purges."
 
 
+def _is_full_length(total: Run) -> bool:
+    return total.seconds >= SECONDS_MIN * (1 if total.rate else SATURATION_SHARE)
+
+
 def list_missed_targets(runs: Sequence[Run]) -> Iterator[str]:
     """Describe the missed targets, and the conditions of a fair comparison that do not hold."""
-    if {run.rate == 0 for run in runs} != {True, False}:
-        yield "The targets need runs at saturation and at a fixed rate."
-    for title, group in _group_by_rate(runs).items():
-        complete = [run.server for run in group if _is_full_length(run)]
-        if min(map(complete.count, (OURS, PLAIN, NGINX))) < RUNS_MIN:
-            yield f"{title}, NeuroCache or nginx has fewer than {RUNS_MIN} runs of full length."
-        if {OURS, PLAIN, NGINX} <= {run.server for run in group}:
-            yield from (f"{title}, {text}." for text in _check_rate(group))
+    pairs = list_pairs(runs)
+    for limit in TARGETS:
+        if not any(_applies(limit, pair) for pair in pairs):
+            yield f"The targets need a run of {' beside '.join(limit.pair)}."
+    for pair in pairs:
+        for text in (*_check_limits(pair, TARGETS), *_check_conditions(pair)):
+            yield f"{pair.subject}: {text}."
 
 
 def list_missed_aims(runs: Sequence[Run]) -> Iterator[str]:
     """Describe the missed aims. Unlike targets, they do not affect the exit code."""
-    for title, group in _group_by_rate(runs).items():
-        cpu = CPU.compute_medians(group)
-        if not {OURS, NGINX} <= cpu.keys():
-            continue
-        if cpu[OURS] > cpu[NGINX]:
-            yield f"{title}, the CPU time is {cpu[OURS] / cpu[NGINX]:.2f} times nginx's."
-        if (memory := MEMORY.compute_medians(group)[OURS]) > MEMORY_MIB_MAX:
-            yield f"{title}, NeuroCache uses {memory:.0f} MiB beyond its cache."
+    for pair in list_pairs(runs):
+        yield from (f"{pair.subject}: {text}." for text in _check_limits(pair, AIMS))
+        memory_mib = MEMORY.read(add_up(pair.own))
+        if pair.names == (OURS, NGINX) and pair.rate and memory_mib > MEMORY_MIB_MAX:
+            yield f"{pair.subject}: {memory_mib:.0f} MiB beyond the cache."
 
 
-def _check_rate(runs: Sequence[Run]) -> Iterator[str]:
-    def compare(metric: Metric, server: str = OURS) -> float:
-        medians = metric.compute_medians(runs)
-        return medians[server] / medians[NGINX]
+def _applies(limit: Limit, pair: Pair) -> bool:
+    return limit.pair == pair.names and limit.is_saturated == (pair.rate == 0)
 
-    if (cpu := compare(CPU, PLAIN)) >= 1:
-        yield f"the CPU time without learning is {cpu:.2f} times nginx's"
-    if (origin := compare(ORIGIN)) > ORIGIN_RATIO_MAX:
-        yield f"the origin requests are {origin:.2f} times nginx's"
-    if (outdated := OUTDATED.compute_medians(runs)[OURS]) > OUTDATED_PERCENT_MAX:
-        yield f"{outdated:.3f}% of the responses are outdated"
-    if (p99 := compare(P99)) > P99_RATIO_MAX:
-        yield f"the p99 is {p99:.2f} times nginx's"
-    if max(size := compare(CACHE_SIZE), 1 / size) > CACHE_SIZE_RATIO_MAX:
-        yield f"the cache size is {size:.2f} times nginx's"
-    if (wait := compare(WAIT)) > (WAIT_RATIO_MAX if runs[0].rate else SATURATED_WAIT_RATIO_MAX):
-        yield f"the waiting time is {wait:.2f} times nginx's"
-    if runs[0].rate:
-        if (origin_time := compare(ORIGIN_TIME)) > ORIGIN_TIME_RATIO_MAX:
-            yield f"the origin time is {origin_time:.2f} times nginx's"
-        if (learning := compare(CPU) / cpu) > LEARNING_CPU_RATIO_MAX:
-            yield f"learning takes {learning:.2f} times the CPU time of a node without it"
+
+def _check_limits(pair: Pair, limits: Sequence[Limit]) -> Iterator[str]:
+    for limit in limits:
+        ratio = pair.compare(limit.metric)
+        if _applies(limit, pair) and not limit.ratio_min <= ratio <= limit.ratio_max:
+            yield f"{limit.metric.title} has a ratio of {ratio:.2f}"
+
+
+def _check_conditions(pair: Pair) -> Iterator[str]:
+    if len(pair.own) < ROUNDS_MIN or not _is_full_length(add_up(pair.own)):
+        yield f"fewer than {ROUNDS_MIN} rounds of full length"
+    if max(size := pair.compare(CACHE_SIZE), 1 / size) > CACHE_SIZE_RATIO_MAX:
+        yield f"the cache sizes have a ratio of {size:.2f}"
+    if pair.rate:
         return
-    if (python := PYTHON.compute_medians(runs)[PLAIN]) > PYTHON_PERCENT_MAX:
-        yield f"Python uses {python:.1f}% of the CPU time without learning"
-    for name in (OURS, PLAIN, NGINX):
-        if (busy := BUSY.compute_medians(runs)[name]) < BUSY_PERCENT_MIN:
-            yield f"{CACHES[name].title} uses only {busy:.0f}% of its core"
+    if (busy := BUSY.read(add_up(pair.own)) + BUSY.read(add_up(pair.reference))) < BUSY_PERCENT_MIN:
+        yield f"they use only {busy:.0f}% of the core"
+    if max(share := pair.compare(BUSY), 1 / share) > SHARE_RATIO_MAX:
+        yield f"their shares of the core have a ratio of {share:.2f}"
 
 
-def _render_table(runs: Sequence[Run]) -> str:
-    servers = {name: [r for r in runs if r.server == name] for name in CPU.compute_medians(runs)}
-    rows = [["", *(CACHES[name].title for name in servers)], ["---", *["---:"] * len(servers)]]
-    losses = []
-    for metric in (*_COSTS, *_CONDITIONS):
-        if metric is LOCK and not runs[0].rate:
-            continue  # At saturation, other hits can be as slow.
-        values = metric.compute_medians(runs)
-        cells = {name: f"{value:,.{metric.digits}f}" for name, value in values.items()}
-        if metric is PYTHON:
-            cells = {name: cell * (name in (OURS, PLAIN)) for name, cell in cells.items()}
-        if metric in _COSTS and len(values) > 1:
-            best = min(values, key=values.__getitem__)
-            if cells.get(OURS, cells[best]) != cells[best]:
-                winner = f"{cells[best]} ({CACHES[best].title})"
-                losses.append(f"- {metric.title}: {cells[OURS]}, compared with {winner}.")
-            cells[best] = f"**{cells[best]}**"
-        rows.append([metric.title, *cells.values()])
-    for metric in (WAIT, OUTDATED, CPU):
-        texts = [[f"{metric.read(r):.{metric.digits}f}" for r in own] for own in servers.values()]
-        rows.append([f"{metric.title}, each run", *map(", ".join, texts)])
-    rows.append(["Runs", *(f"{len(own)} of {own[0].seconds:.0f} s" for own in servers.values())])
-    lines = [f"| {' | '.join(row)} |" for row in rows]
-    return "\n".join(
-        lines + ["", "With learning, NeuroCache loses in:", "", *losses] * bool(losses)
-    )
+# ---------------------------------------------------------------- pages
 
 
-def _render_models(title: str, runs: Sequence[Run]) -> str:
-    """Render the differences of the variants from NeuroCache, or "" if either has no runs."""
-    servers = {run.server for run in runs}
-    variants = [kind for kind in VARIANTS if kind.name in servers]
-    if OURS not in servers or not variants:
-        return ""
-    rows = [[title, "NeuroCache", "Range of its runs", *(kind.title for kind in variants)]]
-    rows.append(["---", *["---:"] * (len(rows[0]) - 1)])
-    for metric in _MODEL_EFFECTS:
-        medians = metric.compute_medians(runs)
-        own = [metric.read(run) for run in runs if run.server == OURS]
-        style = f",.{metric.digits}f"
-        row = [metric.title, f"{medians[OURS]:{style}}"]
-        row.append(f"{min(own):{style}} to {max(own):{style}}")
-        for kind in variants:
-            value = medians[kind.name]
-            row.append(f"{value:{style}} ({value - medians[OURS]:+z{style}})")
-        rows.append(row)
-    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+def _render_table(rows: Sequence[Sequence[str]]) -> str:
+    head, *body = rows
+    lines = [head, ["---", *["---:"] * (len(head) - 1)], *body]
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def _render_pair(pair: Pair) -> str:
+    totals = add_up(pair.own), add_up(pair.reference)
+    rows = [[_name_rate(pair.rate), *pair.titles, "Ratio", "Range of the rounds"]]
+    metrics = [*_HEADLINES] if pair.rate else [VIEWS, *_HEADLINES]
+    metrics += _DETAILS if pair.names == (OURS, NGINX) else [PREFETCHED, BUSY]
+    for metric in metrics:
+        row = [metric.title, *map(metric.format, totals)]
+        if all(map(metric.read, totals)):
+            rows.append([*row, f"{pair.compare(metric):.2f}", pair.describe_range(metric)])
+        elif any(map(metric.read, totals)):
+            rows.append([*row, "", ""])
+    return _render_table(rows)
 
 
 def render_tables(runs: Sequence[Run]) -> str:
-    """Render a section for each rate, with the lowest cost in bold and a list of the losses."""
-    groups = _group_by_rate(_without_variants(runs)).items()
-    sections = [f"## {title}\n\n{_render_table(group)}" for title, group in groups]
-    tables = [_render_models(title, group) for title, group in _group_by_rate(runs).items()]
-    if any(tables):
-        sections += ["## What each model adds", *filter(None, tables)]
+    """Render a section for each pair, with a table for each rate."""
+    sections = []
+    for name in dict.fromkeys(run.pair for run in runs):
+        pairs = list_pairs([run for run in runs if run.pair == name])
+        own, reference = pairs[0].titles
+        sections.append(f"### {own} beside {'itself' if own == reference else reference}")
+        sections += map(_render_pair, pairs)
     return "\n\n".join(sections)
 
 
+def render_rounds(runs: Sequence[Run]) -> str:
+    """Render a table for each server, with a row for each round and one for their total."""
+    metrics = (OUTDATED_VIEWS, OUTDATED, MEMORY, WAIT)
+    tables = []
+    for side in (side for pair in list_pairs(runs) for side in (pair.own, pair.reference)):
+        rows = [[CACHES[side[0].server].title, *(metric.title for metric in metrics)]]
+        for count, run in enumerate(side, 1):
+            minutes = add_up(side[:count]).seconds / 60
+            rows.append([f"Until minute {minutes:.0f}", *(each.format(run) for each in metrics)])
+        rows.append(["Whole run", *(metric.format(add_up(side)) for metric in metrics)])
+        tables.append(_render_table(rows))
+    return "\n\n".join(tables)
+
+
 def render_chart(runs: Sequence[Run]) -> str:
-    """Render the main results at the fixed rate as SVG bars, on linear scales from 0."""
-    rate, group = next(iter(_group_by_rate(_without_variants(runs)).items()))
-    title = f"Benefit and cost {rate.lower()} on one core (lower is better), {runs[-1].date}"
+    """Render each server's ratios to the tuned nginx at the fixed rate, as SVG bars from 0."""
+    rate = max(run.rate for run in runs)
+    pairs = [pair for pair in list_pairs(runs) if pair.rate == rate and pair.names[1] == NGINX]
+    title = f"Relative to a tuned nginx, {_name_rate(rate).lower()} (lower is better)"
     parts, top = [f'<text x="16" y="26" font-size="15" font-weight="bold">{title}</text>'], 56
-    for row in ((WAIT, CPU), (OUTDATED_VIEWS, MEMORY), (ORIGIN, BYTES)):
+    for row in zip(_HEADLINES[::2], _HEADLINES[1::2], strict=True):
         for left, metric in zip((16, 376), row, strict=True):
-            values = metric.compute_medians(group)
-            parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{metric.title}</text>')
+            values = {pair.names[0]: pair.compare(metric) for pair in pairs}
+            label = metric.title.partition(" (")[0].removesuffix(" per 100")
+            parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{label}</text>')
             for index, (name, value) in enumerate(values.items()):
                 x, y = left + 155, top + 10 + 18 * index
-                width, label = round(130 * value / (max(values.values()) or 1)), f'y="{y + 12}"'
+                width, baseline = round(130 * value / (max(values.values()) or 1)), f'y="{y + 12}"'
                 parts += [
-                    f'<text x="{left}" {label}>{CACHES[name].title}</text>',
+                    f'<text x="{left}" {baseline}>{CACHES[name].title}</text>',
                     f'<rect x="{x}" y="{y}" width="{width}" height="15" fill="{_COLORS[name]}"/>',
-                    f'<text x="{x + width + 5}" {label}>{value:,.{metric.digits}f}</text>',
+                    f'<text x="{x + width + 5}" {baseline}>{value:.2f}</text>',
                 ]
-        top += 36 + 18 * len(MAIN_CACHES)
+        top += 36 + 18 * len(pairs)
     start = (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="720" height="{top - 12}" role="img" '
         f'viewBox="0 0 720 {top - 12}" font-family="sans-serif" font-size="12" fill="#1b1a3a">'

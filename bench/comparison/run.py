@@ -17,16 +17,16 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bench.comparison import report
 from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
-from bench.comparison.servers import CACHES, NeuroCache, Origin
+from bench.comparison.servers import CACHES, Cache, NeuroCache, Origin, PreviousNeuroCache
 from bench.comparison.site import VISIT_COUNT, Site
 from bench.results import PAGES, RESULTS_DIRECTORY, print_progress, write_section
-from bench.servers import start
+from bench.servers import start, write_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -36,10 +36,14 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m bench.comparison.run", description=__doc__)
     add = parser.add_argument
-    add("--servers", nargs="+", choices=tuple(CACHES), default=list(CACHES))
+    servers = [name for name in CACHES if name != PreviousNeuroCache.name]
+    add("--servers", nargs="*", choices=servers, default=servers, help="each runs in one pair")
+    add("--reference", choices=servers, help="the second server of each pair")
+    add("--previous", type=os.path.abspath, help="an older build, to run beside a default node")
     add("--rates", nargs="+", type=int, default=[1_000, 0], help="requests/s; 0 is saturation")
     add("--seconds", type=float, default=report.SECONDS_MIN, help="duration at a fixed rate")
-    add("--runs", type=int, help="runs for each server and rate (default: 3 if it has a target)")
+    add("--rounds", type=int, default=report.ROUNDS_MIN, help="parts of that duration")
+    add("--over-time", action="store_true", help="report each round instead of their totals")
     add("--protocol", choices=("h2", "h3"), help="use it for all visits, to profile a server")
     add("--purges-per-s", type=float, help="another purge rate; the results are only printed")
     add("--cache-mib", type=int, default=256)
@@ -58,12 +62,62 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     return options
 
 
-def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
-    """Measure one new server at a time on the first core, with everything else on the others.
+def list_pairs(options: argparse.Namespace) -> list[tuple[str, str]]:
+    """Return the name of each server and of its reference. The tuned nginx is its own."""
+    pairs = [(name, options.reference or CACHES[name].reference) for name in options.servers]
+    if options.previous:
+        pairs.append((NeuroCache.name, PreviousNeuroCache.name))
+    return pairs
 
-    If a server fails, this yields a description and continues with the next one.
+
+def _make_cache(name: str, folder: Path, origin: Origin, options: argparse.Namespace) -> Cache:
+    cache = CACHES[name](folder / name, origin.port, options.server_core)
+    cache.disk_bytes = options.cache_mib << 20
+    cache.protocols = options.protocol or cache.protocols
+    if options.purges_per_s:
+        cache.purge_interval_s = 1 / options.purges_per_s
+    if isinstance(cache, NeuroCache):
+        is_previous = isinstance(cache, PreviousNeuroCache)
+        cache.binary = options.previous if is_previous else options.program
+    return cache
+
+
+def _run_pair(
+    pair: tuple[str, str], folder: Path, site: Site, options: argparse.Namespace
+) -> list[Run]:
+    """Measure two new servers at the same time. Each has its own origin, and the same visits."""
+
+    def measure_side(cache: Cache) -> list[Run]:
+        runs = measure(cache, site, options.rates, options.seconds, options.rounds)
+        return [replace(run, pair=" ".join(pair), is_reference=cache is caches[1]) for run in runs]
+
+    caches: list[Cache] = []
+    with contextlib.ExitStack() as running:
+        origins = []
+        for side, name in zip(("first", "second"), pair, strict=True):
+            (folder / side).mkdir()
+            running.callback(shutil.rmtree, folder / side, ignore_errors=True)
+            for file in ("load", "plan"):
+                (folder / side / file).symlink_to(folder / file)
+            origins.append(Origin(folder / side / "origin", 0, max(os.sched_getaffinity(0))))
+            caches.append(_make_cache(name, folder / side, origins[-1], options))
+            write_certificate(caches[-1])  # Threads would race for its key.
+        start(running, *origins, *caches)
+        for cache in caches:  # A graceful stop would wait for the clients that have vanished.
+            running.callback(os.killpg, cache.pid, signal.SIGKILL)
+        with ThreadPoolExecutor() as pool:
+            return [run for runs in pool.map(measure_side, caches) for run in runs]
+
+
+def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
+    """Measure one pair at a time on the first core, with everything else on the others.
+
+    If a pair fails, this yields a description and continues with the next one.
     """
+    if not (pairs := list_pairs(options)):
+        return
     cores, site = sorted(os.sched_getaffinity(0)), Site()
+    options.server_core = cores[0]
     with contextlib.ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="neurocache-bench-", dir=options.directory))
         stack.callback(shutil.rmtree, folder, ignore_errors=True)
@@ -71,32 +125,11 @@ def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
         prepare_load(folder, site, options.visits)
         stack.callback(os.sched_setaffinity, 0, cores)
         os.sched_setaffinity(0, cores[1:] or cores)
-        # Deleting nginx's files can take 15 s, so that overlaps with filling the next cache.
-        cleaner = stack.enter_context(ThreadPoolExecutor())
-        counts = {name: options.runs or CACHES[name].runs for name in options.servers}
-        for number in range(max(counts.values())):
-            names = [name for name, count in counts.items() if number < count]
-            for name in reversed(names) if number % 2 else names:
-                origin = Origin(folder / "origin", 0, cores[-1])
-                origin.seed = number
-                cache = CACHES[name](folder / f"{name}-{number}", origin.port, cores[0])
-                cache.disk_bytes = options.cache_mib << 20
-                cache.protocols = options.protocol or cache.protocols
-                if options.purges_per_s:
-                    cache.purge_interval_s = 1 / options.purges_per_s
-                if isinstance(cache, NeuroCache):
-                    cache.binary = options.program
-                try:
-                    with contextlib.ExitStack() as running:
-                        running.callback(
-                            cleaner.submit, shutil.rmtree, cache.folder, ignore_errors=True
-                        )
-                        start(running, origin, cache)
-                        yield from measure(cache, site, options.rates, options.seconds)
-                        # A graceful stop would wait for the clients that have just vanished.
-                        os.killpg(cache.pid, signal.SIGKILL)
-                except RUN_ERRORS as error:
-                    yield f"Run {number + 1} of {cache.title} failed: {error!r}"
+        for pair in pairs:
+            try:
+                yield from _run_pair(pair, folder, site, options)
+            except RUN_ERRORS as error:
+                yield f"The run of {' and '.join(pair)} failed: {error!r}"
 
 
 def _enter_network_namespace() -> None:
@@ -110,7 +143,7 @@ def _enter_network_namespace() -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Measure, save each run as it ends, and report all saved runs."""
     options = parse(arguments)
-    for name in options.servers:
+    for name in {name for pair in list_pairs(options) for name in pair}:
         if text := CACHES[name].missing():
             raise SystemExit(text)
     if arguments is None:  # After the downloads, which need the host's network.
@@ -120,7 +153,7 @@ def main(arguments: list[str] | None = None) -> int:
     options.results.parent.mkdir(parents=True, exist_ok=True)
     with options.results.open("a" if options.append else "w") as file:
         runs = [Run(**json.loads(line)) for line in options.results.read_text().splitlines()]
-        for run in () if options.runs == 0 else run_all(options):
+        for run in run_all(options):
             if isinstance(run, str):
                 errors.append(run)
                 print_progress(run)
@@ -129,15 +162,16 @@ def main(arguments: list[str] | None = None) -> int:
                 print(json.dumps(asdict(run)), file=file, flush=True)
                 print_progress(report.summarize(run))
     errors += report.list_errors(runs)
-    missed = [f"Missed: {text}" for text in report.list_missed_targets(runs)]
-    aims = [f"Aim not reached: {text}" for text in report.list_missed_aims(runs)]
-    conclusion = "\n".join(f"- {text}" for text in errors + missed + aims)
-    conclusion = conclusion or "All responses were valid, and all targets are met."
-    text = f"{report.render_tables(runs)}\n\n## Checks\n\n{conclusion}"
-    print(text)
+    missed = [] if options.over_time else [*report.list_missed_targets(runs)]
+    text = report.render_rounds(runs) if options.over_time else report.render_tables(runs)
+    print(text, *errors, *(f"Missed: {each}" for each in missed), sep="\n")
+    if not options.over_time:
+        print(*(f"Aim not reached: {each}" for each in report.list_missed_aims(runs)), sep="\n")
     if options.write and runs:
-        write_section("comparison.md", "results", f"Measured on {runs[-1].date}.\n\n{text}")
-        (PAGES.parent / "pictures" / "comparison.svg").write_text(report.render_chart(runs))
+        section = "over-time" if options.over_time else "results"
+        write_section("comparison.md", section, f"Measured on {runs[-1].date}.\n\n{text}")
+        if not options.over_time:
+            (PAGES.parent / "pictures" / "comparison.svg").write_text(report.render_chart(runs))
     return int(bool(errors or (options.check and missed)))
 
 

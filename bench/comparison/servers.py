@@ -55,7 +55,7 @@ class Cache(servers.Server):
         protocols: `h2`, `h3`, or `mixed` for HTTP/3 in half of the visits.
         purge_interval_s: Time between the edits with a purge.
         has_crawler: Whether a crawler requests the pages of the sitemap through the cache.
-        runs: The default number of runs.
+        reference: The server that runs beside this one.
     """
 
     title = ""
@@ -64,7 +64,7 @@ class Cache(servers.Server):
     protocols = "mixed"
     purge_interval_s = PURGE_INTERVAL_S
     has_crawler = False
-    runs = 3
+    reference = "nginx-tuned"
 
     def purge(self, send: Callable[..., object], path: str) -> None:
         """Purge a URL by calling `send` with a method and a path."""
@@ -131,7 +131,7 @@ class NeuroCacheWithHandRule(NeuroCache):
 
     name = "neurocache-hand-rule"
     title = "Hand rule instead of GPT-2"
-    runs = 1
+    reference = NeuroCache.name
     models = ("PPO",)
 
     def environment(self) -> dict[str, str]:
@@ -144,7 +144,7 @@ class NeuroCacheWithFormulas(NeuroCache):
 
     name = "neurocache-formulas"
     title = "Formulas instead of PPO"
-    runs = 1
+    reference = NeuroCache.name
     models = ("GPT-2",)
     sections = "[policy]\nonline_learning = false\n"
 
@@ -162,6 +162,14 @@ class NeuroCacheWithoutLearning(NeuroCache):
         "[prediction]\nenabled = false\ntraining = false\n"
         "[policy]\nonline_learning = false\nadaptive_ttl = false\n"
     )
+
+
+class PreviousNeuroCache(NeuroCache):
+    """The default node of another release, with that release's recipe."""
+
+    name = "neurocache-previous"
+    title = "NeuroCache, previous release"
+    rules = 'recipe = "wordpress"\n'
 
 
 class DebianCache(Cache):
@@ -186,7 +194,6 @@ class Nginx(DebianCache, servers.Nginx):
     """
 
     title = "nginx"
-    runs = 1
     uses_page_cache = True
     connections_max = 12_288  # Each QUIC stream takes one.
     directives = "proxy_cache_use_stale error timeout;"
@@ -265,7 +272,6 @@ class TunedNginx(Nginx):
     name = "nginx-tuned"
     title = "nginx, tuned"
     has_crawler = True
-    runs = 3
     directives = """
     proxy_cache_use_stale error timeout updating; proxy_cache_background_update on;
     add_header Speculation-Rules $rules;
@@ -282,7 +288,6 @@ class Varnish(DebianCache):
     title = "Varnish"
     program = "varnishd"
     protocols = "h2"
-    runs = 1
 
     def command(self) -> list[str]:
         """Write the VCL, and return a shell command that runs the three programs."""
@@ -329,5 +334,7 @@ wait"""
 
 MAIN_CACHES: Final = (NeuroCache, NeuroCacheWithoutLearning, Nginx, TunedNginx, Varnish)
 VARIANTS: Final = (NeuroCacheWithHandRule, NeuroCacheWithFormulas)
-"""Each lacks one model. They are compared only with `NeuroCache`."""
-CACHES: Final[dict[str, type[Cache]]] = {kind.name: kind for kind in (*MAIN_CACHES, *VARIANTS)}
+"""Each lacks one model."""
+CACHES: Final[dict[str, type[Cache]]] = {
+    kind.name: kind for kind in (*MAIN_CACHES, *VARIANTS, PreviousNeuroCache)
+}

@@ -1,6 +1,6 @@
 """A simulated cache whose site is watched, as with a content recipe.
 
-It drives a node's `SitePlan`, queue and budget as `watcher`, `checker`, `observer` and `serving` in
+It drives a node's `SitePlan`, queue and budget as `watcher`, `checker` and `observer` in
 `neuro.features.freshness` do. The sitemap lists every page without a query. It has no `lastmod` and
 never changes, and editors open no pages, so only the pages themselves can show an edit.
 """
@@ -17,12 +17,14 @@ from bench.simulation.log_clients import is_probably_listed
 from bench.simulation.simulated_cache import Fetch, SimulatedCache
 from neuro.config.sites.checks import ChecksConfig
 from neuro.engine.cache.change_rates import PAGE, CachedCopy
-from neuro.features.freshness.messages import Action, Decision, ExpiredCopy, Fetched, Outcome, View
+from neuro.engine.checked_pages import Decision
+from neuro.features.freshness.messages import Action, Fetched, Outcome, View
 from neuro.features.freshness.rules.pages import PageAllowance, Pages
 from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
 from neuro.features.freshness.sending.queue import Reason, RequestQueue
 from neuro.features.freshness.sending.queue import Request as QueuedRequest
 from neuro.features.freshness.sitemaps.sitemap import SEARCH_INTERVAL_S, Sitemap
+from tests.features.freshness.engine_model import ExpiredCopy, Waiters, decide
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -97,6 +99,7 @@ class CheckedCache(SimulatedCache):
         self.plan = SitePlan(pages, RequestQueue(self.origin_budget), now_s)
         self._hints_s = deque([*sorted(edit.at_s for edit in edits), inf])
         self._waiting_views: dict[int, list[View]] = {}
+        self._waiters = Waiters()
         self._ticked: set[int] = set()
         self._is_idle = False
         self._watcher = self._watch()
@@ -105,6 +108,8 @@ class CheckedCache(SimulatedCache):
 
     def handle_request(self, request: Request) -> None:
         number, waits = request.object_index, self.counters.waits
+        stored = self._stored.get(number)
+        is_expired = stored is not None and stored.cached.expires_s <= request.at_s
         super().handle_request(request)
         if not self._is_page(number) or request.has_session_cookie:
             return
@@ -113,7 +118,7 @@ class CheckedCache(SimulatedCache):
         if self.counters.waits > waits:
             self._waiting_views.setdefault(number, []).append(view)
         else:
-            self.plan.record_view(view, request.at_s)
+            self.plan.record_view(view._replace(is_stale=is_expired), request.at_s)
             self._notify(request.at_s)
 
     def _serve_stale(self, stored: Stored, request: Request) -> bool:
@@ -122,12 +127,13 @@ class CheckedCache(SimulatedCache):
             return super()._serve_stale(stored, request)
         self._now_s = now_s
         decision = self._decide(stored, now_s, is_for_crawler=request.is_bot)
-        self.plan.record_decision(self._keys[number], decision, now_s)
         if decision == Decision.BUDGET:
             return super()._serve_stale(stored, request)
+        if decision == Decision.WAIT_IF_FEW:
+            return not self._waiters.try_begin(self._keys[number], now_s)
         if decision == Decision.SERVE and number not in self._fetches:
             self._fetch(Fetch(number, is_background=True), now_s)
-        return decision != Decision.WAIT
+        return decision == Decision.SERVE
 
     def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
         decision = Decision.BUDGET
@@ -139,8 +145,9 @@ class CheckedCache(SimulatedCache):
 
     def _decide(self, stored: Stored, at_s: float, *, is_for_crawler: bool) -> Decision:
         key, age_s = self._keys[stored.number], at_s - stored.cached.born_s
-        copy = ExpiredCopy(key, age_s, has_origin_ttl=False, is_for_crawler=is_for_crawler)
-        return self.plan.decide(copy, self._now_s)
+        page = self.plan.pages.by_key.get(key)
+        checked = self.plan.list_checked([page] if page else [], allows_all_stale=True)
+        return decide(checked, ExpiredCopy(key, age_s, is_for_crawler=is_for_crawler), self._now_s)
 
     def _is_page(self, number: int) -> bool:
         return self._objects[number].kind == PAGE
@@ -181,6 +188,7 @@ class CheckedCache(SimulatedCache):
             self.plan.record_check(fetch.request, fetched, now_s - duration_s, duration_s, now_s)
         else:
             self.plan.record_client_fetch(fetched, now_s - duration_s, now_s)
+        self._waiters.end(self._keys[number])
         for view in self._waiting_views.pop(number, ()):
             self.plan.record_view(view, now_s)
         self._notify(now_s)

@@ -30,6 +30,7 @@ from neuro.edge.sites.site_identity import SiteIdFile
 from neuro.edge.sites.site_origins import SiteOrigins
 from neuro.edge.sites.site_policy_builder import make_policy
 from neuro.edge.sites.site_table import SiteTable
+from neuro.edge.sites.stale_rules import StaleRules
 from neuro.engine.abi_constants import Control, HistoryPart
 from neuro.engine.access_log import AccessLogWriter
 from neuro.engine.access_log_feed import AccessFeed
@@ -124,7 +125,7 @@ class EdgeService(Service):
         self.queries = self.fetches.queries
         self._slot_queries = SlotQueries(self.queries, self.upstreams, self._find_site_title)
         self.router = Router(engine, self.queries, self.get_sites, clock, get_unready_reasons)
-        self.access = AccessFeed(engine.poll_access)
+        self.access = AccessFeed(engine.poll_access, partial(engine.control, Control.SATURATED_FOR))
         self.log_writer = AccessLogWriter(engine)
         self.peers: PeerService | None = None
         """None without a cluster."""
@@ -426,6 +427,7 @@ class EdgeService(Service):
             policy=make_policy(site, rules),
             origins=origins,
             decisions=self.decisions,
+            stale_rules=StaleRules(rules.config.stale, site.outdated_one_in),
             cdn_id=self.settings.cdn_id.encode("ascii"),
         )
         for feature in self._features:

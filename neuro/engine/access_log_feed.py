@@ -113,12 +113,16 @@ class AccessFeed(Service):
     Without subscribers it does not poll, so the ring fills up and the engine drops records.
     """
 
-    def __init__(self, poll: Callable[[int], bytes]) -> None:
+    def __init__(
+        self, poll: Callable[[int], bytes], read_saturation_ms: Callable[[], int] = lambda: 0
+    ) -> None:
+        """`read_saturation_ms` returns for how long the engine still counts as saturated."""
         self.cpu = CpuBudget()
         """The budget of all subscribers that learn."""
         self.activity = Changes()
         """Notified of access records, of all other events of the engine, and of purges."""
         self._poll = poll
+        self._read_saturation_ms = read_saturation_ms
         self._was_quiet = self._is_sleeping = False
         self._subscriptions: list[AccessSubscription] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -167,6 +171,7 @@ class AccessFeed(Service):
         """Poll the engine's ring buffer once and deliver its records to all subscribers."""
         block = self._poll(DRAIN_RECORDS_MAX)
         if block:
+            self.cpu.record_saturation(self._read_saturation_ms() / 1_000)
             self.wake()
             for subscription in tuple(self._subscriptions):
                 with isolate_failure:

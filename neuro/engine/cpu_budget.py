@@ -11,6 +11,9 @@ The load has three levels:
 A site that needs less than its fair share of the budget has at most the level that it would have
 alone. The other sites have the level of the node.
 
+Visitors come before the budget. While the engine is saturated (zig/src/shared/saturation.zig), all
+sites are overloaded, and the sample is at most `SATURATED_SHARE`.
+
 Source: Maggs and Sitaraman, "Algorithmic Nuggets in Content Delivery", 2015, section 4.
 """
 
@@ -44,6 +47,8 @@ VIEWS_SAMPLED_BELOW: Final = 1 / 16
 EXHAUSTED_S: Final = BURST_S + 8 * HALVING_S
 """The debt at which sampling has not been enough, because it has left less than 1% of the work."""
 DEBT_S_MAX: Final = 32.0
+SATURATED_SHARE: Final = 1 / 512
+"""This leaves the page views of 1 in 32 clients, so that the counts still follow the site."""
 FAIR_SHARE_MARGIN: Final = 0.9
 """The site that needs the most is always at its fair share, and must get the node's level."""
 
@@ -87,6 +92,7 @@ class CpuBudget:
         self._bucket = TokenBucket(self.cores, debt_s_max=DEBT_S_MAX)
         self._spare_bucket = TokenBucket(SPARE_SHARE * self.cores, debt_s_max=DEBT_S_MAX)
         self._high_until_s = -inf
+        self._saturated_until_s = -inf
         self._depth = 0
         self._entered_s = 0.0
 
@@ -109,10 +115,21 @@ class CpuBudget:
         if (debt_s := self._spare_bucket.compute_debt_s(now_s)) > SPARE_BURST_S:
             self._high_until_s = now_s + debt_s - SPARE_BURST_S / 2
 
+    def record_saturation(self, remaining_s: float) -> None:
+        """Record for how long the engine counts as saturated, which is 0 if it does not."""
+        self._saturated_until_s = monotonic() + remaining_s
+
+    @property
+    def is_saturated(self) -> bool:
+        """Whether the engine has no time for optional work."""
+        return monotonic() < self._saturated_until_s
+
     def get_load(self) -> Load:
         """Return the node's current load."""
         now_s = monotonic()
         excess_s = self._bucket.compute_debt_s(now_s) - BURST_S
+        if now_s < self._saturated_until_s:
+            return Load(Level.OVERLOAD, min(SATURATED_SHARE, 0.5 ** (max(0, excess_s) / HALVING_S)))
         if excess_s > 0:
             return Load(Level.OVERLOAD, 0.5 ** (excess_s / HALVING_S))
         is_high = now_s < self._high_until_s
@@ -125,6 +142,8 @@ class CpuBudget:
 
     def assign_levels(self, demands: Sequence[float]) -> list[Level]:
         """Return the highest level for each site, given the cores that each one needs."""
+        if self.is_saturated:
+            return [Level.OVERLOAD] * len(demands)
         high_max = FAIR_SHARE_MARGIN * find_fair_share(demands, self.cores)
         low_max = min(high_max, SPARE_SHARE * self.cores)
         return [

@@ -186,6 +186,7 @@ def prediction_stats() -> Any:
             "level": 0,
             "sites": [],
             "sampled": 1.0,
+            "is_saturated": False,
         },
         "parsing": Parser(CpuBudget()).describe(),
         "queue": {

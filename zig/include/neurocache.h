@@ -1176,6 +1176,14 @@ enum {
     NC_CONTROL_RESET_RULE_FILES,     /* number: the version of the next ones */
     NC_CONTROL_SET_PREFETCH_BUDGET,  /* number: a visitor; key: the Unix time when it is full, 4 bytes */
     NC_CONTROL_COUNT_DEMAND_FETCHES, /* returns the origin fetches for the cache, except prefetches */
+    /* Serving checked pages after their TTL (shared/checked_pages.zig). */
+    NC_CONTROL_SET_CHECKED_PAGES,    /* number: a site's ID; key: its list, or empty to remove it */
+    NC_CONTROL_DECIDE_ON_EXPIRED,    /* number: a Unix time; key: of a response; returns a Decision */
+    NC_CONTROL_COUNT_CHECKED_VIEWS,  /* returns the responses that were served */
+    NC_CONTROL_SUM_CHECKED_FETCH_US, /* returns the time that their fetches had taken */
+    /* Shedding optional work (shared/saturation.zig). */
+    NC_CONTROL_SATURATED_FOR,        /* returns the remaining milliseconds of saturation */
+    NC_CONTROL_SET_SATURATED,        /* for tests; number: the milliseconds for which it lasts */
     NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */
     NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */
     /* Purges, as fetches in flight see them (slab/purge/purge_history.zig). */

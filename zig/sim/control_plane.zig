@@ -286,7 +286,7 @@ pub const ControlPlane = struct {
     }
 
     fn decideOnStale(self: *ControlPlane, query: u64, key: []const u8) void {
-        const grant = world.pickText(&.{ "", "", "spare", "scarce", "checked", "outdated" });
+        const grant = world.pickText(&.{ "", "", "spare", "scarce" });
         if (grant.len > 0) content.Resource.find(key).?.stale_granted_us = world.now_us;
         self.control(.reply, query, grant);
     }

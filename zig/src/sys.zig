@@ -185,6 +185,11 @@ pub fn bootMicroseconds() u64 {
     return readMicroseconds(.BOOTTIME);
 }
 
+/// Return the CPU time of the calling thread in microseconds.
+pub fn threadCpuMicroseconds() u64 {
+    return readMicroseconds(.THREAD_CPUTIME_ID);
+}
+
 pub fn createEpoll() c_int {
     return os.epoll_create1(linux.EPOLL.CLOEXEC);
 }

@@ -152,6 +152,8 @@ def _describe_training(tasks: "list[Training]") -> Iterator[str]:
 
 
 def _describe_load(cpu: "LearningCpu") -> Iterator[str]:
+    if cpu["is_saturated"]:
+        yield "    the engine is saturated, so nothing is prefetched until it has time again"
     if not cpu["sites"]:
         yield "    low load for all sites"
     for each in cpu["sites"]:

@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from neuro.edge.sites.cache_decision_log import DecisionLog
     from neuro.edge.sites.site_origins import SiteOrigins
     from neuro.edge.sites.site_rules import SiteRules
+    from neuro.edge.sites.stale_rules import StaleRules
     from neuro.engine.cache import SharedCachePolicy
 
 
@@ -20,6 +21,7 @@ class Site:
     policy: SharedCachePolicy
     origins: SiteOrigins
     decisions: DecisionLog
+    stale_rules: StaleRules
     has_staleness_budget: bool = False
     has_checks: bool = False
     cdn_id: bytes

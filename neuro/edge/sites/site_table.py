@@ -154,7 +154,8 @@ class SiteTable:
         """The host patterns, of either table, that a site of `active` no longer serves."""
         if active and self.ids != previous_ids:
             hosts = {host for site in (*active._sites, *self._sites) for host in site.hosts}
-            self.lost_hosts = [h for h in hosts if active._find_id(h) not in (0, self._find_id(h))]
+            find_old, find_new = active._find_host_id, self._find_host_id
+            self.lost_hosts = [host for host in hosts if find_old(host) not in (0, find_new(host))]
         self._groups = _group_by_rules(self._sites)
         self.geo_conditions = {key for rules, _ in self._groups for key in rules.geo_conditions}
         self._encoded: tuple[int, bytes] | None = None
@@ -210,6 +211,11 @@ class SiteTable:
         """Return the name of the site that serves a host, or an empty string. Thread-safe."""
         site = self._hosts.find(authority)
         return "" if site is None else site.title
+
+    def find_id(self, title: str) -> int:
+        """Return the ID that the engine stores with the responses of a site, or 0."""
+        site = self._titled.get(title)
+        return 0 if site is None else self.ids.get(site.identity, 0)
 
     def is_host_of(self, title: str, authority: str) -> bool:
         """Whether the site named `title` serves the host `authority`. Thread-safe."""
@@ -288,7 +294,7 @@ class SiteTable:
             site_ids={host: self.ids.get(s.identity, 0) for s in self._sites for host in s.hosts},
         )
 
-    def _find_id(self, host: str) -> int:
+    def _find_host_id(self, host: str) -> int:
         site = self._hosts.find(host.encode("ascii"))
         return 0 if site is None else self.ids.get(site.identity, 0)
 

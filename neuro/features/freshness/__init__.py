@@ -14,14 +14,14 @@ is a request for a page for which no client waits. A site with `[site.checks]` f
    else. Repeat that after 30 s. Each cause pays from its own of the `accounts`. Apart from that,
    each of the `pages` is checked at its own interval.
 5. **Serve** (`plan`). While the last probe is recent, serve a checked page at once, also after its
-   TTL.
+   TTL. The watcher publishes its pages to each node, and the engine decides by itself.
 
 The parts are:
 
 - `rules` has the five rules, and `audience`, which chooses the host and variant. It does no I/O.
 - `watching` runs them. One node of each region has a site's `watcher`. The owner of a page's key
   executes its check in `checker`. `observer` turns each node's requests and fetches into
-  `messages`, and `relay` carries those and the watcher's orders.
+  `messages`, and `relay` carries those, the watcher's orders and its list for `serving`.
 - `sitemaps` reads the pages that a site lists.
 - `comparison` decides whether the content of a page has changed.
 - `sending` is the one path of all background requests, also those of prediction. They wait in their

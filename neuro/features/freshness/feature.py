@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.cluster.coordination.member_calls import Procedure
 from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.edge.feature import Feature
 from neuro.edge.parsing.parser import Parser
 from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
+from neuro.engine.checked_pages import CheckedPages, Decision
 from neuro.engine.fetch_report import Finding
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.engine.learned_values import LearnedValues
@@ -23,7 +24,6 @@ from neuro.features.freshness.sending.queue import Reason
 from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.status import NodePageViews, sum_by_site
 from neuro.features.freshness.stored_copies import has_copy
-from neuro.features.freshness.watching.serving import StaleServer
 from neuro.features.freshness.watching.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
 from neuro.telemetry.alerts import make_alerts
@@ -42,10 +42,10 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.engine.background_fetches import FetchResult
+    from neuro.engine.fetch_report import FetchReport
     from neuro.engine.settings import SiteSettings
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SitePageViews
-    from neuro.features.freshness.watching.serving import StalenessBudget
     from neuro.features.freshness.watching.watchers import Purges
     from neuro.telemetry.schemas.page_checks import PageCheck
     from neuro.telemetry.schemas.status import Alert
@@ -55,6 +55,16 @@ if TYPE_CHECKING:
 READ_PAGE_VIEWS: Final[Procedure[str, NodePageViews]] = Procedure(
     "read-page-views", str, NodePageViews, is_confidential=True
 )
+
+
+class StalenessBudget(Protocol):
+    """The policy for the expired objects that the checks leave to it."""
+
+    def covers(self, key: bytes, at_s: float) -> bool:
+        """Whether it would pay for serving an object that has expired at this Unix time."""
+
+    def record_fetch(self, key: bytes, report: FetchReport) -> None:
+        """Learn from a fetch of a primary key."""
 
 
 class FreshnessFeature(Feature):
@@ -69,6 +79,7 @@ class FreshnessFeature(Feature):
         self._node = node
         self._budget: StalenessBudget | None = None
         self._learned = LearnedValues(edge.engine)
+        self._checked = CheckedPages(edge.engine)
         self._counted_fetches = 0
         self.rates = ChangeRates()
         self.parser = Parser(cpu)
@@ -91,9 +102,9 @@ class FreshnessFeature(Feature):
             comparer=self.comparer,
             sender=self.sender,
             rates=self.rates,
+            checked=self._checked,
         )
         self._page_views = PageViewCounter(slab, edge.access, edge.get_sites, edge.engine)
-        self._server = StaleServer(edge, self.watchers, self._page_views.record_expired_view)
         edge.access.subscribe(pick=self._page_views.record_accesses)
         self.results = FetchResults(edge, self.comparer)
         self.results.listeners += [
@@ -103,7 +114,7 @@ class FreshnessFeature(Feature):
         ]
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        async with self.parser, self.comparer, self.sender, self.watchers, self._server:
+        async with self.parser, self.comparer, self.sender, self.watchers:
             with self._calls.offer(READ_PAGE_VIEWS, self._read_page_views):
                 yield
 
@@ -156,11 +167,14 @@ class FreshnessFeature(Feature):
 
     def use_staleness_budget(self, budget: StalenessBudget) -> None:
         """Let a budget decide about the expired objects that the watchers leave to it."""
-        self._budget = self._server.budget = budget
+        self._budget = budget
 
     def covers(self, key: bytes, at_s: float) -> bool:
         """Whether the object with this key would be served after its TTL, at this Unix time."""
-        return self._server.covers(key, at_s)
+        decision = self._checked.decide(key, at_s)
+        if decision == Decision.BUDGET:
+            return self._budget is not None and self._budget.covers(key, at_s)
+        return decision == Decision.SERVE
 
     def covers_now(self, key: bytes) -> bool:
         """Whether this expired object would be served now."""
@@ -249,8 +263,8 @@ class FreshnessFeature(Feature):
             "sitemap_avoided": views.first_views.count,
             "sitemap_saved_ms": views.first_views.saved_ms,
             "checks": self.watchers.request_count,
-            "checks_avoided": views.expired_views.count,
-            "checks_saved_ms": views.expired_views.saved_ms,
+            "checks_avoided": self._checked.count_served(),
+            "checks_saved_ms": self._checked.sum_saved_us() // 1_000,
         }
 
     async def _read_page_views(self, site: str) -> NodePageViews:

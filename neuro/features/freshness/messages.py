@@ -36,6 +36,8 @@ class View(NamedTuple):
     is_crawler: bool = False
     variant: bytes = b""
     """The header lines that have selected the response, if it varies by more than its coding."""
+    is_stale: bool = False
+    """Whether the copy had expired."""
 
 
 class Outcome(IntEnum):
@@ -147,28 +149,6 @@ class Exchange(NamedTuple):
     size_bytes: int = 0
     is_empty: bool = False
     """Whether an empty response was discarded."""
-
-
-class ExpiredCopy(NamedTuple):
-    """A copy whose TTL has ended, and that a client requests."""
-
-    key: bytes
-    age_s: float
-    has_origin_ttl: bool
-    """Whether the origin has set the TTL, rather than a rule."""
-    is_for_crawler: bool = False
-
-
-class Decision(IntEnum):
-    """How to respond with an `ExpiredCopy`."""
-
-    SERVE = auto()
-    """Serve it at once, and revalidate it in the background."""
-    SERVE_OUTDATED = auto()
-    """Serve it without a revalidation, because other clients already wait for the origin."""
-    WAIT = auto()
-    BUDGET = auto()
-    """Leave the decision to the staleness budget."""
 
 
 Event = Hint | Gap | Opened | View | Fetched

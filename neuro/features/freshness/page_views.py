@@ -8,7 +8,7 @@ A node cannot see when a page changes at the origin. It keeps the views of each 
 fetch shows whether the content has changed. If it has, the change is taken to be equally likely at
 any time between the two fetches. Each view counts with the probability that it came later.
 
-A view that the checks have kept from waiting is valued at its own page's last time to first byte.
+The first view of a page that a check has stored is valued at that check's time to first byte.
 """
 
 from __future__ import annotations
@@ -140,7 +140,6 @@ class PageViewCounter:
         """The checks that have stored a page of which there was no copy."""
         self.first_views = AvoidedMisses()
         """The first views of those pages."""
-        self.expired_views = AvoidedMisses()
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         """Drop the counts of all other sites."""
@@ -170,17 +169,12 @@ class PageViewCounter:
         page, born_s = self._track_page(handle, int.from_bytes(key_hash[:8], byteorder))
         if page is not None and outcome in _HITS:
             page.record_view((ended_us - duration_us) / US_PER_S, born_s, weight)
-            # A view of an expired copy counts in `expired_views`, or for the staleness budget.
+            # The engine or the staleness budget counts the view of an expired copy.
             if page.awaits_first_view and outcome != Outcome.STALE:
                 self.first_views.add(page.first_byte_us)
         if page is not None:
             page.awaits_first_view = False
         return page
-
-    def record_expired_view(self, key: bytes) -> None:
-        """Count a page that is served after its TTL, because its site is being checked."""
-        page = self._pages.get(self._slab.hash(key)[0])
-        self.expired_views.add(0 if page is None else page.first_byte_us)
 
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Record a page's fetch time, and the outdated views of the copy that it has replaced."""

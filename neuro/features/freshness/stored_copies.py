@@ -21,9 +21,6 @@ if TYPE_CHECKING:
 
 _SECONDS_MAX: Final = 2**31 - 1
 _TEXT_TYPES: Final = (b"json", b"xml", b"text/")
-_ORIGIN_TTLS: Final = ("s-maxage", "max-age", "expires")
-_RULE_HEADER: Final = "neurocache-control"
-"""The source of a rule's TTL. Mirrors zig/src/http/caching/cache_control.zig."""
 
 
 class Copy(NamedTuple):
@@ -38,12 +35,6 @@ class Copy(NamedTuple):
     validators: int
     """A checksum of `ETag` and `Last-Modified`."""
     is_validated_by_date: bool
-
-    @property
-    def has_origin_ttl(self) -> bool:
-        """Whether the origin has set the TTL, rather than a rule."""
-        source = self.meta.freshness_source
-        return source.startswith(_ORIGIN_TTLS) and _RULE_HEADER not in source
 
 
 def read_copy(slab: Slab, handle: int) -> Copy | None:

@@ -53,6 +53,7 @@ class PredictionFeature(Feature):
             edge.peers,
         )
         freshness.use_staleness_budget(self.stale_budget)
+        edge.queries.register("serve-stale", self.stale_budget.decide)
         purges.add_listener(self)
         self.pipeline: Pipeline | None = None
         """None if prediction is disabled."""
@@ -89,9 +90,9 @@ class PredictionFeature(Feature):
             policy = replace(policy, has_adaptive_ttl=True)
         staleness = SiteStaleness(
             self.stale_budget,
-            site.rules.config,
+            site.rules.title,
+            site.stale_rules,
             policy,
-            settings.outdated_one_in,
             should_project=is_predicting,
         )
         self.stale_budget.sites[site.rules] = staleness

@@ -83,6 +83,7 @@ class SiteLoads:
             "spent_s": round(self._cpu.spent_s, 3),
             "level": int(load.level),
             "sampled": load.share,
+            "is_saturated": self._cpu.is_saturated,
             "sites": [
                 {"site": "default" if name in ("", DEFAULT_HOST) else name, "level": int(level)}
                 for name, level in levels.items()

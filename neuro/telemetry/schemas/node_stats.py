@@ -215,6 +215,11 @@ class LearningCpu(TypedDict):
         "The node's load: 0 is low, 1 is high, and 2 is overload",
         Gauge("learning_load_level", "Load of learning: 0 is low, 1 is high, and 2 is overload"),
     ]
+    is_saturated: Annotated[
+        bool,
+        "Whether the engine is saturated, so that nothing is prefetched",
+        Gauge("engine_saturated", "1 while the engine is saturated, so that nothing is prefetched"),
+    ]
     sites: Annotated[list[SiteLoad], "The sites whose load is not low"]
     sampled: Annotated[
         float,

@@ -233,7 +233,7 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
 async def test_website_recipe_leaves_the_ttl_of_a_directory_final(origin: ScriptedOrigin) -> None:
     lines = TEXT, b"Cache-Control: max-age=0, s-maxage=%d, must-revalidate" % TTL_S
     async with run_edge(origin.url, rules=read_site('recipe = "website"')) as edge:
-        edge.service.queries.register("serve-stale", lambda query: query.reply(b"checked"))
+        edge.service.queries.register("serve-stale", lambda query: query.reply(b"spare"))
         for body in (b"old", b"new"):
             origin.gives(b"/", body, *lines, b"Age: %d" % TTL_S)
             assert (await edge.get(b"/")).body == body

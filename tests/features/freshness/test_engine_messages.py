@@ -1,15 +1,12 @@
-"""The engine's notifications `hint` and `opened`, and its replies to expired pages."""
+"""The engine's notifications `hint` and `opened`."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import TYPE_CHECKING
 
-import pytest
-
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD
-from neuro.engine.cache.purge_rule import parse_selector
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 from tests.support.edge import run_edge
 from tests.support.waiting import wait_for
@@ -21,7 +18,6 @@ if TYPE_CHECKING:
 
 SESSION, CREDENTIALS = b"Cookie: session=1", b"Authorization: Basic YTpi"
 PRIVATE = (PAGE[0], b"Cache-Control: private")
-EXPIRED = (*PAGE, b"Age: 700", b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
 
 
 def collect(edge: Edge, topic: str) -> list[Query]:
@@ -105,47 +101,3 @@ async def test_flood_of_one_client_is_limited_and_does_not_hide_an_editor(
         await wait_for(lambda: any(each.request.key.endswith(b"editor") for each in opened))
     assert len(hints) <= 18 + 4 * elapsed_s
     assert len(opened) <= 22 + elapsed_s
-
-
-@pytest.mark.parametrize(
-    "lines",
-    [
-        (b"User-Agent: Mozilla/5.0",),
-        (b"User-Agent: Googlebot", b"If-Modified-Since: Wed, 01 Jan 2014 00:00:00 GMT"),
-        (b"User-Agent: bingbot", b"Cache-Control: no-cache", b"Pragma: no-cache"),
-    ],
-)
-async def test_checked_page_is_served_and_revalidated(
-    origin: ScriptedOrigin, lines: tuple[bytes, ...]
-) -> None:
-    origin.gives(b"/a", b"old", *EXPIRED)
-    async with run_checked_edge(origin.url) as edge:
-        edge.service.queries.register("serve-stale", lambda query: query.reply(b"checked"))
-        await edge.compare(b"/a")
-        origin.gives(b"/a", b"new", *PAGE)
-        reply = await edge.get(b"/a", *lines)
-        assert reply.body == b"old" and b"detail=stale-checked" in reply.cache_status
-        await edge.next_fetched()
-        assert (await edge.get(b"/a")).body == b"new"
-
-
-async def test_outdated_page_is_served_without_a_revalidation(origin: ScriptedOrigin) -> None:
-    origin.gives(b"/a", b"old", *EXPIRED)
-    async with run_checked_edge(origin.url) as edge:
-        edge.service.queries.register("serve-stale", lambda query: query.reply(b"outdated"))
-        await edge.compare(b"/a")
-        origin.gives(b"/a", b"new", *PAGE)
-        for _ in range(3):
-            reply = await edge.get(b"/a")
-            assert reply.body == b"old" and b"detail=stale-outdated" in reply.cache_status
-    assert origin.counts[b"/a"] == 1
-
-
-async def test_soft_purged_page_is_not_served_stale(origin: ScriptedOrigin) -> None:
-    origin.gives(b"/a", b"old", *PAGE, b"Age: 100")
-    async with run_checked_edge(origin.url) as edge:
-        edge.service.queries.register("serve-stale", lambda query: query.reply(b"checked"))
-        await edge.get(b"/a")
-        await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
-        origin.gives(b"/a", b"new", *PAGE)
-        assert (await edge.get(b"/a")).body == b"new"

@@ -8,9 +8,10 @@ from math import inf
 import pytest
 
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy, ChangeRates
-from neuro.features.freshness.messages import Decision, ExpiredCopy, Fetched, Opened, Outcome, View
+from neuro.engine.checked_pages import Decision
+from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
 from neuro.features.freshness.rules.pages import LISTED_MAX, UNLISTED_MAX, PageAllowance, Pages
-from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, WAITING_MAX, SitePlan
+from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
 from neuro.features.freshness.rules.sweeps import (
     CONSTANT_S,
@@ -23,6 +24,7 @@ from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, Reason, Request, RequestQueue
 from neuro.features.freshness.sitemaps.sitemap import Sitemap
+from tests.features.freshness import engine_model
 
 BASE = b"http://site.test"
 FRONT = BASE + b"/"
@@ -69,9 +71,9 @@ def pop_checks(plan: SitePlan, now_s: float, cost_s: float = 0.1) -> list[Reques
 
 
 def decide(plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = False) -> Decision:
-    decision = plan.decide(ExpiredCopy(key, now_s - NOW_S, has_origin_ttl), now_s)
-    plan.record_decision(key, decision, now_s)
-    return decision
+    checked = plan.list_checked(plan.pages.by_key.values(), allows_all_stale=True)
+    copy = engine_model.ExpiredCopy(key, now_s - NOW_S, has_origin_ttl)
+    return engine_model.decide(checked, copy, now_s)
 
 
 def test_site_without_any_copy_is_probed_rarely() -> None:
@@ -222,12 +224,14 @@ def test_checked_page_is_served_while_the_last_probe_is_recent_and_its_tokens_ar
     assert decide(plan, FRONT, NOW_S + PAGE_AGE_S_MAX + 1) == Decision.WAIT
 
 
-def test_only_two_visitors_wait_after_a_deployment() -> None:
+def test_page_that_is_served_although_outdated_is_checked_first() -> None:
     keys = list_keys(5)
     plan = make_warm_plan(keys)
     record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 1)
     decisions = [decide(plan, key, NOW_S + 2) for key in keys[1:]]
-    assert decisions == [Decision.WAIT] * WAITING_MAX + [Decision.SERVE_OUTDATED] * 2
+    assert decisions == [Decision.WAIT_IF_FEW] * 4
+    plan.record_view(View(keys[4], 1, is_stale=True), NOW_S + 2)
+    assert pop_checks(plan, NOW_S + 2)[0].key == keys[4]
     assert [change.evidence for change in plan.changes] == ["assets"]
 
 

@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
+from neuro.engine.checked_pages import CheckedList
 from neuro.features.freshness.messages import (
     Action,
     Check,
-    Decision,
     Exchange,
-    ExpiredCopy,
     Fetched,
     Hint,
     Opened,
@@ -27,7 +26,6 @@ from neuro.features.freshness.watching.relay import (
     BATCH_ORDERS_MAX,
     BATCH_S,
     CHECK_PAGE,
-    DECIDE,
     EVENTS_MAX,
     REPORT_EVENTS,
     SEND_ORDERS,
@@ -44,7 +42,6 @@ pytestmark = pytest.mark.virtual_time
 
 KEY = b"http://site.test/"
 CHECK = Check(KEY, b"", is_listed=True, only_if_missing=False)
-COPY = ExpiredCopy(KEY, 700, has_origin_ttl=False)
 
 
 @dataclass
@@ -58,6 +55,7 @@ class Node:
     region: tuple[int, ...] = (1, 2, 3)
     message_count: int = 0
     events: list[Event] = field(default_factory=list)
+    lists: list[CheckedList] = field(default_factory=list)
     expired: list[bytes] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -83,8 +81,8 @@ class Node:
     def apply(self, _title: str, event: Event, /) -> None:
         self.events.append(event)
 
-    def decide_as_watcher(self, _title: str, _copy: ExpiredCopy, /) -> Decision:
-        return Decision.SERVE
+    def apply_list(self, _title: str, checked: CheckedList, _now_ms: int, /) -> None:
+        self.lists.append(checked)
 
     def describe_as_watcher(self, _title: str, _key: bytes, /) -> None:
         return None
@@ -156,12 +154,21 @@ async def test_flood_of_views_does_not_displace_a_hint(nodes: dict[int, Node]) -
     assert len(nodes[1].events) == EVENTS_MAX + 1
 
 
-async def test_unreachable_watcher_leaves_the_decision_to_the_budget(
-    nodes: dict[int, Node],
-) -> None:
-    assert await nodes[2].relay.decide(1, "site", COPY) == Decision.SERVE
-    nodes[1].port.is_closed = True
-    assert await nodes[2].relay.decide(1, "site", COPY) == Decision.BUDGET
+async def test_newest_list_is_repeated_until_it_arrives(nodes: dict[int, Node]) -> None:
+    first, second = (CheckedList(until_ms, 0, False, True, b"") for until_ms in (1, 2))
+    nodes[2].port.is_closed = True
+    for checked in (first, second):
+        nodes[1].relay.publish("site", checked)
+        await asyncio.sleep(1)
+    nodes[2].port.is_closed = False
+    await asyncio.sleep(1)
+    assert [node.lists for node in nodes.values()] == [[first, second], [second], [first, second]]
+
+
+async def test_list_of_another_node_than_the_watcher_is_ignored(nodes: dict[int, Node]) -> None:
+    nodes[2].relay.publish("site", CheckedList(1, 0, False, True, b""))
+    await asyncio.sleep(1)
+    assert not nodes[1].lists + nodes[3].lists
 
 
 async def test_watcher_checks_a_page_itself_if_its_owner_fails(nodes: dict[int, Node]) -> None:
@@ -198,9 +205,9 @@ async def test_only_hints_pass_between_regions(nodes: dict[int, Node]) -> None:
         (REPORT_EVENTS, None),
         (REPORT_EVENTS, [["site", [KEY]]]),
         (REPORT_EVENTS, [["site", []], 7]),
-        (DECIDE, ["site", [KEY, float("nan"), False, False]]),
+        (SEND_ORDERS, [2, 0, [["site", [float("nan"), 0, False, False, b""]]], []]),
         (CHECK_PAGE, ["text", b"", True, True, False]),
-        (SEND_ORDERS, [2, [["site", [1, "text", 0, 0]]]]),
+        (SEND_ORDERS, [2, 0, [], [["site", [1, "text", 0, 0]]]]),
     ],
 )
 async def test_malformed_message_has_no_effect(

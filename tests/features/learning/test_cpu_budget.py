@@ -121,6 +121,13 @@ def test_flooding_client_takes_nothing_from_others_on_its_site(node: Node) -> No
     assert node.run({"b": 16}, flood=600)["b"]["learned"] == 16 * 30
 
 
+def test_saturation_samples_every_site_until_it_ends(node: Node) -> None:
+    node.cpu.record_saturation(60)
+    counts = node.run({"a": 8, "b": 200})
+    assert counts["a"]["learned"] < 8 * 30 / 4 and counts["b"]["learned"] < 200 * 30 / 16
+    assert node.run({"a": 4})["a"] == {"learned": 120, "predicted": 120}
+
+
 def test_high_load_outlasts_a_short_pause(node: Node) -> None:
     while node.cpu.get_load().level == Level.LOW:
         node.cpu.charge(0.01)

@@ -358,6 +358,7 @@ pub const Engine = struct {
         std.c.free(self.shared.rate_limits);
         self.shared.client_counts.deinit();
         self.shared.learned.deinit();
+        self.shared.checked_pages.deinit();
         self.sites.deinit();
         self.credentials.deinit();
         self.cluster.deinit();

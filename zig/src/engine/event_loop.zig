@@ -38,6 +38,7 @@ const Fetches = @import("../upstream/fetch.zig").Fetches;
 const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
 const Session = @import("../http2/session.zig").Session;
 const Socket = @import("../downstream/socket.zig").Socket;
+const ThreadMeter = @import("../shared/saturation.zig").ThreadMeter;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
@@ -85,6 +86,7 @@ pub const Thread = struct {
     acceptor: Acceptor = .{},
     pin_limit: PinLimit = .{},
     budget: BudgetEnforcer = .{},
+    meter: ThreadMeter = .{},
     worker: Worker,
     fetches: Fetches,
     misses: Misses,
@@ -95,6 +97,7 @@ pub const Thread = struct {
         self.id.store(linux.gettid(), .monotonic);
         const worker = &self.worker;
         var ready: [event_count_max]linux.epoll_event = undefined;
+        var idle_since_us = sys.monotonicMicroseconds();
         while (!self.engine.is_stopping.load(.acquire)) {
             if (self.engine.is_pausing.load(.acquire)) return;
             var timeout_ms = self.timeoutMs();
@@ -102,11 +105,24 @@ pub const Thread = struct {
             if (is_long and self.fetches.count > 0) timeout_ms = stall_meter.heartbeat_ms;
             const count = sys.os.epoll_wait(worker.epoll, &ready, ready.len, timeout_ms);
             self.iterate(ready[0..@intCast(@max(count, 0))]);
+            if (self.meter.recordWait(idle_since_us, worker.loop.iteration_us)) self.reviewLoad();
+            idle_since_us = sys.monotonicMicroseconds();
             if (count < event_count_few and self.fetches.isBurst()) {
                 _ = sys.os.nanosleep(&coalescing_sleep, null);
             }
         }
         self.shutDown();
+    }
+
+    /// End a window of this thread's meter, and decide whether the engine is saturated.
+    fn reviewLoad(self: *Thread) void {
+        const loop = &self.worker.loop;
+        self.meter.endWindow(loop.iteration_us, sys.threadCpuMicroseconds());
+        var busy_count: usize = 0;
+        for (self.engine.threads) |thread| {
+            if (thread.meter.isBusy(loop.iteration_us)) busy_count += 1;
+        }
+        loop.shared.saturation.record(busy_count, self.engine.threads.len, loop.now_ms);
     }
 
     /// Handle one batch of events, and then the queued work and the timers that are due.

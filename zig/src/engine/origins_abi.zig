@@ -4,6 +4,10 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
+const Scratch = @import("../http/scratch.zig").Scratch;
+const checked_pages = @import("../shared/checked_pages.zig");
+const object_registration = @import("../slab/object_registration.zig");
+const staleness_budget = @import("../fetch/learning/staleness_budget.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge/purge.zig");
 const origin_state = @import("../upstream/origin_state.zig");
@@ -185,6 +189,7 @@ pub export fn nc_engine_control(
     const shared = &engine.shared;
     const cache_locks = &shared.cache_locks;
     const learned = &shared.learned;
+    const checked = &shared.checked_pages;
     const budget = &shared.buffer_budget;
     // The slab may already be closed, and no thread is running.
     if (engine.state == .stopped) return -1;
@@ -227,6 +232,12 @@ pub export fn nc_engine_control(
             learned.prefetch_budgets.set(number, std.mem.bytesToValue(u32, text));
         },
         .count_demand_fetches => return @intCast(learned.demand_fetches.load(.monotonic)),
+        .set_checked_pages => checked.set(@truncate(number), text, now_ms) catch return -1,
+        .decide_on_expired => return @backingInt(decideOnExpired(engine, text, number, now_ms)),
+        .count_checked_views => return @intCast(checked.served_count.load(.monotonic)),
+        .sum_checked_fetch_us => return @intCast(checked.saved_us.load(.monotonic)),
+        .saturated_for => return @intCast(shared.saturation.findRemainingMs(now_ms)),
+        .set_saturated => shared.saturation.begin(now_ms, @as(u32, @truncate(number))),
         .count_background => return shared.background_count.load(.seq_cst),
         .begin_purge => return @intCast(beginPurge(engine, text) catch return -1),
         .set_pending_purges => shared.purge_history.pending_after.store(number, .seq_cst),
@@ -300,6 +311,25 @@ fn startBackground(engine: *Engine, id: u64, encoded: []const u8) i64 {
     const command = background.createCommand(account, id, encoded) orelse return -1;
     engine.threads[@intCast(id % engine.threads.len)].commands.push(&command.node);
     return 0;
+}
+
+/// Return how a person's request for the response with this key would be decided, if it had expired
+/// at the Unix time `at_s`.
+fn decideOnExpired(
+    engine: *Engine,
+    key: []const u8,
+    at_s: u64,
+    now_ms: u64,
+) checked_pages.Decision {
+    const slab = engine.slab;
+    const object = object_registration.acquire(slab, key, false) orelse return .wait;
+    defer slab.unpin(object);
+    if (!staleness_budget.isUsable(slab, &engine.shared, object)) return .wait;
+    var buffer: [32 << 10]u8 = undefined;
+    var scratch = Scratch.init(&buffer);
+    if (!(staleness_budget.coversAsStored(&scratch, object) catch false)) return .wait;
+    const copy = staleness_budget.describeCopy(object, at_s, false);
+    return engine.shared.checked_pages.decide(copy, now_ms);
 }
 
 /// Return the handle of the fill in progress for `key`, or -1.

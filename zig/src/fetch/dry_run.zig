@@ -27,7 +27,7 @@ pub const Result = struct {
     /// If the action is `reject`, the status of the node's response.
     status: u16 = 504,
     bypasses_cache: bool = false,
-    /// Whether the staleness budget would be queried before a revalidation.
+    /// Whether the checks or the staleness budget may serve it instead of a revalidation.
     may_use_budget: bool = false,
     /// The preconditions of a revalidation.
     validators: Headers = .{},

@@ -25,7 +25,6 @@ const slices = @import("slices/slices.zig");
 const peers_writes = @import("peers/writes.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const browser_prefetch = @import("../proxy/browser_prefetch.zig");
-const prefetch_training_flags = @import("../proxy/prefetch_training_flags.zig");
 const verifying = @import("drivers/verifying.zig");
 const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
@@ -114,8 +113,8 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
         return .handled;
     }
 
-    if (try serveBrowserPrefetchByBudget(miss, scratch)) return .handled;
-    if (stale != null and decision.forward == .stale and try serveByBudget(miss, scratch, &found)) {
+    if (try serveExpiredToPrefetch(miss, scratch)) return .handled;
+    if (stale != null and decision.forward == .stale and try serveExpired(miss, scratch, &found)) {
         return .handled;
     }
     if (try peer_client.declineIfCacheOnly(miss)) return .handled;
@@ -219,24 +218,27 @@ fn serve(
     });
 }
 
-/// Whether Python has allowed the expired response, which is then served, or is being queried.
-fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
+/// Whether the checks or the budget have allowed the expired response, which is then served, or
+/// Python is being queried.
+fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const object = found.object.?;
-    const result =
+    const action =
         try staleness_budget.decide(&miss.staleness, &miss.input, &miss.cache, scratch, object);
-    if (result == .query) {
-        const timeout_ms = miss.input.snapshot.settings.stale_reply_ms;
-        const client = prefetch_training_flags.classifyClient(&miss.input.snapshot.request);
-        const payload = try scratch.concat(&.{ if (client == .bot) "1" else "0", object.key() });
-        try miss.sendQuery("serve-stale", payload, timeout_ms, onBudgetReply);
-    }
-    if (result != .serve) return result == .query;
-    const reply = miss.staleness.reply.?;
-    if (reply != .outdated) background.revalidate(miss, found.object.?);
+    const reason = switch (action) {
+        .revalidate => return false,
+        .query => {
+            const timeout_ms = miss.input.snapshot.settings.stale_reply_ms;
+            const key = try scratch.concat(&.{object.key()});
+            try miss.sendQuery("serve-stale", key, timeout_ms, onBudgetReply);
+            return true;
+        },
+        .serve => |reason| reason,
+    };
+    if (reason != .stale_outdated) background.revalidate(miss, object);
     if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);
     try client_response.sendCached(miss, scratch, found.object.?, .{
         .outcome = .STALE,
-        .reason = reply.reason(),
+        .reason = reason,
     });
     return true;
 }
@@ -246,14 +248,14 @@ fn onBudgetReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
     miss.setTimer(0);
 }
 
-/// Like `serveByBudget`, for a browser prefetch and the expired response for normal requests.
-fn serveBrowserPrefetchByBudget(miss: *Miss, scratch: *Scratch) Error!bool {
+/// Like `serveExpired`, for a browser prefetch and the expired response for normal requests.
+fn serveExpiredToPrefetch(miss: *Miss, scratch: *Scratch) Error!bool {
     var temporary = scratch.*;
     const found, const decision =
         try findForBrowserPrefetch(&miss.input, &temporary) orelse return false;
     if (decision.action != .revalidate or decision.forward != .stale) return false;
     return try verifying.mustWait(miss, found.object.?) or
-        try serveByBudget(miss, &temporary, &found);
+        try serveExpired(miss, &temporary, &found);
 }
 
 /// Whether the request must be served from the cache or declined; see
@@ -271,7 +273,7 @@ fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
         return true;
     }
     return decision.action == .revalidate and decision.forward == .stale and
-        try serveByBudget(miss, scratch, &found);
+        try serveExpired(miss, scratch, &found);
 }
 
 /// Return the cached page that a speculative request may receive if it is fresh enough.

@@ -115,7 +115,8 @@ pub fn isForScript(request: *const Request) bool {
 }
 
 /// Choose the changes to the response that keep a browser from showing a wrong prefetched page.
-pub fn chooseEdits(request: *const Request, site: *const Site) PrefetchEdits {
+/// A saturated engine names no rules, because each file and each prefetch would delay a visitor.
+pub fn chooseEdits(request: *const Request, site: *const Site, is_saturated: bool) PrefetchEdits {
     // Clear-Site-Data would not discard a copy in the HTTP cache. With `declined`, it cancels the
     // prefetch, whichever response a service worker then returns.
     if (isSpeculative(request)) return .{
@@ -125,7 +126,7 @@ pub fn chooseEdits(request: *const Request, site: *const Site) PrefetchEdits {
     if (site.flags & SiteFlag.speculation_rules == 0 or !request.has(.sec_fetch_dest)) return .{};
     return .{
         .discards = if (mayShowNewState(request, site)) .always else .with_cookie,
-        .removes_rules = isForScript(request),
+        .removes_rules = is_saturated or isForScript(request),
     };
 }
 
@@ -153,7 +154,7 @@ pub fn withoutShieldEdits(
 ) Scratch.Error!Headers {
     const value = response.single("clear-site-data") orelse return response;
     if (!std.mem.eql(u8, value, PrefetchEdits.cleared_type)) return response;
-    if (chooseEdits(request, site).discards != .always) return response;
+    if (chooseEdits(request, site, false).discards != .always) return response;
     return response.without(scratch, .{http_headers.staticNames(&.{"clear-site-data"})});
 }
 

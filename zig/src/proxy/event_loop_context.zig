@@ -114,6 +114,11 @@ pub const LoopContext = struct {
         self.shared.thread_pool.submit(job, &self.completions);
     }
 
+    /// Whether optional work must stop; see shared/saturation.zig.
+    pub fn isSaturated(self: *const LoopContext) bool {
+        return self.shared.saturation.findRemainingMs(self.now_ms) > 0;
+    }
+
     // ------------------------------------------------------------ clocks
 
     pub fn readClocks(self: *LoopContext) void {

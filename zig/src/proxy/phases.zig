@@ -201,7 +201,7 @@ fn applyRules(
     }, &loop.rule_scratch);
     if (is_from_peer) return;
     if (decision.cookieless) |admitted| exchange.cookieless = admitted.kind;
-    decision.prefetch_edits = browser_prefetch.chooseEdits(request, site);
+    decision.prefetch_edits = browser_prefetch.chooseEdits(request, site, loop.isSaturated());
     if (!request.is_object_api) decision.removed_query = .init(key, request.target);
     if (response_headers.hasEffect(decision) or decision.body_limit != null) {
         exchange.decision = decision;

@@ -42,7 +42,7 @@ pub const FetchSettings = struct {
     has_staleness_budget: bool,
     /// How long a request waits for the decision of the staleness budget.
     stale_reply_ms: u64,
-    /// Whether background checks watch the site. Python then decides about expired objects too.
+    /// Whether background checks watch the site. shared/checked_pages.zig then applies.
     has_checks: bool,
     /// 0 disables slicing.
     slice_bytes: u64,

@@ -22,6 +22,8 @@ pub const LearnedValues = struct {
     acme_targets: Table = .{},
     /// The expired objects that Python may have charged to a staleness budget.
     stale_queries: HandleSet = .{},
+    /// The expired objects that must not be served until a revalidation has confirmed them.
+    withheld: HandleSet = .{},
     rule_files: RuleFiles = .{},
     prefetch_budgets: PrefetchBudgets = .{},
     /// Origin fetches for the cache that clients have caused. They refill the prefetch budget.
@@ -37,7 +39,7 @@ pub const LearnedValues = struct {
 };
 
 /// A lock-free, set-associative set of slab handles. In a full bucket, a new member replaces
-/// another. Each member that is lost can cost a staleness budget a token.
+/// another. Each member that is lost can cost a token of a staleness budget, or a stale response.
 const HandleSet = struct {
     const ways = 8;
 
@@ -50,6 +52,13 @@ const HandleSet = struct {
             if (slot.cmpxchgStrong(0, handle, .monotonic, .monotonic) == null) return;
         }
         bucket[handle / self.buckets.len % ways].store(handle, .monotonic);
+    }
+
+    pub fn contains(self: *const HandleSet, handle: u64) bool {
+        for (&self.buckets[handle % self.buckets.len]) |*slot| {
+            if (slot.load(.monotonic) == handle) return true;
+        }
+        return false;
     }
 
     /// Remove a handle, and return whether it was a member.

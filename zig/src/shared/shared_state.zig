@@ -1,6 +1,6 @@
 //! State shared by all engine threads and Python: options, the event queue, counters and locks.
 //!
-//! Serving a fresh hit touches none of it, unless a rate limit applies.
+//! Serving a fresh hit writes none of it, unless a rate limit applies.
 
 const std = @import("std");
 const abi_types = @import("abi_types.zig");
@@ -9,6 +9,8 @@ const Atomic = std.atomic.Value;
 const BufferBudget = @import("limits/buffer_budget.zig").BufferBudget;
 const CacheGroups = @import("cache_groups.zig").CacheGroups;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
+const CheckedPages = @import("checked_pages.zig").CheckedPages;
+const Saturation = @import("saturation.zig").Saturation;
 const SharedUrls = @import("shared_urls.zig").SharedUrls;
 const SliceLocks = @import("slice_locks.zig").SliceLocks;
 const LearnedValues = @import("learned_values.zig").LearnedValues;
@@ -30,6 +32,7 @@ const ThreadPool = @import("thread_pool.zig").ThreadPool;
 
 pub const Shared = struct {
     options: abi_types.Options,
+    saturation: Saturation = .{},
     events: Queue,
     rate_limits: *RateLimitBuckets,
     challenge_keys: ChallengeKeys = .{},
@@ -43,6 +46,7 @@ pub const Shared = struct {
     slice_locks: SliceLocks = .{},
     shared_urls: SharedUrls = .{},
     learned: LearnedValues = .{},
+    checked_pages: CheckedPages = .{},
     advice_rate: SamplingRate = .{},
     cache_groups: CacheGroups = .{},
     purge_history: PurgeHistory = .{},

@@ -14,13 +14,15 @@ from enum import Enum, auto
 from math import inf, sqrt
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
+from neuro.engine.checked_pages import encode_page, to_ms
 from neuro.features.freshness.sending.budget import COST_S_MIN
 from neuro.features.freshness.sending.queue import Reason
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
     from neuro.engine.cache.change_rates import ChangeRates
 
@@ -93,6 +95,10 @@ class Page:
     kind: int = PAGE
     tags: bytes = b""
     problem: str = ""
+    may_be_stale: bool = True
+    """Whether the site's rules allow serving it after its TTL."""
+    record: bytes = b""
+    """Its entry in the engines' list, which starts with the hash of its key."""
 
     @property
     def is_stable(self) -> bool:
@@ -146,8 +152,14 @@ class Pages:
         allowance: PageAllowance,
         gap_s: float,
         now_s: float,
+        allows_stale: Callable[[bytes], bool] = lambda _: True,
     ) -> None:
-        """Create an empty table. `gap_s` is the least time between two checks."""
+        """Create an empty table.
+
+        Args:
+            gap_s: The least time between two checks.
+            allows_stale: Whether the site's rules allow serving a key after its TTL.
+        """
         self.by_key: dict[bytes, Page] = {}
         self.entries: Collection[bytes] = ()
         """The keys in the sitemap."""
@@ -155,6 +167,8 @@ class Pages:
         """Whether the sitemap has more pages than the table can hold."""
         self.has_removed_many = False
         """Whether the queue may have many requests for removed pages. The plan resets this."""
+        self.is_unpublished = True
+        """Whether the engines' list lacks a change. The watcher resets this."""
         self.front_key = front_key
         self.have_varying_bytes = False
         """Whether a page has differed only in a region that comparisons ignore."""
@@ -165,6 +179,7 @@ class Pages:
         self._cost_count = 0
         self._query_count = 0  # The pages whose URLs have a query.
         self._gap_s = gap_s
+        self._allows_stale = allows_stale
         self._rates = rates
         self._allowance = allowance
         self._redirects: dict[bytes, bytes] = {}
@@ -190,13 +205,14 @@ class Pages:
             self._remove_least_demanded()
         if len(key) > URL_LENGTH_MAX or self._allowance.free_count <= 0:
             return None
-        page = self.by_key[key] = Page(key, now_s)
+        page = self.by_key[key] = Page(key, now_s, may_be_stale=self._allows_stale(key))
         self._allowance.free_count -= 1
         if b"?" in key:
             self._query_count += 1
         if key in self._single_views:
             page.outdated_s = self.expired_s
         self._remove_single_view(key)
+        self.update_record(page)
         self.schedule(page, now_s)
         return page
 
@@ -204,6 +220,7 @@ class Pages:
         """Stop checking a page."""
         if self.by_key.get(page.key) is page:
             del self.by_key[page.key]
+            self.is_unpublished = True
             self._allowance.free_count += 1
             if b"?" in page.key:
                 self._query_count -= 1
@@ -280,6 +297,7 @@ class Pages:
     def expire_single_views(self, now_s: float) -> list[bytes]:
         """Return the cached pages that may not be requested, each one once for each copy."""
         self.expired_s = now_s
+        self.is_unpublished = True
         keys = [key for key, view in self._single_views.items() if not view.is_expired]
         for key in keys:
             self._single_views[key].is_expired = True
@@ -400,15 +418,25 @@ class Pages:
         self._varying_counts[has_varying_urls] += 1
         page.has_varying_urls = has_varying_urls
 
-    def has_varying_urls(self, page: Page) -> bool:
-        """Whether a page has such a URL. Until it is compared, it is taken to be like most."""
-        if page.has_varying_urls is None:
-            return self.have_mostly_varying_urls
-        return page.has_varying_urls
+    def update_record(self, page: Page) -> None:
+        """Encode a page for the engines' list, after its state has changed."""
+        is_swept = self.is_evidence(page)
+        record = encode_page(
+            page.record or hash_key(page.key),
+            outdated_ms=to_ms(page.outdated_s),
+            is_ttl_final=page.has_varying_urls if page.may_be_stale else True,
+            is_stable=page.is_stable,
+            is_swept=is_swept,
+            # A page that was added after the change is in none of its sweeps.
+            is_queued=is_swept and page.is_outdated and page.added_s <= page.outdated_s,
+        )
+        if record != page.record:
+            page.record = record
+            self.is_unpublished = True
 
     @property
     def have_mostly_varying_urls(self) -> bool:
-        """Whether most of the compared pages have such a URL."""
+        """Whether most of the compared pages have a URL that differs at each rendering."""
         return self._varying_counts[True] > self._varying_counts[False]
 
     # -------------------------------------------------------------- schedule

@@ -1,4 +1,4 @@
-"""The plan of one site: what to check next, and which expired pages to serve.
+"""The plan of one site: what to check next, and which expired pages may be served.
 
 This module has rules 2, 3 and 5 of the package, and applies `probes` and `sweeps`. It does no I/O
 and has no clock, so that nodes and simulations run the same code. The caller reports events, sends
@@ -15,8 +15,8 @@ from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 
-from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
-from neuro.features.freshness.messages import Action, Decision, Order, Outcome
+from neuro.engine.checked_pages import CheckedList, to_ms
+from neuro.features.freshness.messages import Action, Order, Outcome
 from neuro.features.freshness.rules.pages import CHECK_INTERVAL_S_MAX, State
 from neuro.features.freshness.rules.probes import Probes
 from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S, Sweeps
@@ -32,9 +32,9 @@ from neuro.features.freshness.sending.queue import (
 from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-    from neuro.features.freshness.messages import ExpiredCopy, Fetched, Opened, View
+    from neuro.features.freshness.messages import Fetched, Opened, View
     from neuro.features.freshness.rules.pages import Page, Pages
     from neuro.features.freshness.rules.sweeps import Sweep
     from neuro.features.freshness.sending.queue import RequestQueue
@@ -54,10 +54,6 @@ and they are most of the site, a build has dated them all.
 """
 WARMED_UNLISTED_MAX: Final = 30
 """The unlisted pages that are fetched again after a sweep has ended their TTL."""
-WAITING_MAX: Final = 2
-"""Visitors that may wait for outdated pages at once."""
-WAIT_S_MAX: Final = 10.0
-"""The time after which a visitor no longer counts as waiting."""
 SECOND_RENDERING_S: Final = 1.0
 """The wait before a page is rendered again, so that a time in seconds differs."""
 REPEATED_CHANGE_S: Final = 120.0
@@ -149,7 +145,6 @@ class SitePlan:
         self._probed_digest = 0
         self._opened_counts = Counter[int]()
         self._delayed: list[tuple[float, Request]] = []
-        self._waiting: deque[tuple[float, bytes]] = deque(maxlen=WAITING_MAX)
         self._turns_since_client = CLIENT_TURNS
         pages.open(pages.front_key, now_s)
 
@@ -164,6 +159,7 @@ class SitePlan:
     def record_gap(self, now_s: float) -> None:
         """Record that hints may have been lost, or that a node may have missed its orders."""
         self._gap_ended_s = now_s
+        self.pages.is_unpublished = True
         self.sweeps.record_sign(Cause.PAGE, now_s)
 
     def record_opened(self, opened: Opened, now_s: float) -> None:
@@ -182,13 +178,15 @@ class SitePlan:
         self.queue.add(Request(Reason.OPENED, self._opened_counts[opened.client], key, now_s))
 
     def record_view(self, view: View, now_s: float) -> None:
-        """Count a view, and check its page if a long sweep may reach it late or never."""
+        """Count a view, and check its page if it is outdated, or if a sweep may reach it late."""
         page = self.pages.record_view(
             view.key, view.client, view.weight, now_s, is_crawler=view.is_crawler
         )
-        if page is None or page.state != State.CACHED or view.is_crawler:
+        if page is None or not self.pages.is_evidence(page):
             return
-        if self.pages.sweep_s <= SHORT_SWEEP_S or not self.pages.is_evidence(page):
+        if view.is_stale and page.is_outdated:  # Too many other clients were waiting.
+            self._queue(page, Reason.NAMED, page.outdated_s)
+        if page.state != State.CACHED or view.is_crawler or self.pages.sweep_s <= SHORT_SWEEP_S:
             return
         if page.fetched_s > now_s - VIEWED_INTERVAL_S:
             return
@@ -304,8 +302,6 @@ class SitePlan:
             if fetched.outcome != Outcome.FAILED:
                 self.pages.record_single_fetch(fetched.key)
             return None
-        for waiting in [each for each in self._waiting if each[1] == page.key]:
-            self._waiting.remove(waiting)
         previous_age_s = fetched.born_s - fetched.previous_born_s
         # Birth times are whole seconds.
         if fetched.previous_born_s and started_s - previous_age_s + 1 < self._unwatched_until_s:
@@ -392,6 +388,7 @@ class SitePlan:
 
     def _mark_outdated(self, page: Page, now_s: float) -> None:
         page.outdated_s = now_s
+        self.pages.update_record(page)
         if page.state != State.CACHED or now_s < page.fetched_s + page.ttl_s:
             self.orders.append(Order(Action.EXPIRE_PAGE, page.key))
 
@@ -428,6 +425,7 @@ class SitePlan:
                 self._record_unusable(page, fetched, now_s)
             case _:
                 self._record_copy(page, fetched, started_s, now_s)
+        self.pages.update_record(page)
         self.pages.schedule(page, now_s)
 
     def _record_unusable(self, page: Page, fetched: Fetched, now_s: float) -> None:
@@ -466,44 +464,20 @@ class SitePlan:
 
     # --------------------------------------------------------- rule 5: serve
 
-    def decide(self, copy: ExpiredCopy, now_s: float) -> Decision:
-        """Return how to respond with a page whose TTL has ended."""
-        if (page := self.pages.by_key.get(copy.key)) is None:
-            return self._decide_unchecked(copy, now_s)
-        if copy.age_s > PAGE_AGE_S_MAX or self.pages.has_varying_urls(page):
-            return Decision.WAIT
-        is_swept = self.pages.is_evidence(page)
-        if now_s - copy.age_s < page.outdated_s and (is_swept or not copy.is_for_crawler):
-            waiting_count = sum(1 for since_s, _ in self._waiting if now_s - since_s < WAIT_S_MAX)
-            # A page that was added after the change is in none of its sweeps.
-            is_pending = is_swept and page.is_outdated and page.added_s <= page.outdated_s
-            is_crowded = waiting_count >= WAITING_MAX
-            return Decision.SERVE_OUTDATED if is_pending and is_crowded else Decision.WAIT
-        if not self.probes.is_recent(now_s) or (copy.has_origin_ttl and not page.is_stable):
-            return Decision.BUDGET
-        return Decision.SERVE
+    def list_checked(self, pages: Iterable[Page], *, allows_all_stale: bool) -> CheckedList:
+        """Return what an engine needs to decide about expired copies of these pages.
 
-    def _decide_unchecked(self, copy: ExpiredCopy, now_s: float) -> Decision:
-        """Decide about a page that may not be requested in the background.
-
-        Crawlers request many such pages, rarely, and submit no forms. They get a copy of any age,
-        and their request causes its revalidation.
+        Args:
+            allows_all_stale: Whether the site's rules allow serving any URL after its TTL.
         """
-        is_ttl_binding = copy.has_origin_ttl or self.pages.have_mostly_varying_urls
-        if copy.is_for_crawler and self.probes.is_recent(now_s) and not is_ttl_binding:
-            return Decision.SERVE
-        is_suspect = now_s - copy.age_s < self.pages.expired_s
-        return Decision.WAIT if is_suspect else Decision.BUDGET
-
-    def record_decision(self, key: bytes, decision: Decision, now_s: float) -> None:
-        """Record that a client is getting the result of `decide`."""
-        page = self.pages.by_key.get(key)
-        if page is None or not page.is_outdated or not self.pages.is_evidence(page):
-            return
-        if decision == Decision.WAIT:
-            self._waiting.append((now_s, key))
-        else:
-            self._queue(page, Reason.NAMED, page.outdated_s)
+        is_ttl_mostly_final = self.pages.have_mostly_varying_urls
+        return CheckedList(
+            checked_until_ms=to_ms(self.probes.recent_until_s),
+            swept_ms=to_ms(self.pages.expired_s),
+            is_ttl_mostly_final=is_ttl_mostly_final,
+            serves_crawlers=allows_all_stale and not is_ttl_mostly_final,
+            pages=b"".join([page.record for page in pages]),
+        )
 
     # ------------------------------------------------------------ the queue
 

@@ -70,9 +70,10 @@ class Probes:
         """Whether a probe is in progress, and none has succeeded yet."""
         return self._is_running and self.succeeded_s == -inf
 
-    def is_recent(self, now_s: float) -> bool:
-        """Whether a change of the front page or the sitemap would have been found by now."""
-        return now_s - self.succeeded_s <= MISSED_MAX * max(PROBE_INTERVAL_S_MAX, self.interval_s)
+    @property
+    def recent_until_s(self) -> float:
+        """The time until which the last successful probe counts as recent."""
+        return self.succeeded_s + MISSED_MAX * max(PROBE_INTERVAL_S_MAX, self.interval_s)
 
     def find_due_s(self, hint_s: float, gap_s: float) -> float:
         """Return the time of the next probe.
@@ -109,6 +110,7 @@ class Probes:
         self._is_idle = has_succeeded and all(page.state == State.MISSING for page in pages)
         if has_succeeded:
             self.succeeded_s = now_s
+            self._pages.is_unpublished = True
         if has_succeeded and cost_s is not None:
             self._costs_s.append(cost_s)
             self._income.charge(cost_s, now_s)

@@ -8,6 +8,7 @@ from neuro.edge.browser_headers import HEADER_BYTES_MAX, find_selecting_headers,
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
+from neuro.engine.cache import Outcome as CacheOutcome
 from neuro.engine.cache.change_rates import DATA, PAGE, classify
 from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
@@ -117,7 +118,7 @@ class Observer:
             self._report(title, View(key, client=0, weight=0, is_crawler=True))
 
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:
-        _, _, client, _, handle, _, _, _, flags, _ = RECORD.unpack_from(block, offset)
+        _, _, client, _, handle, _, _, outcome, flags, _ = RECORD.unpack_from(block, offset)
         if (copy := read_copy(self._slab, handle)) is None:
             self._record_file(handle)
             return
@@ -127,8 +128,9 @@ class Observer:
         if title in self._watched and len(copy.key) <= URL_LENGTH_MAX:
             self.pages.add(title, copy.key)
             is_crawler = not flags & OPEN_FLAG
+            is_stale = outcome == CacheOutcome.STALE
             variant = _describe_variant(copy.meta) if copy.kind == PAGE else b""
-            self._report(title, View(copy.key, client, weight, is_crawler, variant))
+            self._report(title, View(copy.key, client, weight, is_crawler, variant, is_stale))
 
     def _record_file(self, handle: int) -> None:
         if key := find_file_key(self._slab, handle):

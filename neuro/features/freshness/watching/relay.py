@@ -1,8 +1,8 @@
 """Passes messages between the nodes of a region and the watcher of each site.
 
-Nothing touches consensus. Hints, reports of changed pages and orders are repeated until they
-arrive. Other events may be lost, which only delays a check. If a call fails, the caller does the
-safe thing by itself. Only hints pass between regions.
+Nothing touches consensus. Hints, reports of changed pages, orders and lists of checked pages are
+repeated until they arrive. Other events may be lost, which only delays a check. If a call fails,
+the caller does the safe thing by itself. Only hints pass between regions.
 """
 
 from __future__ import annotations
@@ -10,18 +10,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import defaultdict
+from dataclasses import dataclass, field
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from time import monotonic
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.engine.background_tasks import BackgroundTasks
+from neuro.engine.checked_pages import CheckedList, to_ms
 from neuro.features.freshness.messages import (
     Action,
     Check,
-    Decision,
     Event,
     Exchange,
-    ExpiredCopy,
     Fetched,
     Gap,
     Hint,
@@ -44,22 +45,31 @@ BATCH_S: Final = 0.25
 EVENTS_MAX: Final = 2_048
 """Optional events that may wait."""
 BATCH_ORDERS_MAX: Final = 2_048
+BATCH_LIST_BYTES: Final = 256 << 10
+"""A message takes no further list once it has this many bytes of them."""
+LIST_OVERHEAD_BYTES: Final = 256
 WAITING_ORDERS_MAX: Final = 200_000
 """Orders that may wait for one node. This is two for each page that a node can watch."""
 CHECK_TIMEOUT_S: Final = scale_deadline(30.0)
 
+
+class Batch(NamedTuple):
+    """A message from a node's watchers. Each item has the name of its site."""
+
+    sender: int
+    now_ms: int
+    """The sender's monotonic time, to which the lists refer."""
+    lists: list[tuple[str, CheckedList]]
+    orders: list[tuple[str, Order]]
+
+
 REPORT_EVENTS: Final[Procedure[list[tuple[str, Event]], None]] = Procedure(
     "report-events", list[tuple[str, Event]], None
-)
-DECIDE: Final[Procedure[tuple[str, ExpiredCopy], Decision]] = Procedure(
-    "decide-on-expired-copy", tuple[str, ExpiredCopy], Decision
 )
 CHECK_PAGE: Final[Procedure[Check, tuple[Fetched, Exchange]]] = Procedure(
     "check-page", Check, tuple[Fetched, Exchange], wait_s=CHECK_TIMEOUT_S
 )
-SEND_ORDERS: Final[Procedure[tuple[int, list[tuple[str, Order]]], None]] = Procedure(
-    "send-orders", tuple[int, list[tuple[str, Order]]], None
-)
+SEND_ORDERS: Final[Procedure[Batch, None]] = Procedure("send-orders", Batch, None)
 DESCRIBE_CHECK: Final[Procedure[tuple[str, bytes], PageCheck | None]] = Procedure(
     "describe-check", tuple[str, bytes], PageCheck | None
 )
@@ -75,10 +85,35 @@ class Handler(Protocol):
         """Return the nodes among which this one chooses a site's watcher."""
 
     def apply(self, title: str, event: Event, /) -> None: ...
-    def decide_as_watcher(self, title: str, copy: ExpiredCopy, /) -> Decision: ...
+    def apply_list(self, title: str, checked: CheckedList, now_ms: int, /) -> None: ...
     def describe_as_watcher(self, title: str, key: bytes, /) -> PageCheck | None: ...
     def execute(self, title: str, order: Order, /) -> Iterator[None]: ...
     async def check(self, check: Check) -> tuple[Fetched, Exchange]: ...
+
+
+@dataclass(slots=True)
+class _Outbox:
+    """What waits for one node. A site's new list replaces its previous one."""
+
+    orders: dict[tuple[str, Order], None] = field(default_factory=dict)
+    lists: dict[str, CheckedList] = field(default_factory=dict)
+
+    def pop_batch(self, sender: int) -> Batch:
+        batch = Batch(sender, to_ms(monotonic()), [], list(islice(self.orders, BATCH_ORDERS_MAX)))
+        for each in batch.orders:
+            del self.orders[each]
+        size_bytes = 0
+        while self.lists and size_bytes < BATCH_LIST_BYTES:
+            title = next(iter(self.lists))
+            checked = self.lists.pop(title)
+            batch.lists.append((title, checked))
+            size_bytes += LIST_OVERHEAD_BYTES + len(checked.pages)
+        return batch
+
+    def put_back(self, batch: Batch) -> None:
+        self.orders.update(dict.fromkeys(batch.orders))
+        for title, checked in batch.lists:
+            self.lists.setdefault(title, checked)
 
 
 class Relay(Service):
@@ -91,7 +126,7 @@ class Relay(Service):
         self._hinted: set[str] = set()
         self._events: list[tuple[str, Event]] = []
         self._has_pending = asyncio.Event()
-        self._orders: dict[int, dict[tuple[str, Order], None]] = {}  # By receiver.
+        self._outboxes: dict[int, _Outbox] = {}
         self._tasks = BackgroundTasks()
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -99,7 +134,6 @@ class Relay(Service):
             if self._peers is not None:
                 offer = self._peers.calls.offer
                 stack.enter_context(offer(REPORT_EVENTS, self._receive_events))
-                stack.enter_context(offer(DECIDE, self._decide_for_peer))
                 stack.enter_context(offer(CHECK_PAGE, self._handler.check))
                 stack.enter_context(offer(SEND_ORDERS, self._receive_orders))
                 stack.enter_context(offer(DESCRIBE_CHECK, self._describe_for_peer))
@@ -139,6 +173,13 @@ class Relay(Service):
         for node in [self._node, *(() if self._peers is None else self._peers.list_peers())]:
             self._add_orders(node, title, [each for each in orders if each.exempt_node != node])
 
+    def publish(self, title: str, checked: CheckedList) -> None:
+        """Pass a watcher's list of checked pages to all nodes of the region."""
+        self._handler.apply_list(title, checked, to_ms(monotonic()))
+        for node in self._handler.list_region(title):
+            if node != self._node:
+                self._open_outbox(node).lists[title] = checked
+
     async def describe_check(self, title: str, key: bytes) -> PageCheck | None:
         """Return what a site's watcher knows about a page, or None if it does not respond."""
         if (node := self._handler.find_watcher(title)) is None:
@@ -147,13 +188,6 @@ class Relay(Service):
             return await self._calls.call(node, DESCRIBE_CHECK, (title, key))
         except CallFailed:
             return None
-
-    async def decide(self, node: int, title: str, copy: ExpiredCopy) -> Decision:
-        """Return the decision of a peer that watches a site."""
-        try:
-            return await self._calls.call(node, DECIDE, (title, copy))
-        except CallFailed:
-            return Decision.BUDGET
 
     async def check(self, node: int | None, check: Check) -> tuple[Fetched, Exchange]:
         """Execute a check at a key's owner, or here if that is None or does not respond."""
@@ -165,30 +199,32 @@ class Relay(Service):
     def _add_orders(self, node: int, title: str, orders: Collection[Order]) -> None:
         if not orders:
             return
-        if node not in self._orders:
-            self._orders[node] = {}
-            self._tasks.spawn(self._deliver_orders(node))
-        if len(self._orders[node]) < WAITING_ORDERS_MAX:
-            self._orders[node].update(dict.fromkeys((title, each) for each in orders))
+        waiting = self._open_outbox(node).orders
+        if len(waiting) < WAITING_ORDERS_MAX:
+            waiting.update(dict.fromkeys((title, each) for each in orders))
 
-    async def _deliver_orders(self, node: int) -> None:
-        """Send a node's orders until none is left, or the node has left. Its return is a `Gap`."""
-        waiting = self._orders[node]
+    def _open_outbox(self, node: int) -> _Outbox:
+        if node not in self._outboxes:
+            self._outboxes[node] = _Outbox()
+            self._tasks.spawn(self._deliver(node))
+        return self._outboxes[node]
+
+    async def _deliver(self, node: int) -> None:
+        """Empty a node's outbox, unless the node leaves first. Its return is a `Gap`."""
+        outbox = self._outboxes[node]
         try:
-            while waiting and (node == self._node or self._is_member(node)):
-                batch = list(islice(waiting, BATCH_ORDERS_MAX))
-                for each in batch:
-                    del waiting[each]
+            while (outbox.orders or outbox.lists) and (node == self._node or self._is_member(node)):
+                batch = outbox.pop_batch(self._node)
                 if node == self._node:
-                    await run_in_slices(self._execute(batch))
+                    await run_in_slices(self._execute(batch.orders))
                     continue
                 try:
-                    await self._calls.call(node, SEND_ORDERS, (self._node, batch))
+                    await self._calls.call(node, SEND_ORDERS, batch)
                 except CallFailed:
-                    waiting.update(dict.fromkeys(batch))
+                    outbox.put_back(batch)
                 await asyncio.sleep(BATCH_S)
         finally:
-            del self._orders[node]
+            del self._outboxes[node]
 
     def _is_member(self, node: int) -> bool:
         return self._peers is not None and node in self._peers.list_members()
@@ -224,15 +260,15 @@ class Relay(Service):
         for title, event in events:  # If the nodes disagree on a watcher, this forwards.
             self.report(title, event)
 
-    async def _decide_for_peer(self, request: tuple[str, ExpiredCopy]) -> Decision:
-        return self._handler.decide_as_watcher(*request)
-
     async def _describe_for_peer(self, request: tuple[str, bytes]) -> PageCheck | None:
         return self._handler.describe_as_watcher(*request)
 
-    async def _receive_orders(self, request: tuple[int, list[tuple[str, Order]]]) -> None:
+    async def _receive_orders(self, batch: Batch) -> None:
         """Execute the orders of this region's watchers. Other regions have their own copies."""
-        sender, orders = request
+        sender, now_ms, lists, orders = batch
+        for title, checked in lists:
+            if sender == self._handler.find_watcher(title):
+                self._handler.apply_list(title, checked, now_ms)
         titles = {title for title, _ in orders}
         followed = {title for title in titles if sender in self._handler.list_region(title)}
         for title, order in orders:

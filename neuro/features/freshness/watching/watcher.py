@@ -85,6 +85,8 @@ CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
 """The wait before a rejection is confirmed. It exceeds the time that a rate limit has needed to
 admit the control request, so that such a limit does not remove a page.
 """
+PUBLISHED_PAGES_PER_S: Final = 4_000
+"""Limits how often a site's list of checked pages is sent. This is 64 kB/s for each peer."""
 PROBED_PAGES_MAX: Final = 2
 """If the first page of a probe fails or cannot be stored, another one takes its place."""
 _WITHOUT_COMPARISON: Final = (Outcome.FAILED, Outcome.NOT_STORED, Outcome.CACHE_FULL)
@@ -123,6 +125,8 @@ class SiteWatcher:
         self._directory = Majority()
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._list_timer: asyncio.TimerHandle | None = None
+        self._published_s = -inf
         self._active_s = -inf
         self._activity = Changes()
         self._download_s = 0.0
@@ -258,7 +262,8 @@ class SiteWatcher:
         parts, now_s = self._parts, monotonic()
         self._planned_base = base = self._base.value
         self._reader = SitemapReader(self.site, base, parts.parser, self._download)
-        pages = Pages(base + b"/", parts.rates, parts.allowance, find_gap_s(self.site), now_s)
+        gap_s, allows_stale = find_gap_s(self.site), self.site.stale_rules.allows
+        pages = Pages(base + b"/", parts.rates, parts.allowance, gap_s, now_s, allows_stale)
         self.plan = SitePlan(pages, self.queue, now_s, self._log_start)
         self.sitemap = None
 
@@ -269,8 +274,9 @@ class SiteWatcher:
         self.plan.orders.append(Order(Action.REPORT_PAGES))
 
     def _stop_plan(self) -> list[asyncio.Task[None]]:
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in filter(None, (self._timer, self._list_timer)):
+            timer.cancel()
+        self._list_timer = None
         tasks = [task for task in self._tasks.values() if task.cancel()]
         self._tasks.clear()
         self._checking = {}
@@ -298,6 +304,20 @@ class SiteWatcher:
         if orders := self.plan.orders:
             self.plan.orders = []
             self._parts.relay.order(self.site.rules.title, orders)
+        if self.plan.pages.is_unpublished and self._list_timer is None:
+            due_s = self._published_s + len(self.plan.pages.by_key) / PUBLISHED_PAGES_PER_S
+            delay_s = max(0.0, due_s - monotonic())
+            self._list_timer = asyncio.get_running_loop().call_later(delay_s, self._publish_list)
+
+    def _publish_list(self) -> None:
+        self._list_timer = None
+        self._published_s = monotonic()
+        pages = self.plan.pages
+        pages.is_unpublished = False
+        checked = self.plan.list_checked(
+            pages.by_key.values(), allows_all_stale=self.site.stale_rules.allows_all
+        )
+        self._parts.relay.publish(self.site.rules.title, checked)
 
     # ---------------------------------------------------------------- checks
 

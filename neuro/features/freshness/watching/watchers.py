@@ -1,4 +1,4 @@
-"""Decides which sites this node watches, and passes events, purges and decisions to each watcher.
+"""Decides which sites this node watches, and passes events and purges to each watcher.
 
 The watcher of a site is chosen by rendezvous hashing of its first origin, among the nodes that
 share their caches. Each region therefore has one, and the others take over if it fails. Sites with
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_exempt_node
-from neuro.features.freshness.messages import Action, Decision, Gap, Hint, Outcome
+from neuro.features.freshness.messages import Action, Gap, Hint, Outcome
 from neuro.features.freshness.stored_copies import (
     expire_copies,
     expire_file,
@@ -26,6 +26,7 @@ from neuro.features.freshness.watching.checker import Checker
 from neuro.features.freshness.watching.observer import Observer
 from neuro.features.freshness.watching.relay import Relay
 from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
+from neuro.features.freshness.watching.serving import Lists
 from neuro.features.freshness.watching.site_report import describe_check
 from neuro.features.freshness.watching.watcher import SiteWatcher, WatcherParts
 from neuro.util.deadlines import scale_deadline
@@ -42,13 +43,13 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site import Site
     from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.cache.purge_rule import Purge, Selector
+    from neuro.engine.checked_pages import CheckedList, CheckedPages
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.comparison.page_comparer import PageComparer
     from neuro.features.freshness.messages import (
         Check,
         Event,
         Exchange,
-        ExpiredCopy,
         Fetched,
         Order,
     )
@@ -90,6 +91,7 @@ class Watchers(Service):
         comparer: PageComparer,
         sender: Sender,
         rates: ChangeRates,
+        checked: CheckedPages,
     ) -> None:
         self.sites: dict[str, Site] = {}
         """All sites with checks, by name."""
@@ -100,6 +102,7 @@ class Watchers(Service):
         self._node = node
         self._purges = purges
         self._comparer = comparer
+        self._lists = Lists(checked, edge.get_sites)
         self._checker = Checker(edge, fetcher, node)
         self._parts = WatcherParts(
             edge, fetcher, parser, sender, self.relay, rates, self._record_result
@@ -137,6 +140,7 @@ class Watchers(Service):
         self.sites.clear()
         self.sites.update({site.rules.title: site for site in sites if site.has_checks})
         self.observer.index_sites()
+        self._lists.retain_sites(self.sites)
 
     def _open_sites(self) -> Iterator[None]:
         """Open the sites with checks in steps. Most sites otherwise open at their first request."""
@@ -224,21 +228,10 @@ class Watchers(Service):
         if (watcher := self.by_site.get(title)) is not None:
             watcher.apply(event)
 
-    def decide_as_watcher(self, title: str, copy: ExpiredCopy) -> Decision:
-        """Return how to respond to a client with an expired page of a site that is watched here."""
-        if (watcher := self.by_site.get(title)) is None:
-            return Decision.BUDGET
-        decision = watcher.plan.decide(copy, monotonic())
-        watcher.plan.record_decision(copy.key, decision, monotonic())
-        if decision == Decision.SERVE_OUTDATED:
-            watcher.wake()
-        return decision
-
-    def predict_decision(self, title: str, copy: ExpiredCopy) -> Decision:
-        """Like `decide_as_watcher`, but without a client. Another node would probably serve it."""
-        if (watcher := self.by_site.get(title)) is None:
-            return Decision.SERVE
-        return watcher.plan.decide(copy, monotonic())
+    def apply_list(self, title: str, checked: CheckedList, now_ms: int) -> None:
+        """Let this node's engine serve the checked pages of a site after their TTL."""
+        if (site := self.sites.get(title)) is not None:
+            self._lists.apply(site, checked, now_ms)
 
     def describe_as_watcher(self, title: str, key: bytes) -> PageCheck | None:
         """Return when a page was checked and is due, if its site is watched here."""

@@ -185,6 +185,8 @@ class PrefetchScheduler(Service):
         Returns:
             The Unix time until which the same candidate need not be offered again, or 0.
         """
+        if self._cpu.is_saturated:
+            return 0
         if not (offer.is_listed or self.admission.meets_lowest_price(offer.p, offer.size_bytes)):
             return 0
         if (owner := self.relay.find_owner(offer.key)) is None:
@@ -206,7 +208,7 @@ class PrefetchScheduler(Service):
         """Queue a prefetch of one of this node's keys if it meets the threshold."""
         if offer.source not in self.outcomes:  # A peer has named an unknown source.
             return 0
-        if not self._meets_price(offer):
+        if self._cpu.is_saturated or not self._meets_price(offer):
             return 0
         if (until_s := self._find_covered_s(offer)) or self.relay.find_owner(offer.key):
             return until_s

@@ -12,24 +12,16 @@ from __future__ import annotations
 
 import sys
 from dataclasses import dataclass
-from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from neuro import native
-from neuro.config.sites.rules import StaleRule
-from neuro.edge.sites.condition_encoding import PathMode
-from neuro.edge.sites.rule_table import ConditionList
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import EntryMeta, Outcome
 from neuro.engine.cache.change_rates import RECORDS_MAX, CachedCopy, classify, read_content_type
-from neuro.engine.cache.http_messages import SOFT_PURGED
 from neuro.engine.cache.key import SITE_PREFIXES, primary_of
 from neuro.engine.fetch_report import FetchReport, Finding
-from neuro.engine.internal_request_info import (
-    make_anonymous_request,
-)
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.learning.stale.budget import (
     PROJECTED_ONE_IN,
@@ -45,10 +37,10 @@ from neuro.util.key_parts import split_key
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.config.sites.schema import SiteConfig
     from neuro.edge.peers.service import PeerService
     from neuro.edge.sites.site_rules import SiteRules
     from neuro.edge.sites.site_table import SiteTable
+    from neuro.edge.sites.stale_rules import StaleRules
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.cache.change_rates import ChangeRates
@@ -65,16 +57,6 @@ _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
 
 
-class _Use(Enum):
-    """Who may serve an expired object until a revalidation confirms it."""
-
-    ANY = auto()
-    WATCHER = auto()
-    """The budget has paid for it, and the revalidation has failed."""
-    NONE = auto()
-    """It is known to be outdated or gone, or a peer may have soft-purged it."""
-
-
 @dataclass(slots=True)
 class _PendingStale:
     """Stale responses served from one object whose revalidation result is not yet known."""
@@ -83,13 +65,14 @@ class _PendingStale:
     tally: Tally
     """Counters of the budget that was charged for them."""
     count: int = 0
-    use: _Use = _Use.ANY
+    has_failed: bool = False
+    """Whether the budget has paid for it, and the revalidation has failed."""
     is_short_lived: bool = False
 
     def record_failure(self) -> None:
         """Stop charging for an object whose charges cannot be settled."""
-        if self.count and self.use is _Use.ANY:
-            self.use = _Use.WATCHER
+        if self.count:
+            self.has_failed = True
 
 
 class Coverage(NamedTuple):
@@ -175,16 +158,6 @@ class StaleRegistry:
         site = self.find_site(key)
         return site is not None and site.find_coverage(key, at_s) is not None
 
-    def allows_stale(self, key: bytes) -> bool:
-        """Whether the site's rules and the response allow serving an object after its TTL."""
-        site = self.find_site(key)
-        if site is None or (pinned := self.slab.acquire(key, touch=False)) is None:
-            return False
-        try:
-            return site.applies_to(pinned)
-        finally:
-            pinned.release()
-
     def describe(self) -> Stale:
         """Return the results of active budgets and the projections of inactive ones, as JSON."""
         active, projected = Tally(), Tally()
@@ -217,7 +190,7 @@ class StaleRegistry:
     def decide(self, query: Query, *, may_wait: bool = True) -> None:
         """Reply whether an expired object may be served. An empty reply means that it may not."""
         with self._feed.cpu:
-            key = query.payload[1:]
+            key = query.payload
             now_s = self.now_s
             site = self.find_site(query.request.key) if self._is_sampled(key) else None
             coverage = site.find_coverage(key, now_s) if site else None
@@ -278,47 +251,33 @@ class SiteStaleness:
     def __init__(
         self,
         registry: StaleRegistry,
-        config: SiteConfig,
+        title: str,
+        rules: StaleRules,
         policy: SharedCachePolicy,
-        one_in: int,
         *,
         should_project: bool,
     ) -> None:
         """Set up the budgets of a site.
 
         Args:
-            one_in: Limit for paths without their own rule; 0 disables it.
             should_project: Whether to project the effect of a budget if none is active. This is
                 true if the node predicts.
         """
         self._registry = registry
         self._policy = policy
-        self._rules = ConditionList(config.stale, PathMode.BROAD)
-        rules = [(rule.path, rule.outdated_max) for rule in config.stale]
-        rules.append(((), one_in))  # The site's default.
-        # The recipes have such a rule, and matching it would double the cost of a decision.
-        self._is_unconditional = not config.stale or _has_no_conditions(config.stale[0])
-        self.is_active = any(limit for _, limit in rules)
-        self._budgets: list[StalenessBudget | None] = [None] * len(rules)
+        self._rules = rules
+        self.is_active = any(limit for _, limit in rules.limits)
+        self._budgets: list[StalenessBudget | None] = [None] * len(rules.limits)
         if self.is_active or should_project:
-            budgets = registry.open(config.title, rules)
-            for index, (paths, limit) in enumerate(rules):
+            budgets = registry.open(title, rules.limits)
+            for index, (paths, limit) in enumerate(rules.limits):
                 if limit or not paths:  # Without a limit, only the whole site is projected.
                     self._budgets[index] = budgets[index]
 
     def find_budget(self, key: bytes) -> StalenessBudget | None:
-        """Return the staleness budget of the first path rule that matches a key, or the site's
-        default.
-
-        Returns None if there is no budget, or if the match depends on how the path is normalized.
-        """
-        if self._is_unconditional:
-            return self._budgets[0]
-        found = self._rules.find(make_anonymous_request(primary_of(key)))
-        if found is None:
-            return self._budgets[-1]
-        index, is_certain = found
-        return self._budgets[index] if is_certain else None
+        """Return the staleness budget of the rule that matches a key, if that has one."""
+        index = self._rules.find_index(key)
+        return None if index is None else self._budgets[index]
 
     def charge(
         self, key: bytes, budget: StalenessBudget, born_s: int, *, is_for_peer: bool
@@ -346,9 +305,6 @@ class SiteStaleness:
         if pinned is None:
             return
         try:
-            # A peer's stale response may have been soft-purged, which its copy does not show.
-            if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
-                self._withhold(pinned.key, pinned.born, budget)
             if budget.is_active and pinned.expires - self._registry.now_s <= _SHORT_TTL_S:
                 self._track(pinned.key, pinned.born, budget).is_short_lived = True
             # The budget can serve an expired object only if the slab does not evict it first.
@@ -365,7 +321,7 @@ class SiteStaleness:
         if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
             return None
         try:
-            if at_s < pinned.expires or self._find_use(pinned) is not _Use.ANY:
+            if at_s < pinned.expires or not self._may_charge(pinned):
                 return None
             cached = _read_cached_copy(pinned)
             coverage = Coverage(budget, pinned.born, self._is_short_lived(pinned))
@@ -373,16 +329,10 @@ class SiteStaleness:
             pinned.release()
         return coverage if budget.may_serve_stale(cached, at_s) else None
 
-    def applies_to(self, pinned: Object) -> bool:
-        """Whether an active budget could serve an object once it has expired."""
-        budget = self.find_budget(pinned.key)
-        return budget is not None and budget.is_active and self._find_use(pinned) is not _Use.NONE
-
-    def _find_use(self, pinned: Object) -> _Use:
-        if pinned.flags & SOFT_PURGED or pinned.needs_revalidation or not self._is_eligible(pinned):
-            return _Use.NONE
+    def _may_charge(self, pinned: Object) -> bool:
+        """Whether the response allows stale use, and no charge for it is left unsettled."""
         pending = self._find_pending(pinned.key, pinned.born)
-        return _Use.ANY if pending is None else pending.use
+        return not (pending and pending.has_failed) and self._is_eligible(pinned)
 
     def _is_short_lived(self, pinned: Object) -> bool:
         """Use the lifetime that `Age` has left. Only its report has the time of a 304 response."""
@@ -413,11 +363,6 @@ class SiteStaleness:
         self._registry.pending_stale[hash(key)] = pending
         return pending
 
-    def _withhold(self, key: bytes, born_s: int, budget: StalenessBudget) -> None:
-        """Let clients wait for an object until a revalidation confirms it."""
-        pending = self._track(key, born_s, budget)
-        pending.use = _Use.NONE
-
     def _learn(self, budget: StalenessBudget, report: FetchReport) -> None:
         """Settle the stale responses of the previous copy, now that the fetch has a finding."""
         key, born_s = report.key, report.born_s
@@ -427,8 +372,6 @@ class SiteStaleness:
             del self._registry.pending_stale[hash(key)]
             if pending.tally is budget.tally:  # A new limit resets the tally.
                 served_stale = pending.count
-        if is_changed and budget.is_active and (served_stale or not report.handle):
-            self._withhold(key, born_s, budget)
         kind = classify(report.content_type)
         budget.learn(
             CachedCopy.from_key(key, kind, born_s, report.expires_s, report.size_bytes),
@@ -439,10 +382,6 @@ class SiteStaleness:
             waited=report.weight if report.has_waited else 0,
             latency_s=report.first_byte_us / _US_PER_S,
         )
-
-
-def _has_no_conditions(rule: StaleRule) -> bool:
-    return rule == StaleRule(outdated_max=rule.outdated_max)
 
 
 def _read_cached_copy(pinned: Object) -> CachedCopy:

@@ -16,13 +16,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
-from neuro.engine.cache import EntryMeta
+from neuro.engine.cache import EntryMeta, Outcome
+from neuro.engine.checked_pages import Decision
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.telemetry.access_records import OPEN_FLAG
 from neuro.util.key_parts import split_key
+from tests.features.freshness.engine_model import ExpiredCopy, Waiters, decide
 from tests.features.freshness.sim.origin import Response
 
 if TYPE_CHECKING:
+    from neuro.engine.checked_pages import CheckedList
     from neuro.engine.http.headers import Headers
     from tests.features.freshness.sim.node import Node
 
@@ -126,7 +129,7 @@ def _write_headers(response: Response) -> bytes:
 
 
 class Engine:
-    """The requests of one node's clients, and the interface of `BackgroundFetcher`."""
+    """A node's requests, with the interfaces of `BackgroundFetcher` and `CheckedPages`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -134,6 +137,14 @@ class Engine:
         self._slab = node.slab
         self._fetches: dict[bytes, asyncio.Future[Any]] = {}
         self._purged_fetches: set[bytes] = set()
+        self._checked: CheckedList | None = None
+        self._waiters = Waiters()
+
+    def set_list(self, _site_id: int, checked: CheckedList, _now_ms: int) -> None:
+        self._checked = checked  # All nodes have the same clock.
+
+    def remove_list(self, _site_id: int = 0) -> None:
+        self._checked = None
 
     def purge(self, key: bytes) -> None:
         self._slab.delete(key)
@@ -145,36 +156,44 @@ class Engine:
     async def view(self, key: bytes, client: int, *, is_crawler: bool = False) -> Response:
         """Respond to an anonymous client, and pass on the access record."""
         stored = self._slab.objects.get(key)
-        if stored is None or not await self._may_serve(stored, is_crawler=is_crawler):
-            response = await self._fetch_once(key)
-        else:
+        outcome = Outcome.HIT
+        if stored is not None and self._world.wall_s() < stored.expires:
             response = stored.response
+        elif stored is not None and self._allow_expired(stored, is_crawler=is_crawler):
+            response = stored.response
+            outcome = Outcome.STALE
+        else:
+            response = await self._fetch_once(key)
+            self._waiters.end(key)
         if (current := self._slab.objects.get(key)) is not None:
             flags = 0 if is_crawler else OPEN_FLAG
             self._node.record_access(
-                RECORD.pack(0, b"", client, 0, current.handle, 0, 0, 0, flags, 0)
+                RECORD.pack(0, b"", client, 0, current.handle, 0, 0, outcome, flags, 0)
             )
         return response
 
-    async def _may_serve(self, stored: Stored, *, is_crawler: bool) -> bool:
-        if self._world.wall_s() < stored.expires:
-            return True
+    def _allow_expired(self, stored: Stored, *, is_crawler: bool) -> bool:
+        """Return whether an expired response is served, and start its revalidation if so."""
         if stored.status != 200 or stored.expires <= stored.born:
             return False
-        replied: asyncio.Future[bytes] = self._world.loop.create_future()
-
-        def reply(text: bytes = b"") -> None:
-            if not replied.done():
-                replied.set_result(text)
-
-        self._node.notify("serve-stale", stored.key, b"%d%b" % (is_crawler, stored.key), reply)
-        if not replied.done():
-            self._world.loop.call_later(0.25, reply)
-        if not await replied or self._slab.objects.get(stored.key) is not stored:
-            return False
-        if replied.result() != b"outdated":
+        now_s = self._world.loop.time()
+        decision = Decision.BUDGET
+        if self._checked is not None:
+            copy = ExpiredCopy(
+                stored.key,
+                self._world.wall_s() - stored.born,
+                is_for_crawler=is_crawler,
+                is_document=stored.response.content_type == "text/html",
+            )
+            decision = decide(self._checked, copy, now_s)
+        if decision == Decision.WAIT_IF_FEW:
+            return not self._waiters.try_begin(stored.key, now_s)
+        # The worst case of a staleness budget serves every expired response.
+        has_budget = self._world.scenario.has_staleness_budget and self._node.is_running
+        is_served = decision == Decision.SERVE or (decision == Decision.BUDGET and has_budget)
+        if is_served:
             self._node.spawn(self._fetch_once(stored.key))
-        return True
+        return is_served
 
     async def _fetch_once(self, key: bytes) -> Response:
         """Fetch an object for a client, unless a fetch in progress stores it."""

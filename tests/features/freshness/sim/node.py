@@ -10,8 +10,8 @@ from zlib import crc32
 
 from neuro.cluster.coordination.member_calls import HEARTBEAT_TIMEOUT_S, CallFailed
 from neuro.config.sites.checks import ChecksConfig
-from neuro.config.sites.rules import StaleRule
 from neuro.edge.parsing import worker
+from neuro.edge.sites.stale_rules import StaleRules
 from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, make_replacement_actor
 from neuro.engine.cpu_budget import Level, Load
@@ -20,7 +20,6 @@ from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.comparison.fetch_results import FetchResults
 from neuro.features.freshness.comparison.page_comparer import PageComparer
 from neuro.features.freshness.sending.sender import Sender
-from neuro.features.freshness.watching.serving import StaleServer
 from neuro.features.freshness.watching.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
 from tests.features.freshness.sim.cache import PEER_S, Engine, Slab
@@ -53,16 +52,6 @@ class _Parser:
         return worker._TASKS[name](body, *arguments)
 
 
-class _GenerousBudget:
-    """The worst case of a staleness budget, which serves every expired object."""
-
-    def allows_stale(self, _key: bytes) -> bool:
-        return True
-
-    def decide(self, query: Any) -> None:
-        query.reply(b"spare")
-
-
 def _make_site(scenario: Scenario) -> Any:
     hosts = ["*" if scenario.has_wildcard_host else HOST]
     checks = ChecksConfig(origin_percent=ORIGIN_PERCENT, requests_per_s_max=REQUESTS_PER_S)
@@ -71,13 +60,13 @@ def _make_site(scenario: Scenario) -> Any:
         checks=checks,
         peer_scope="region",
         public_url="",
-        stale=(StaleRule(outdated_max=1_000),),
     )
     table = SimpleNamespace(make_key=lambda *parts: b"%b://%b%b" % parts)
     member = SimpleNamespace(origin=SimpleNamespace(directory=None))
     origins = SimpleNamespace(url="http://origin", settings=SimpleNamespace(members=[member]))
     return SimpleNamespace(
         has_checks=True,
+        stale_rules=StaleRules((), default_one_in=1_000),
         rules=SimpleNamespace(title=HOST, hosts=hosts, config=config, table=table),
         origins=SimpleNamespace(own=origins, sets=[origins]),
     )
@@ -126,14 +115,11 @@ class Node:
             comparer=comparer,
             sender=sender,
             rates=self._rates,
+            checked=untyped.engine,
         )
         self.watchers._saved = self._saved
-        server = StaleServer(edge, self.watchers, lambda _: None)
-        if self.world.scenario.has_staleness_budget:
-            budget: Any = _GenerousBudget()
-            server.budget = budget
         FetchResults(edge, comparer).listeners += [self._learn, self.watchers.record_fetch]
-        for service in (comparer, sender, self.watchers, server):
+        for service in (comparer, sender, self.watchers):
             await self._services.enter_async_context(service)
         self.is_running = True
         self.apply_log()
@@ -142,6 +128,7 @@ class Node:
         """End the process. The cache, the saved sites and the pending purges are kept."""
         self.is_running = False
         await self._services.aclose()
+        self.engine.remove_list()
         self._saved = self.watchers._saved
         self._handlers.clear()
         self._access_readers.clear()
@@ -160,6 +147,14 @@ class Node:
         def find(authority: bytes) -> Any:
             return site if is_wildcard or authority.partition(b":")[0] == HOST.encode() else None
 
+        sites = SimpleNamespace(
+            titles=[HOST],
+            find=find,
+            find_title=lambda authority: HOST if find(authority) else "",
+            find_id=lambda _: 1,
+            open_checked=tuple,
+            list_open=lambda: [site],
+        )
         is_serving = asyncio.Event()
         is_serving.set()
         return SimpleNamespace(
@@ -178,13 +173,8 @@ class Node:
                 add_budget=lambda _: SimpleNamespace(sample=range),
                 subscribe=self._subscribe,
             ),
-            sites=SimpleNamespace(
-                titles=[HOST],
-                find=find,
-                find_title=lambda authority: HOST if find(authority) else "",
-                open_checked=tuple,
-                list_open=lambda: [site],
-            ),
+            sites=sites,
+            get_sites=lambda: sites,
         )
 
     def _learn(self, fetched: FetchedObject) -> None:
@@ -202,12 +192,10 @@ class Node:
 
     # ------------------------------------------------- the engine's messages
 
-    def notify(
-        self, topic: str, key: bytes, payload: bytes = b"", reply: Callable[..., None] | None = None
-    ) -> None:
+    def notify(self, topic: str, key: bytes, payload: bytes = b"") -> None:
         if self.is_running:
             request = SimpleNamespace(key=key, authority=HOST.encode())
-            self._handlers[topic](SimpleNamespace(request=request, payload=payload, reply=reply))
+            self._handlers[topic](SimpleNamespace(request=request, payload=payload))
 
     def _subscribe(self, pick: Callable[[bytes], object]) -> None:
         self._access_readers.append(pick)

@@ -65,7 +65,12 @@ def test_fetches_and_pauses_are_shown() -> None:
             state(
                 refresh=Outcomes(fetched=7, confirmed=5, used=6, saved=4).describe(),
                 from_model=Outcomes().describe(),
-                cpu={"cores": 0.4, "sampled": 0.5, "sites": [{"site": "a.test", "level": 2}]},
+                cpu={
+                    "cores": 0.4,
+                    "sampled": 0.5,
+                    "is_saturated": True,
+                    "sites": [{"site": "a.test", "level": 2}],
+                },
                 queue={"waiting": 0, "running": 0, "origins": [origin]},
             )
         )

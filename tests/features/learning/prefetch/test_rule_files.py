@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.engine.abi_constants import Control
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning import pipeline
@@ -14,6 +15,7 @@ from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser, 
 from tests.support.edge import poll_until
 from tests.support.prefetch import GENEROUS, set_load
 from tests.support.site_toml import read_site
+from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -61,6 +63,23 @@ async def count_queries(edge: Any, addresses: range) -> int:
         await list_named(edge, address)
     after: int = edge.count("slow_path")
     return after - before
+
+
+@pytest.mark.slow
+async def test_saturated_engine_offers_no_rules_until_it_has_time(edge: Any) -> None:
+    async def has_header() -> bool:
+        async with open_browser(edge, 60) as browser:
+            reply = await browser.client.get("/a", headers={"Sec-Fetch-Dest": "document"})
+        return "speculation-rules" in reply.headers
+
+    cpu = edge.service.access.cpu
+    assert await has_header()
+    edge.service.engine.control(Control.SET_SATURATED, number=3_600_000)
+    assert not await has_header() and await list_named(edge, 61) == {}
+    await wait_for(lambda: cpu.is_saturated)
+    edge.service.engine.control(Control.SET_SATURATED, number=0)
+    assert await has_header() and await list_named(edge, 62)
+    await wait_for(lambda: not cpu.is_saturated)
 
 
 @pytest.mark.slow

@@ -272,22 +272,23 @@ async def test_object_that_arrives_expired_is_settled_before_its_next_stale_hit(
     origin: ScriptedOrigin,
 ) -> None:
     async with trusting(origin) as edge:
-        query = mock.Mock(payload=b"0http://site.test/steady")
-        query.request.key = query.payload[1:]
+        query = mock.Mock(payload=b"http://site.test/steady")
+        query.request.key = query.payload
         await fill_budget(edge, origin, 40 * ONE_IN)
         edge.service.learning.stale_budget.decide(query)
         query.reply.assert_called_once_with(b"scarce")
 
 
-async def test_watcher_may_not_serve_a_copy_that_is_gone(origin: ScriptedOrigin) -> None:
+async def test_copy_that_is_gone_is_not_served_again(origin: ScriptedOrigin) -> None:
     page = Page(origin, b"/gone")
     async with trusting(origin) as edge:
-        budget = edge.service.learning.stale_budget
+        covers_now = edge.service.freshness.covers_now
         await is_served_stale(edge, b"/gone")
-        assert budget.allows_stale(b"http://site.test/gone")
+        await wait_for(lambda: covers_now(b"http://site.test/gone"))
         page.status = b"404 Not Found"
         await is_served_stale(edge, b"/gone")
-        await wait_for(lambda: not budget.allows_stale(b"http://site.test/gone"))
+        await wait_for(lambda: not covers_now(b"http://site.test/gone"))
+        assert (await edge.get(b"/gone")).status == 404
 
 
 @pytest.mark.slow

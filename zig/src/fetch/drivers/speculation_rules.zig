@@ -90,10 +90,11 @@ pub fn serve(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
 }
 
 /// Whether this client gets rules. They are empty for visitors with a state, bots, service workers
-/// and clients that save data.
+/// and clients that save data, and for everyone while the engine is saturated.
 fn admit(input: *const Input, access: *const abi_types.Access, headers: Headers) bool {
     const snapshot = input.snapshot;
     return access.flags == abi_types.AccessFlag.open and
+        !input.loop().isSaturated() and
         !browser_prefetch.hasState(&snapshot.request, snapshot.site) and
         !browser_prefetch.isForScript(&snapshot.request) and
         !headers.hasMember("save-data", "on") and

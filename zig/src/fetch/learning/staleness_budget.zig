@@ -6,8 +6,7 @@
 //! waits for the origin as usual. When a fetch ends, Python is notified whether the content had
 //! changed. If the bytes of a page differ, Python gets the old body and compares the content.
 //!
-//! On a site with checks, the same query lets neuro/features/freshness serve a page without a
-//! charge; see `Reply`.
+//! On a site with checks, shared/checked_pages.zig decides first. It needs no query and no charge.
 //!
 //! Queries and routine notifications are rate limited. The budget serves no response without a
 //! charge, and only a notification refunds it, so these limits cannot cause it to be exceeded.
@@ -16,6 +15,8 @@
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
+const checked_pages = @import("../../shared/checked_pages.zig");
+const purge = @import("../../slab/purge/purge.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const object_layout = @import("../../arena/object_layout.zig");
@@ -31,29 +32,28 @@ const Input = @import("../state/input.zig").Input;
 const Object = object_layout.Object;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
+const Shared = @import("../../shared/shared_state.zig").Shared;
+const Slab = @import("../../slab/slab.zig").Slab;
 
 /// A larger page is compared only by its bytes. Mirrored in neuro/edge/parsing/page_regions.py.
 const compared_bytes_max = 1 << 20;
 const urgent_period_ms = 2000;
 
 /// The replies to `serve-stale` that allow the expired response. Any other one means no.
-pub const Reply = enum {
+const Reply = enum {
     /// The budget has paid, and has many tokens left.
     spare,
     /// The budget has paid, and needs the refund soon.
     scarce,
-    /// The site is watched, and the page has been checked.
-    checked,
-    /// The page is known to have changed. Other clients wait for the origin, and a check is queued.
-    outdated,
+};
 
-    pub fn reason(self: Reply) Reason {
-        return switch (self) {
-            .spare, .scarce => .stale_by_budget,
-            .checked => .stale_checked,
-            .outdated => .stale_outdated,
-        };
-    }
+/// What to do with an expired response.
+pub const Action = union(enum) {
+    revalidate,
+    query,
+    /// Serve it for this reason. With `stale_outdated`, a check replaces it instead of a
+    /// revalidation.
+    serve: Reason,
 };
 
 pub const State = struct {
@@ -61,6 +61,8 @@ pub const State = struct {
     queried: ?struct { handle: u64, born_s: u32 } = null,
     /// Null if the client must wait.
     reply: ?Reply = null,
+    /// The site among whose waiting clients this one counts.
+    waiting_site_id: ?u32 = null,
     /// The number of fetches that this one represents, or 0 if it is not reported.
     weight: u32 = 0,
     /// Whether a client waits, although it could have been served stale.
@@ -100,6 +102,17 @@ pub const Stored = struct {
     expires_s: u32,
     header_lines: []const u8,
     meta: []const u8,
+
+    fn of(object: *const Object) Stored {
+        return .{
+            .status = object.status(),
+            .flags = object.flags(),
+            .born_s = object.born(),
+            .expires_s = object.expires(),
+            .header_lines = object.headers(),
+            .meta = object.meta(),
+        };
+    }
 };
 
 /// Whether a budget applies to a response: it is complete, had a TTL, and its origin allows stale
@@ -151,15 +164,13 @@ fn coversRequest(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
 }
 
 fn coversObject(input: *const Input, scratch: *Scratch, object: *const Object) Scratch.Error!bool {
-    const stored = Stored{
-        .status = object.status(),
-        .flags = object.flags(),
-        .born_s = object.born(),
-        .expires_s = object.expires(),
-        .header_lines = object.headers(),
-        .meta = object.meta(),
-    };
-    return coversResponse(scratch, stored, input.snapshot.settings.rules_digest);
+    return coversResponse(scratch, .of(object), input.snapshot.settings.rules_digest);
+}
+
+/// Like `coversResponse`, under the rules with which the response was stored.
+pub fn coversAsStored(scratch: *Scratch, object: *const Object) Scratch.Error!bool {
+    const meta = try metadata.decode(scratch, object.meta()) orelse return false;
+    return coversResponse(scratch, .of(object), meta.rules_digest);
 }
 
 /// A key's owner also pays for the clients of its peers, because it has the newest copy.
@@ -180,23 +191,69 @@ pub fn decide(
     cache: *CacheUse,
     scratch: *Scratch,
     object: *Object,
-) Scratch.Error!enum { revalidate, query, serve } {
-    const slab = input.loop().slab;
-    if (!try isEligible(input, scratch, object)) return .revalidate;
+) Scratch.Error!Action {
+    const loop = input.loop();
+    if (state.waiting_site_id != null or !try isEligible(input, scratch, object)) return .revalidate;
+    const handle = loop.slab.handleOf(object);
     if (state.queried) |queried| {
-        if (state.reply != null and
-            queried.handle == slab.handleOf(object) and
-            queried.born_s == object.born())
-        {
-            return .serve;
-        }
-        return .revalidate;
+        const is_same = queried.handle == handle and queried.born_s == object.born();
+        return if (is_same and state.reply != null) .{ .serve = .stale_by_budget } else .revalidate;
     }
     if (!try canRevalidateInBackground(input, cache, scratch)) return .revalidate;
+    if (decideOnChecked(state, input, object)) |action| return action;
+    if (!input.snapshot.settings.has_staleness_budget) return .revalidate;
     if (!control_plane.admit(input, &message_budgets.stale_queries)) return .revalidate;
-    input.loop().shared.learned.stale_queries.add(slab.handleOf(object));
-    state.queried = .{ .handle = slab.handleOf(object), .born_s = object.born() };
+    loop.shared.learned.stale_queries.add(handle);
+    state.queried = .{ .handle = handle, .born_s = object.born() };
     return .query;
+}
+
+/// Decide by the list of the site's watcher, or return null if that leaves it to the budget.
+fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action {
+    if (!input.snapshot.settings.has_checks) return null;
+    const loop = input.loop();
+    const checked = &loop.shared.checked_pages;
+    const is_for_crawler = prefetch_training_flags.classifyClient(&input.snapshot.request) == .bot;
+    const copy = describeCopy(object, loop.wall_s, is_for_crawler);
+    const decision = checked.decide(copy, loop.now_ms);
+    switch (decision) {
+        .budget => return null,
+        .wait => return .revalidate,
+        .wait_if_few => if (checked.tryBeginWait(copy.site_id, input.id, loop.now_ms)) {
+            state.waiting_site_id = copy.site_id;
+            return .revalidate;
+        },
+        .serve => {},
+    }
+    checked.recordServed(@intFromFloat(object.traits.fetch_time.microseconds()));
+    return .{ .serve = if (decision == .serve) .stale_checked else .stale_outdated };
+}
+
+/// Describe a response at the Unix time `at_s`. The result points into the object.
+pub fn describeCopy(object: *const Object, at_s: u64, is_for_crawler: bool) checked_pages.Copy {
+    return .{
+        .site_id = object.owner,
+        .primary_key = purge.primaryOf(object.key()),
+        .age_s = @as(u32, @truncate(at_s)) -| object.born(),
+        .has_origin_ttl = isFromOrigin(metadata.readFreshnessSource(object.meta()) catch ""),
+        .is_document = object.traits.kind.is_page or isFeed(object),
+        .is_for_crawler = is_for_crawler,
+    };
+}
+
+fn isFromOrigin(freshness_source: []const u8) bool {
+    if (std.mem.indexOf(u8, freshness_source, cache_control.rule_header) != null) return false;
+    for ([_][]const u8{ "s-maxage", "max-age", "expires" }) |name| {
+        if (std.mem.startsWith(u8, freshness_source, name)) return true;
+    }
+    return false;
+}
+
+fn isFeed(object: *const Object) bool {
+    const line = response_parser.Lines.find(object.headers(), "content-type") orelse return false;
+    if (std.ascii.startsWithIgnoreCase(line.value, "image/")) return false;
+    return std.mem.indexOf(u8, line.value, "xml") != null or
+        std.mem.indexOf(u8, line.value, "json") != null;
 }
 
 /// Record Python's reply, which is the name of a `Reply` or empty.
@@ -212,14 +269,20 @@ fn suspendBatching(input: *const Input) void {
     input.context.learning_batch.flush(input.loop());
 }
 
-/// Whether Python may allow this expired response for this request.
+/// Whether the budget or the checks may allow this expired response for this request.
 pub fn isEligible(input: *const Input, scratch: *Scratch, object: *Object) Scratch.Error!bool {
     const settings = input.snapshot.settings;
     return (settings.has_staleness_budget or settings.has_checks) and
-        !input.loop().slab.needsRevalidation(object) and
+        isUsable(input.loop().slab, input.loop().shared, object) and
         input.from_peer.round_began_s == 0 and
         try coversClient(input, scratch) and
         try coversObject(input, scratch, object);
+}
+
+/// Whether nothing has shown that a response is outdated, or that it may have been purged.
+pub fn isUsable(slab: *Slab, shared: *const Shared, object: *Object) bool {
+    return !slab.needsRevalidation(object) and
+        !shared.learned.withheld.contains(slab.handleOf(object));
 }
 
 pub fn canRevalidateInBackground(
@@ -300,6 +363,10 @@ pub const Ending = struct {
 
 /// Report the result. Call while the miss has its fetch. Idempotent.
 pub fn finish(state: *State, ending: Ending) void {
+    if (state.waiting_site_id) |site_id| {
+        ending.input.loop().shared.checked_pages.endWait(site_id, ending.input.id);
+    }
+    state.waiting_site_id = null;
     if (state.weight > 0) sendReport(state, ending);
     state.weight = 0;
 }
@@ -316,12 +383,13 @@ fn sendReport(state: *const State, ending: Ending) void {
     const finding = compare(state, ending, status, current);
     const settings = ending.input.snapshot.settings;
     const is_used = settings.has_staleness_budget or settings.has_checks;
-    const is_required =
-        is_used and (isRequired(state, ending, finding, current) or ending.is_check);
+    if (is_used) updateWithheld(ending, finding, current);
+    const is_required = is_used and (isRequired(state, ending, finding, current) or ending.is_check);
     const is_page = current != null and current.?.traits.kind.is_page;
     // Checks let a page be served long after its expiry, and compare the next version with it.
     if (settings.has_checks and is_page) retain(ending.input, current.?);
-    const weight = if (is_used and !is_required) sampleResult(ending, is_page) else state.weight;
+    const is_optional = is_used and !is_required;
+    const weight = if (is_optional) sampleResult(ending, finding, is_page) else state.weight;
     if (weight == 0) {
         // Python retains the objects that a budget covers. Retaining others only costs space.
         return retain(ending.input, current orelse return);
@@ -365,10 +433,14 @@ fn retain(input: *const Input, object: *Object) void {
 }
 
 /// Return the number of fetches that an optional report represents, or 0 if it is not sent.
-fn sampleResult(ending: Ending, is_page: bool) u32 {
+fn sampleResult(ending: Ending, finding: Finding, is_page: bool) u32 {
     const input = ending.input;
     const unreported = &input.context.unreported;
-    if (input.snapshot.settings.has_checks and is_page) {
+    const has_checks = input.snapshot.settings.has_checks;
+    if (has_checks and finding == .changed) {
+        return if (control_plane.admit(input, &message_budgets.changes)) 1 else 0;
+    }
+    if (has_checks and is_page) {
         return control_plane.sample(input, &unreported.page_results, &message_budgets.page_results);
     }
     return control_plane.sample(input, &unreported.stale_results, &message_budgets.stale_results);
@@ -388,15 +460,28 @@ fn copyPage(ending: Ending) ?[]u8 {
     return body_disk_reads.copyBody(loop.slab, stale, loop.memory.allocator());
 }
 
-/// Whether Python needs a result to settle a charge, or to withhold a response that stays cached.
+/// Withhold the expired responses that stay cached, although they may not be served any more.
+fn updateWithheld(ending: Ending, finding: Finding, current: ?*Object) void {
+    const loop = ending.input.loop();
+    const withheld = &loop.shared.learned.withheld;
+    if (ending.cache.stale) |previous| switch (finding) {
+        .changed => if (previous.isIndexed()) withheld.add(loop.slab.handleOf(previous)),
+        .unchanged => _ = withheld.remove(loop.slab.handleOf(previous)),
+        .unknown => {},
+    };
+    // A peer's stale response may have been soft-purged, which its copy does not show.
+    const object = current orelse return;
+    if (ending.is_from_peer and object.expires() <= loop.wall_s) {
+        withheld.add(loop.slab.handleOf(object));
+    }
+}
+
+/// Whether Python needs a result to settle a charge, or to follow a page that is gone.
 fn isRequired(state: *const State, ending: Ending, finding: Finding, current: ?*Object) bool {
     if (state.previous) |previous| {
         if (ending.input.loop().shared.learned.stale_queries.remove(previous.handle)) return true;
     }
-    const object = current orelse return finding == .changed;
-    return ending.is_from_peer and
-        object.born() < object.expires() and
-        object.expires() <= ending.input.loop().wall_s;
+    return current == null and finding == .changed;
 }
 
 fn compare(state: *const State, ending: Ending, response_status: ?u16, current: ?*Object) Finding {

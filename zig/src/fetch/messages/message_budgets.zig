@@ -23,6 +23,8 @@ pub const stale_queries = fair("stale queries", 2000, 1024);
 pub const stale_results = perNode("stale results", 5, 512);
 /// The results for pages of sites with background checks. Those of the checks have no limit.
 pub const page_results = perNode("page results", 100, 2048);
+/// Changed responses on those sites have their own limit, so that routine results cannot hide them.
+pub const changes = perNode("changes", 200, 2048);
 /// Results that include the previous body of a page.
 pub const comparisons = perNode("comparisons", 200, 512);
 /// Sites without a staleness budget only project its effect.
