@@ -51,7 +51,7 @@ ACCEPT_ENCODING: Final = "gzip, deflate, br, zstd"
 _FILL_RATE: Final = 2_000
 _FILL_REQUESTS_PER_MIB: Final = 250
 """The misses among these requests are about 1.5 times the size of the cache."""
-_SETTLE_S_MAX: Final = 10
+_SETTLE_S_MAX: Final = 30
 _READING_S: Final = 1
 _OVERTIME_S_MAX: Final = 120
 _MAINTENANCE_S: Final = 0.2
@@ -353,7 +353,8 @@ def measure(
                 for task in tasks:
                     if task.done():
                         task.result()
-                cache.check_models()
+                if not any(phase.is_measured for phase in phases):
+                    cache.check_models()  # This loads the admin API, which takes time and memory.
                 yield Run(cache.name, rate, time.strftime("%Y-%m-%d"), lock_wait_s=lock_s, **totals)
         finally:
             editor.stopped.set()

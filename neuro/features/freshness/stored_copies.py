@@ -111,16 +111,21 @@ def remove_other_copies(slab: Slab, primary: bytes, digest: int) -> None:
             slab.delete(key)
 
 
-def expire_file(slab: Slab, key: bytes) -> bool:
-    """Require a revalidation before a response is served again. Returns whether it is cached."""
+def expire_file(slab: Slab, key: bytes) -> bool | None:
+    """Require a revalidation before a response is served again.
+
+    Returns:
+        Whether it still had a TTL, or None if it is not cached.
+    """
     with _acquire(slab, key) as pinned:
         if pinned is None:
-            return False
+            return None
         ttl_s = pinned.expires - pinned.born
-        if ttl_s > 0 and pinned.state == "live" and not pinned.flags & SOFT_PURGED:
-            # A response without a TTL is not served stale, except in place of an error.
-            error_s = min(_SECONDS_MAX, ttl_s + pinned.stale_if_error_s)
-            pinned.refresh(pinned.born, pinned.born, 0, error_s)
+        if ttl_s <= 0 or pinned.state != "live" or pinned.flags & SOFT_PURGED:
+            return False
+        # A response without a TTL is not served stale, except in place of an error.
+        error_s = min(_SECONDS_MAX, ttl_s + pinned.stale_if_error_s)
+        pinned.refresh(pinned.born, pinned.born, 0, error_s)
         return True
 
 

@@ -31,9 +31,10 @@ if TYPE_CHECKING:
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.watching.relay import Relay
 
-FILES_MAX: Final = 10_000
+FILES_MAX: Final = 2_000
+"""The files of one site whose TTL a sweep can end. Each costs a client a revalidation."""
 PAGES_MAX: Final = 2_000
-"""The keys of one site that a node remembers. That many pages fit into one message."""
+"""The pages of one site that a node remembers. That many fit into one message."""
 RELATED_SITES_MAX: Final = 4
 """Other sites that a hint reaches, because a headless CMS has its own host."""
 

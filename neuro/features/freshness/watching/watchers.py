@@ -23,7 +23,7 @@ from neuro.features.freshness.stored_copies import (
     remove_other_copies,
 )
 from neuro.features.freshness.watching.checker import Checker
-from neuro.features.freshness.watching.observer import Observer
+from neuro.features.freshness.watching.observer import FILES_MAX, Observer
 from neuro.features.freshness.watching.relay import Relay
 from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
 from neuro.features.freshness.watching.serving import Lists
@@ -33,6 +33,7 @@ from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import finish_in_thread, run_in_slices, wait_until
+from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -57,6 +58,10 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.page_checks import PageCheck
 
 SAVE_S: Final = 300.0
+EXPIRED_FILES_PER_S: Final = 4
+"""The files of a site whose TTL sweeps may end in the long run, after a burst of `FILES_MAX`. On a
+site that changes all the time, most requests for files would otherwise wait for the origin.
+"""
 PEERS_WAIT_S: Final = scale_deadline(10.0)
 """How long a node that has started waits for its peers before it watches all sites itself."""
 
@@ -112,6 +117,7 @@ class Watchers(Service):
         self._needs_assignment = asyncio.Event()
         self._tasks = BackgroundTasks()
         self._purged: list[Selector] = []
+        self._file_limits: dict[str, TokenBucket] = {}
         self.request_count = 0
         """The checks that this node has executed."""
         purges.add_listener(self)
@@ -134,6 +140,8 @@ class Watchers(Service):
         titles = self._edge.sites.titles
         self._saved = {title: each for title, each in self._saved.items() if title in titles}
         self._nodes = {title: node for title, node in self._nodes.items() if title in self.sites}
+        for title in self._file_limits.keys() - titles:
+            del self._file_limits[title]
         self._needs_assignment.set()
 
     def _index_sites(self, sites: Sequence[Site]) -> None:
@@ -246,15 +254,26 @@ class Watchers(Service):
             case Action.EXPIRE_PAGE:
                 expire_copies(slab, order.key, self._edge.clock.wall_s())
             case Action.EXPIRE_FILES:
-                for key in self.observer.files.list_keys(title):
-                    if not expire_file(slab, key):
-                        self.observer.files.remove(title, key)
-                    yield
+                yield from self._expire_files(title)
             case Action.REPLACE_PAGE:
                 remove_other_copies(slab, order.key, order.digest)
             case Action.REPORT_PAGES:
                 self.observer.report_pages(title)
         yield
+
+    def _expire_files(self, title: str) -> Iterator[None]:
+        """End the TTL of a site's files in steps, the last served first, up to its limit."""
+        files = self.observer.files
+        limit = self._file_limits.setdefault(title, TokenBucket(EXPIRED_FILES_PER_S))
+        for key in reversed(files.list_keys(title)):
+            if limit.compute_debt_s(monotonic()) * EXPIRED_FILES_PER_S >= FILES_MAX:
+                return
+            had_ttl = expire_file(self._edge.store.slab, key)
+            if had_ttl is None:
+                files.remove(title, key)
+            elif had_ttl:
+                limit.charge(1, monotonic())
+            yield
 
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
         """Execute a check on this node."""
