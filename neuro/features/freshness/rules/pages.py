@@ -287,8 +287,9 @@ class Pages:
         return page
 
     def record_single_fetch(self, key: bytes) -> None:
-        """Record a new copy of a page that may not be requested."""
-        self._open_single_view(key).is_expired = False
+        """Record a new copy of a page that is not in the table. A listed one joins when viewed."""
+        if not self.is_listed(key):
+            self._open_single_view(key).is_expired = False
 
     def has_single_view(self, key: bytes) -> bool:
         """Whether a page was cached for a client, although it may not be requested."""

@@ -473,7 +473,8 @@ class SitePlan:
         is_ttl_mostly_final = self.pages.have_mostly_varying_urls
         return CheckedList(
             checked_until_ms=to_ms(self.probes.recent_until_s),
-            swept_ms=to_ms(self.pages.expired_s),
+            # Most other pages of a partial table are listed, and no sweep could reach them all.
+            swept_ms=0 if self.pages.is_partial else to_ms(self.pages.expired_s),
             is_ttl_mostly_final=is_ttl_mostly_final,
             serves_crawlers=allows_all_stale and not is_ttl_mostly_final,
             pages=b"".join([page.record for page in pages]),
