@@ -11,7 +11,7 @@ micro) # run the pytest-benchmark suites
 configs) # compare common site configurations with nginx, and count the requests that need Python (5 minutes)
     $python -m bench.configs.run ${BENCH_ARGS:-}
     ;;
-comparison) # compare waiting time and costs with nginx and Varnish, with and without learning (55 minutes)
+comparison) # compare waiting time and costs with nginx and Varnish, with and without learning (30 minutes)
     $python -m bench.comparison.run ${BENCH_ARGS:-}
     ;;
 regions) # compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
@@ -58,7 +58,7 @@ full-cache) # compare waiting times with a full cache with nginx and Varnish (5 
 next-page) # measure the share of clicks that GPT-2 and the hand rule predict (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.next_page ${BENCH_ARGS:-}
     ;;
-prefetch-load) # replay real clicks against an idle node, a saturated site and its quiet neighbor (7 minutes); BENCH_ARGS="--traces DIR"
+prefetch-load) # replay real clicks against an idle node, a busy site and its quiet neighbor (7 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.under_load ${BENCH_ARGS:-}
     ;;
 links) # measure what a page's links add to prediction, on the clicks of Wikispeedia (1 minute); BENCH_ARGS="--traces DIR"

@@ -11,8 +11,8 @@ The load has three levels:
 A site that needs less than its fair share of the budget has at most the level that it would have
 alone. The other sites have the level of the node.
 
-Visitors come before the budget. While the engine is saturated (zig/src/shared/saturation.zig), all
-sites are overloaded, and the sample is at most `SATURATED_SHARE`.
+Visitors come first. While the engine is saturated (zig/src/shared/load/saturation.zig), all sites
+are overloaded, and the sample is at most `SATURATED_SHARE`.
 
 Source: Maggs and Sitaraman, "Algorithmic Nuggets in Content Delivery", 2015, section 4.
 """

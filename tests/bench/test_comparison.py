@@ -20,68 +20,69 @@ NGINX = measure.Run(
     server="nginx-tuned", rate=0, date="2026-01-01", seconds=180, requests=100_000,
     views=10_000, prefetched_views=0, waited_s=1_000, lock_wait_s=0, round_trips=1, outdated=100,
     errors=0, sent_bytes=10**10, connections=100, http3_connections=50, resumed=50, p50_ms=1,
-    p99_ms=10, cpu_us=180_000_000, native_us=162_000_000, load_us=1, origin_requests=10_000,
+    p99_ms=10, cpu_us=90_000_000, native_us=81_000_000, load_us=1, origin_requests=10_000,
     origin_ms=1_000, speculative_requests=0, training_us=0, training_bytes=0, purges=30,
     failed_purges=0, log_bytes=1, cache_bytes=100 << 20, memory_bytes=300 << 20,
 )  # fmt: skip
-OURS = replace(NGINX, server="neurocache", waited_s=700, origin_requests=12_000, p99_ms=12.5)
-PLAIN = replace(NGINX, server="neurocache-plain", requests=101_000)
+BOTH_RATES = (0, 1_000)
+
+
+def make_pair(name: str, rates: tuple[int, ...] = BOTH_RATES, **changes: Any) -> list[measure.Run]:
+    """Return the rounds of a server beside the tuned nginx. `changes` apply to that server."""
+    reference = replace(NGINX, pair=f"{name} nginx-tuned", is_reference=True)
+    own = replace(reference, server=name, is_reference=False, **changes)
+    return [replace(each, rate=rate) for rate in rates for each in (own, reference)] * 4
+
+
+def make_runs(**changed: dict[str, Any]) -> list[measure.Run]:
+    plain = {"requests": 112_000, **changed.get("plain", {})}
+    return [
+        *make_pair("neurocache", **{"waited_s": 700, **changed.get("ours", {})}),
+        *make_pair("neurocache-plain", **plain),
+        *make_pair("nginx-tuned", **changed.get("nginx", {})),
+    ]
 
 
 @pytest.mark.parametrize(
-    ("changed", "change", "missed"),
+    ("changed", "missed"),
     [
-        (replace(OURS, rate=1_000), {"waited_s": 760}, "waiting time is 0.76 times"),
-        (replace(OURS, rate=1_000), {"origin_ms": 1_310}, "origin time is 1.31 times"),
-        (replace(OURS, rate=1_000), {"cpu_us": 260_000_000}, "learning takes 1.46"),
-        (OURS, {"waited_s": 1_010}, "At saturation, the waiting time is 1.01 times"),
-        (OURS, {"origin_requests": 12_100}, "origin requests are 1.21 times"),
-        (OURS, {"outdated": 101}, "0.101% of the responses"),
-        (OURS, {"p99_ms": 12.6}, "p99 is 1.26 times"),
-        (OURS, {"cache_bytes": 200 << 20}, "cache size is 2.00 times"),
-        (OURS, {"seconds": 360}, "only 50% of its core"),
-        (OURS, {"seconds": 11}, "fewer than 3 runs"),
-        (PLAIN, {"requests": 100_000}, "without learning is 1.00 times"),
-        (PLAIN, {"native_us": 159_000_000}, "Python uses 11.7%"),
+        ({"ours": {"waited_s": 1_010}}, "Waiting time per page view (ms) has a ratio of 1.01"),
+        ({"ours": {"views": 9_900}}, "Page views per second has a ratio of 0.99"),
+        ({"ours": {"cache_bytes": 200 << 20}}, "cache sizes have a ratio of 2.00"),
+        ({"ours": {"cpu_us": 100_000_000}}, "shares of the core have a ratio of 1.11"),
+        ({"ours": {"cpu_us": 50_000_000}}, "use only 78% of the core"),
+        ({"ours": {"seconds": 1}}, "fewer than 4 rounds"),
+        ({"plain": {"requests": 110_000}}, "CPU time per request (µs) has a ratio of 0.91"),
+        ({"nginx": {"requests": 97_000}}, "CPU time per request (µs) has a ratio of 1.03"),
     ],
 )
-def test_each_missed_target_is_listed(
-    changed: measure.Run, change: dict[str, Any], missed: str
-) -> None:
-    good = [replace(each, rate=rate) for each in (OURS, PLAIN, NGINX) for rate in (0, 1_000)]
-    assert not list(report.list_missed_targets(good * 3))
-    bad = [replace(each, **change) if each == changed else each for each in good]
-    (text,) = report.list_missed_targets(good + bad * 2)
-    assert missed in text
+def test_each_missed_target_is_listed(changed: dict[str, dict[str, Any]], missed: str) -> None:
+    assert not list(report.list_missed_targets(make_runs()))
+    assert missed in "\n".join(report.list_missed_targets(make_runs(**changed)))
 
 
 @pytest.mark.parametrize(
     ("change", "missed"),
-    [({"memory_bytes": 301 << 20}, "201 MiB beyond"), ({"requests": 99_000}, "1.01 times nginx's")],
+    [({"memory_bytes": 301 << 20}, "201 MiB beyond"), ({"requests": 99_000}, "ratio of 1.01")],
 )
 def test_each_missed_aim_is_listed(change: dict[str, Any], missed: str) -> None:
-    assert not list(report.list_missed_aims([OURS, NGINX]))
-    (text,) = report.list_missed_aims([replace(OURS, **change), NGINX])
+    assert not list(report.list_missed_aims(make_runs()))
+    (text,) = report.list_missed_aims(make_runs(ours=change))
     assert missed in text
 
 
-def test_nodes_without_one_model_appear_only_in_the_table_of_their_differences() -> None:
-    runs = [replace(OURS, waited_s=waited_s) for waited_s in (680, 700, 710)]
-    runs.append(replace(OURS, server="neurocache-hand-rule", waited_s=750))
-    runs.append(replace(OURS, server="neurocache-formulas", waited_s=690))
-    others, _, models = report.render_tables(runs).partition("## What each model adds")
-    assert "| Hand rule instead of GPT-2 | Formulas instead of PPO |" in models
-    assert "| Waiting time per page view (ms) | 70 | 68 to 71 | 75 (+5) | 69 (-1) |" in models
-    assert "instead of" not in others + report.render_chart(runs)
-    assert "each model" not in report.render_tables([OURS, NGINX])
+def test_table_has_the_ratio_of_the_totals_and_the_range_of_the_rounds() -> None:
+    runs = make_pair("neurocache", rates=(1_000,), waited_s=700)
+    runs[0] = replace(runs[0], waited_s=1_100)
+    row = "| Waiting time per page view (ms) | 80 | 100 | 0.80 | 0.70 to 1.10 |"
+    assert row in report.render_tables(runs)
+    assert ">0.80<" in report.render_chart(runs)
+    assert "| Until minute 6 | 1.00 | 0.100 | 200 | 70 |" in report.render_rounds(runs)
 
 
 def test_another_purge_rate_cannot_replace_the_results(tmp_path: Path) -> None:
     (file := tmp_path / "runs").write_text("saved")
-    arguments = [
-        *["--purges-per-s", "5", "--servers", "neurocache", "--runs", "0", "--results"],
-        str(file),
-    ]
+    arguments = ["--purges-per-s", "5", "--servers", "--results", str(file)]
     assert run.main(arguments) == 0
     assert file.read_text() == "saved"
     with pytest.raises(SystemExit):
@@ -143,10 +144,10 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     ):
         monkeypatch.setitem(CACHES, kind.name, kind)
     file = tmp_path / "runs"
-    arguments = "--runs 1 --rates 1000 --seconds 2 --visits 1000"
+    arguments = "--reference nginx --rounds 1 --rates 1000 --seconds 2 --visits 1000"
     assert run.main([*arguments.split(), "--results", str(file)]) == 1
     runs = {each["server"]: each for each in map(json.loads, file.read_text().splitlines())}
-    assert runs.keys() == CACHES.keys() - {"broken", "mislabeled"}
+    assert runs.keys() == CACHES.keys() - {"broken", "mislabeled", "neurocache-previous"}
     assert runs["outdated"]["outdated"] > runs["nginx"]["outdated"]
     speculating = ("neurocache", "neurocache-hand-rule", "neurocache-formulas", "nginx-tuned")
     for name, each in runs.items():

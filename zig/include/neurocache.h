@@ -1181,7 +1181,7 @@ enum {
     NC_CONTROL_DECIDE_ON_EXPIRED,    /* number: a Unix time; key: of a response; returns a Decision */
     NC_CONTROL_COUNT_CHECKED_VIEWS,  /* returns the responses that were served */
     NC_CONTROL_SUM_CHECKED_FETCH_US, /* returns the time that their fetches had taken */
-    /* Shedding optional work (shared/saturation.zig). */
+    /* Shedding optional work (shared/load/saturation.zig). */
     NC_CONTROL_SATURATED_FOR,        /* returns the remaining milliseconds of saturation */
     NC_CONTROL_SET_SATURATED,        /* for tests; number: the milliseconds for which it lasts */
     NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */

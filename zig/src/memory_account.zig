@@ -26,6 +26,11 @@ const Header = extern struct {
         return @as([*]align(16) u8, @ptrCast(self))[0..self.size_bytes];
     }
 
+    /// Return the block as it was allocated, which may be larger than `whole`.
+    fn allocation(self: *Header) []align(16) u8 {
+        return @as([*]align(16) u8, @ptrCast(self))[0..capacityOf(self.size_bytes)];
+    }
+
     fn chargeTo(self: *Header, account: *MemoryAccount) []align(16) u8 {
         self.owner = .{ .account = account };
         account.charge(self.size_bytes);
@@ -71,7 +76,7 @@ pub const MemoryAccount = struct {
     /// Allocate a block without filling it, or return null if out of memory.
     pub fn allocate(self: *MemoryAccount, count: usize) ?[]align(16) u8 {
         const size_bytes = std.math.add(usize, count, @sizeOf(Header)) catch return null;
-        const header: *Header = @ptrCast((sys.allocateBytes(size_bytes) orelse return null).ptr);
+        const header = ThreadCache.take(size_bytes) orelse return null;
         header.size_bytes = size_bytes;
         return header.chargeTo(self);
     }
@@ -107,7 +112,7 @@ pub const MemoryAccount = struct {
 /// Free a block of any account.
 pub fn free(block: *const anyopaque) void {
     Header.of(block).refund();
-    sys.freeBytes(Header.of(block).whole());
+    ThreadCache.give(Header.of(block));
 }
 
 /// Free a list of any account, and leave it empty.
@@ -128,7 +133,8 @@ fn rawAllocate(account: *anyopaque, count: usize, alignment: Alignment, _: usize
 
 fn rawRemap(_: *anyopaque, block: []u8, _: Alignment, count: usize, caller: usize) ?[*]u8 {
     const size_bytes = std.math.add(usize, count, @sizeOf(Header)) catch return null;
-    const moved = sys.allocator.rawRemap(Header.of(block.ptr).whole(), .@"16", size_bytes, caller);
+    const old = Header.of(block.ptr).allocation();
+    const moved = sys.allocator.rawRemap(old, .@"16", capacityOf(size_bytes), caller);
     const header: *Header = @ptrCast(@alignCast(moved orelse return null));
     header.refund();
     header.size_bytes = size_bytes;
@@ -197,11 +203,94 @@ pub fn BlockPool(comptime class_count: usize) type {
         pub fn deinit(self: *Self) void {
             for (&self.lists) |*first| while (first.*) |header| {
                 first.* = header.owner.next_free;
-                sys.freeBytes(header.whole());
+                sys.freeBytes(header.allocation());
             };
             self.kept_bytes = 0;
         }
     };
+}
+
+/// The blocks that an engine thread has freed last, whichever account they had.
+///
+/// A miss allocates several blocks of a few KiB. malloc searches its sorted bins for each of them,
+/// which took 1/12 of the engine's time on a fragmented heap. Sizes are rounded up to one of 8
+/// classes per doubling, so a block may occupy up to 1/8 more than it is charged.
+pub const ThreadCache = struct {
+    const class_bits = 3;
+    const least_bits = 7;
+    const most_bits = 16;
+    const kept_bytes_max = 1 << 20;
+
+    /// Only the threads that call `attach` have a cache.
+    threadlocal var current: ?*ThreadCache = null;
+
+    lists: [(most_bits - least_bits) << class_bits]?*Header = @splat(null),
+    kept_bytes: usize = 0,
+
+    pub fn attach(self: *ThreadCache) void {
+        current = self;
+    }
+
+    /// Free the blocks, and stop caching on the calling thread.
+    pub fn detach(self: *ThreadCache) void {
+        current = null;
+        self.clear();
+    }
+
+    pub fn clear(self: *ThreadCache) void {
+        for (&self.lists) |*first| while (first.*) |header| {
+            first.* = header.owner.next_free;
+            sys.freeBytes(header.allocation());
+        };
+        self.kept_bytes = 0;
+    }
+
+    fn hasClass(size_bytes: usize) bool {
+        return size_bytes > 1 << least_bits and size_bytes <= 1 << most_bits and
+            !are_pools_disabled.load(.monotonic);
+    }
+
+    /// Return the binary logarithm of the distance between the classes near a size.
+    fn stepBits(size_bytes: usize) std.math.Log2Int(usize) {
+        return std.math.log2_int(usize, size_bytes - 1) - class_bits;
+    }
+
+    fn listOf(self: *ThreadCache, size_bytes: usize) *?*Header {
+        const step_bits = stepBits(size_bytes);
+        const doublings: usize = step_bits + class_bits - least_bits;
+        const step = ((size_bytes - 1) >> step_bits) - (1 << class_bits);
+        return &self.lists[(doublings << class_bits) + step];
+    }
+
+    fn take(size_bytes: usize) ?*Header {
+        if (current != null and hasClass(size_bytes)) {
+            const list = current.?.listOf(size_bytes);
+            if (list.*) |header| {
+                list.* = header.owner.next_free;
+                current.?.kept_bytes -= header.size_bytes;
+                return header;
+            }
+        }
+        return @ptrCast((sys.allocateBytes(capacityOf(size_bytes)) orelse return null).ptr);
+    }
+
+    fn give(header: *Header) void {
+        const self = current orelse return sys.freeBytes(header.allocation());
+        if (!hasClass(header.size_bytes)) return sys.freeBytes(header.allocation());
+        // Starting over keeps the blocks of a past burst from displacing those in use now.
+        if (self.kept_bytes + header.size_bytes > kept_bytes_max) self.clear();
+        const list = self.listOf(header.size_bytes);
+        header.owner = .{ .next_free = list.* };
+        list.* = header;
+        self.kept_bytes += header.size_bytes;
+    }
+};
+
+/// Return the bytes that are allocated for a block of this size, including its header.
+fn capacityOf(size_bytes: usize) usize {
+    if (!ThreadCache.hasClass(size_bytes)) return size_bytes;
+    const step_bytes = @as(usize, 1) << ThreadCache.stepBits(size_bytes);
+    return std.mem.alignForward(usize, size_bytes, step_bytes);
 }
 
 const testing = std.testing;
@@ -218,6 +307,26 @@ test "memory accounts: a block stays charged to its owner while it grows and mov
     freeList(&list);
     try testing.expectEqual(null, accounts[1].allocate(std.math.maxInt(usize)));
     try testing.expectEqual(0, thread.usedBytes());
+}
+
+test "memory accounts: a cached block fits every size of its class" {
+    var cache = ThreadCache{};
+    cache.attach();
+    defer cache.detach();
+    var account = MemoryAccount{};
+    var reused_count: usize = 0;
+    for (1..70_000) |count| {
+        const kept_bytes = cache.kept_bytes;
+        const block = account.allocate(count).?;
+        if (cache.kept_bytes < kept_bytes) reused_count += 1;
+        const header = Header.of(block.ptr);
+        try testing.expectEqual(count + @sizeOf(Header), account.usedBytes());
+        try testing.expect(std.c.malloc_usable_size(header) >= header.whole().len);
+        try testing.expect(8 * header.allocation().len <= 9 * header.whole().len);
+        free(block.ptr);
+        try testing.expect(cache.kept_bytes <= ThreadCache.kept_bytes_max);
+    }
+    try testing.expect(reused_count > 60_000);
 }
 
 test "memory accounts: a pool keeps a bounded amount, and nothing if pools are disabled" {

@@ -127,8 +127,15 @@ class ChangeRates:
             levels.append(Level(counts, rate))
         return levels
 
-    def record(self, cached: CachedCopy, now_s: float, *, is_changed: bool) -> None:
-        """Count the revalidation of a copy."""
+    def record(
+        self, cached: CachedCopy, now_s: float, *, is_changed: bool, omitted_count: int = 0
+    ) -> None:
+        """Count the revalidation of a copy.
+
+        Args:
+            omitted_count: Revalidations of similar objects that have found no change, and that a
+                sample has left out.
+        """
         age_s = now_s - cached.born_s
         if age_s <= 0:
             return
@@ -136,6 +143,8 @@ class ChangeRates:
         is_unlikely = is_changed and levels[-1].rate * age_s < UNLIKELY_RISK
         for (table, slot), (counts, _) in zip(self._locate(cached), levels, strict=True):
             counts.record(age_s, now_s, is_changed=is_changed)
+            if table is self._groups:
+                counts.watched_s += omitted_count * age_s
             if is_unlikely:
                 counts.unlikely_change_s = now_s
             table[slot] = counts

@@ -145,7 +145,10 @@ class FreshnessFeature(Feature):
             kind = classify(report.content_type)
             previous = CachedCopy.from_key(fetched.key, kind, report.born_s, report.expires_s)
             is_changed = fetched.finding == Finding.CHANGED
-            self.rates.record(previous, self._edge.clock.wall_s(), is_changed=is_changed)
+            # On a site with checks, the engine reports every change, but only a sample of the rest.
+            omitted_count = report.weight - 1 if fetched.site.has_checks else 0
+            now_s = self._edge.clock.wall_s()
+            self.rates.record(previous, now_s, is_changed=is_changed, omitted_count=omitted_count)
 
     def _record_client_time(self, fetched: FetchedObject) -> None:
         """Add the income of the misses and revalidations that a report represents.

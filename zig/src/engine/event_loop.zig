@@ -31,14 +31,15 @@ const anonymous_mappings = @import("../anonymous_mappings.zig");
 const peer_connections = @import("peer_connections.zig");
 const miss_scratch_bytes = @import("../fetch/state/context.zig").scratch_bytes;
 const peer_client = @import("../fetch/drivers/peer_client.zig");
-const stall_meter = @import("../shared/stall_meter.zig");
+const stall_meter = @import("../shared/load/stall_meter.zig");
 const Engine = @import("engine.zig").Engine;
 const Misses = @import("../fetch/miss.zig").Misses;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
 const Session = @import("../http2/session.zig").Session;
 const Socket = @import("../downstream/socket.zig").Socket;
-const ThreadMeter = @import("../shared/saturation.zig").ThreadMeter;
+const ThreadCache = @import("../memory_account.zig").ThreadCache;
+const ThreadMeter = @import("../shared/load/saturation.zig").ThreadMeter;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
@@ -87,6 +88,7 @@ pub const Thread = struct {
     pin_limit: PinLimit = .{},
     budget: BudgetEnforcer = .{},
     meter: ThreadMeter = .{},
+    freed_blocks: ThreadCache = .{},
     worker: Worker,
     fetches: Fetches,
     misses: Misses,
@@ -95,6 +97,8 @@ pub const Thread = struct {
     pub noinline fn run(self: *Thread) void {
         threads.begin("nc-edge");
         self.id.store(linux.gettid(), .monotonic);
+        self.freed_blocks.attach();
+        defer self.freed_blocks.detach();
         const worker = &self.worker;
         var ready: [event_count_max]linux.epoll_event = undefined;
         var idle_since_us = sys.monotonicMicroseconds();
@@ -173,6 +177,7 @@ pub const Thread = struct {
         if (self.peak_connections < peak_margin + 2 * open) return;
         self.peak_connections = open;
         self.worker.blocks.deinit();
+        self.freed_blocks.clear();
     }
 
     fn processLocalEvents(self: *Thread) void {

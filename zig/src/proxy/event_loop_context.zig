@@ -25,7 +25,7 @@ const LocalAlias = @import("../net/local_alias.zig").Alias;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
-const stall_meter = @import("../shared/stall_meter.zig");
+const stall_meter = @import("../shared/load/stall_meter.zig");
 
 /// Size of the output buffer. It fits the largest response head plus a small body.
 const out_bytes = 131072;
@@ -114,7 +114,7 @@ pub const LoopContext = struct {
         self.shared.thread_pool.submit(job, &self.completions);
     }
 
-    /// Whether optional work must stop; see shared/saturation.zig.
+    /// Whether optional work must stop; see shared/load/saturation.zig.
     pub fn isSaturated(self: *const LoopContext) bool {
         return self.shared.saturation.findRemainingMs(self.now_ms) > 0;
     }

@@ -12,7 +12,7 @@ const BucketSettings = @import("bucket_gateway.zig").Settings;
 const ConnectionSlots = @import("connection_slots.zig").ConnectionSlots;
 const Client = @import("../tls/origin_tls.zig").Client;
 const FairSlots = @import("../shared/limits/fair_slots.zig").FairSlots;
-const TypicalLatency = @import("../shared/stall_meter.zig").TypicalLatency;
+const TypicalLatency = @import("../shared/load/stall_meter.zig").TypicalLatency;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
 pub const Options = extern struct {

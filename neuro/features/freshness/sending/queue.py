@@ -147,7 +147,8 @@ class RequestQueue:
         """Remove the requests whose deadline has passed."""
         heap = self._heaps.get(reason, [])
         late = [request for request in heap if request.deadline_s <= now_s]
-        self._heaps[reason] = sorted(request for request in heap if request.deadline_s > now_s)
+        if late:
+            self._heaps[reason] = sorted(request for request in heap if request.deadline_s > now_s)
         for request in late:
             del self._requests[reason, request.key]
         return late

@@ -85,8 +85,8 @@ CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
 """The wait before a rejection is confirmed. It exceeds the time that a rate limit has needed to
 admit the control request, so that such a limit does not remove a page.
 """
-PUBLISHED_PAGES_PER_S: Final = 4_000
-"""Limits how often a site's list of checked pages is sent. This is 64 kB/s for each peer."""
+PUBLISHED_PAGES_PER_S: Final = 2_000
+"""Limits how often a site's list of checked pages is sent. This is 32 kB/s for each peer."""
 PROBED_PAGES_MAX: Final = 2
 """If the first page of a probe fails or cannot be stored, another one takes its place."""
 _WITHOUT_COMPARISON: Final = (Outcome.FAILED, Outcome.NOT_STORED, Outcome.CACHE_FULL)
