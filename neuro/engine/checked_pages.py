@@ -38,6 +38,8 @@ class CheckedList(NamedTuple):
     """Until then, a change of the front page or the sitemap would have been found."""
     swept_ms: int
     """The start of the last sweep. Older copies of all other URLs must be revalidated."""
+    age_s_max: int
+    """A visitor waits instead of getting an older copy of one of the pages."""
     is_ttl_mostly_final: bool
     """The default for `is_ttl_final` of the pages."""
     serves_crawlers: bool

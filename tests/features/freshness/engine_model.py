@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
-from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.engine.checked_pages import PAGE_RECORD, Decision
 
 if TYPE_CHECKING:
@@ -40,7 +39,7 @@ def decide(checked: CheckedList, copy: ExpiredCopy, now_s: float) -> Decision:
         return Decision.WAIT if born_ms < checked.swept_ms else Decision.BUDGET
     _, bits = PAGE_RECORD.unpack_from(checked.pages, offset)
     is_ttl_final = bits & _TTL_FINAL if bits & _TTL_KNOWN else checked.is_ttl_mostly_final
-    if is_ttl_final or copy.age_s > PAGE_AGE_S_MAX:
+    if is_ttl_final or copy.age_s > checked.age_s_max:
         return Decision.WAIT
     if born_ms < bits >> 8 and (bits & _SWEPT or not copy.is_for_crawler):
         return Decision.WAIT_IF_FEW if bits & _QUEUED else Decision.WAIT

@@ -57,7 +57,7 @@ def list_pages(*paths: bytes, is_outdated: bool = False) -> CheckedList:
         )
         for path in paths
     )
-    return CheckedList(NOW_MS + HOUR_MS, 0, False, True, b"".join(pages))
+    return CheckedList(NOW_MS + HOUR_MS, 0, PAGE_AGE_S_MAX, False, True, b"".join(pages))
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ async def test_only_two_clients_wait_for_outdated_pages(origin: ScriptedOrigin) 
             await edge.compare(path)
 
             @origin.on(path)
-            async def _(request: OriginRequest) -> None:
+            async def respond(request: OriginRequest) -> None:
                 await is_released.wait()
                 await request.respond(b"new", *PAGE)
 
@@ -168,7 +168,9 @@ def draw_list(random: Random, key: bytes, age_s: int) -> CheckedList:
         for each in keys
     )
     until_ms = NOW_MS + (HOUR_MS if draw_flag() else -HOUR_MS)
-    return CheckedList(until_ms, draw_time_ms(), not draw_flag(), draw_flag(), b"".join(pages))
+    return CheckedList(
+        until_ms, draw_time_ms(), PAGE_AGE_S_MAX, not draw_flag(), draw_flag(), b"".join(pages)
+    )
 
 
 async def test_engine_decides_like_the_model_of_the_simulations(origin: ScriptedOrigin) -> None:

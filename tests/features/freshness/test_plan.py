@@ -201,6 +201,31 @@ def test_of_a_sitemap_that_is_too_large_only_viewed_pages_are_kept() -> None:
     assert plan.pages.by_key.keys() == {FRONT, keys[-1]}
 
 
+def test_sweeps_leave_the_other_pages_of_a_site_that_is_too_large_to_the_budget() -> None:
+    keys = list_keys(LISTED_MAX + 1)
+    plan = make_plan(keys)
+    plan.record_client_fetch(Fetched(keys[-1], Outcome.STORED), NOW_S, NOW_S)
+    plan.record_hint(NOW_S + 1)
+    pop_checks(plan, NOW_S + 2)
+    assert plan.pages.expired_s > NOW_S
+    assert keys[-1] not in {order.key for order in plan.orders}
+    assert decide(plan, keys[-1], NOW_S + 3) == Decision.BUDGET
+
+
+@pytest.mark.parametrize(
+    ("count", "decision"), [(9, Decision.SERVE), (LISTED_MAX + 1, Decision.WAIT)]
+)
+def test_change_rate_limits_the_age_only_on_a_site_that_is_too_large(
+    count: int, decision: Decision
+) -> None:
+    rates = ChangeRates()
+    for key in (keys := list_keys(count))[:9]:
+        rates.record(CachedCopy.from_key(key, PAGE, 0, TTL_S), 3_600, is_changed=True)
+    plan = make_plan(keys, rates)
+    assert decide(plan, FRONT, NOW_S + 10) == Decision.SERVE
+    assert decide(plan, FRONT, NOW_S + 100) == decision
+
+
 def test_invented_urls_neither_displace_other_pages_nor_fill_the_queue() -> None:
     keys = list_keys(100)
     plan = make_plan(keys)

@@ -155,7 +155,7 @@ async def test_flood_of_views_does_not_displace_a_hint(nodes: dict[int, Node]) -
 
 
 async def test_newest_list_is_repeated_until_it_arrives(nodes: dict[int, Node]) -> None:
-    first, second = (CheckedList(until_ms, 0, False, True, b"") for until_ms in (1, 2))
+    first, second = (CheckedList(until_ms, 0, 0, False, True, b"") for until_ms in (1, 2))
     nodes[2].port.is_closed = True
     for checked in (first, second):
         nodes[1].relay.publish("site", checked)
@@ -166,7 +166,7 @@ async def test_newest_list_is_repeated_until_it_arrives(nodes: dict[int, Node]) 
 
 
 async def test_list_of_another_node_than_the_watcher_is_ignored(nodes: dict[int, Node]) -> None:
-    nodes[2].relay.publish("site", CheckedList(1, 0, False, True, b""))
+    nodes[2].relay.publish("site", CheckedList(1, 0, 0, False, True, b""))
     await asyncio.sleep(1)
     assert not nodes[1].lists + nodes[3].lists
 
@@ -205,7 +205,7 @@ async def test_only_hints_pass_between_regions(nodes: dict[int, Node]) -> None:
         (REPORT_EVENTS, None),
         (REPORT_EVENTS, [["site", [KEY]]]),
         (REPORT_EVENTS, [["site", []], 7]),
-        (SEND_ORDERS, [2, 0, [["site", [float("nan"), 0, False, False, b""]]], []]),
+        (SEND_ORDERS, [2, 0, [["site", [float("nan"), 0, 0, False, False, b""]]], []]),
         (CHECK_PAGE, ["text", b"", True, True, False]),
         (SEND_ORDERS, [2, 0, [], [["site", [1, "text", 0, 0]]]]),
     ],

@@ -725,6 +725,8 @@ export interface LearningCpu {
   spent_s: number;
   /** The node's load: 0 is low, 1 is high, and 2 is overload */
   level: number;
+  /** Whether the engine is saturated, so that nothing is prefetched */
+  is_saturated: boolean;
   /** The sites whose load is not low */
   sites: SiteLoad[];
   /** Share of the clients of overloaded sites that is processed, 0 to 1 */

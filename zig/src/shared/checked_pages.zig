@@ -13,8 +13,6 @@ const Mutex = @import("../threads.zig").Mutex;
 
 const allocator = sys.allocator;
 
-/// Mirrors `PAGE_AGE_S_MAX` in neuro/engine/cache/change_rates.py.
-const age_s_max = 10 * std.time.s_per_hour;
 /// The clients of one site that may wait for outdated pages at once. After a deployment, all pages
 /// are outdated, and the origin could not render them for every visitor.
 const waiting_max = 2;
@@ -68,6 +66,7 @@ const Page = packed struct(u128) {
 const List = struct {
     checked_until_ms: u56,
     swept_ms: u56,
+    age_s_max: u64,
     is_ttl_mostly_final: bool,
     serves_crawlers: bool,
 };
@@ -96,7 +95,7 @@ const Site = struct {
         const page = self.pages[index];
         const is_ttl_final =
             if (page.is_ttl_known) page.is_ttl_final else self.list.is_ttl_mostly_final;
-        if (is_ttl_final or copy.age_s > age_s_max) return .wait;
+        if (is_ttl_final or copy.age_s > self.list.age_s_max) return .wait;
         if (born_ms < page.outdated_ms and (page.is_swept or !copy.is_for_crawler)) {
             return if (page.is_queued) .wait_if_few else .wait;
         }
@@ -198,7 +197,7 @@ fn decode(message: []const u8, now_ms: u64) binary_reader.Error!Site {
 test "a waiting client frees its place when it ends, or after a time" {
     var checked = CheckedPages{};
     defer checked.deinit();
-    const empty_list: [5 * 8 + 4]u8 = @splat(0);
+    const empty_list: [6 * 8 + 4]u8 = @splat(0);
     try checked.set(7, &empty_list, 0);
     for (1..waiting_max + 1) |id| try std.testing.expect(checked.tryBeginWait(7, id, 0));
     try checked.set(7, &empty_list, 1);
@@ -212,7 +211,7 @@ test "a waiting client frees its place when it ends, or after a time" {
 test "a malformed list removes the previous one" {
     var checked = CheckedPages{};
     defer checked.deinit();
-    const message: [5 * 8 + 5]u8 = @splat(0);
+    const message: [6 * 8 + 5]u8 = @splat(0);
     for (1..message.len + 1) |length| {
         if (length == message.len - 1) continue;
         try checked.set(7, message[0 .. message.len - 1], 0);

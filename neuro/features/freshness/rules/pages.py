@@ -47,6 +47,10 @@ CHECK_PRICE: Final = 0.005
 CRAWLER_DEMAND: Final = 0.1
 """The demand that a crawler's request adds. A person's view adds 1."""
 HALF_LIFE_S: Final = 7 * 86_400
+UNCHECKED_RISK_MAX: Final = 0.02
+"""On a site that exceeds the table, the probability of a change up to which a page is served after
+its TTL. This is 29 minutes if pages change once a day.
+"""
 UNSTABLE_CHANGES: Final = 3
 """Consecutive changes from which a page is taken to change by itself."""
 
@@ -418,6 +422,15 @@ class Pages:
         self._varying_counts[page.has_varying_urls] -= 1
         self._varying_counts[has_varying_urls] += 1
         page.has_varying_urls = has_varying_urls
+
+    def find_age_s_max(self) -> float:
+        """Return the age up to which a page may be served after its TTL."""
+        if not self.is_partial:
+            return PAGE_AGE_S_MAX
+        # No budget could keep such a site checked, so only a copy's age limits its risk.
+        any_page = CachedCopy.from_key(self.front_key, PAGE, 0, CHECK_INTERVAL_S_MIN)
+        all_pages, *_ = self._rates.list_levels(any_page)
+        return min(PAGE_AGE_S_MAX, UNCHECKED_RISK_MAX / all_pages.rate)
 
     def update_record(self, page: Page) -> None:
         """Encode a page for the engines' list, after its state has changed."""

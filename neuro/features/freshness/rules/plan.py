@@ -475,6 +475,7 @@ class SitePlan:
             checked_until_ms=to_ms(self.probes.recent_until_s),
             # Most other pages of a partial table are listed, and no sweep could reach them all.
             swept_ms=0 if self.pages.is_partial else to_ms(self.pages.expired_s),
+            age_s_max=int(self.pages.find_age_s_max()),
             is_ttl_mostly_final=is_ttl_mostly_final,
             serves_crawlers=allows_all_stale and not is_ttl_mostly_final,
             pages=b"".join([page.record for page in pages]),

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.edge.browser_headers import HEADER_BYTES_MAX, find_selecting_headers, is_public_variant
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.abi_constants import PackedReader
-from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET, isolate_failure
 from neuro.engine.cache import Outcome as CacheOutcome
 from neuro.engine.cache.change_rates import DATA, PAGE, classify
 from neuro.engine.cache.key import primary_of
@@ -18,7 +18,7 @@ from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
 from neuro.features.freshness.stored_copies import find_file_key, read_copy, read_digest
 from neuro.features.freshness.watching.checker import describe_fetch
 from neuro.features.freshness.watching.served_keys import ServedKeys
-from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
+from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -61,7 +61,8 @@ class Observer:
         self.pages = ServedKeys(PAGES_MAX)
         """A new watcher gets these, because the sitemap may not list them, or no longer."""
         self._by_domain: dict[str, list[str]] = {}
-        self._work = edge.access.add_budget(WorkBudget("checks"))
+        self._view_work = edge.access.add_budget(WorkBudget("checked_pages"))
+        self._file_work = edge.access.add_budget(WorkBudget("checked_files"))
         edge.queries.register("hint", self._record_hint)
         edge.queries.register("opened", self._record_opened)
         edge.access.subscribe(pick=self.record_accesses)
@@ -82,11 +83,17 @@ class Observer:
 
     def record_accesses(self, block: bytes) -> bytes:
         """Report the views in a sample of access records. Returns no records, for `AccessFeed`."""
-        if self._watched and block:
-            sample = self._work.sample(len(block) // RECORD_BYTES)
+        if not self._watched:
+            return b""
+        views: list[int] = []
+        others: list[int] = []
+        for index, flags in enumerate(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
+            (views if flags & PAGE_VIEW_FLAG else others).append(index * RECORD_BYTES)
+        for offsets, work in ((views, self._view_work), (others, self._file_work)):
+            sample = work.sample(len(offsets)) if offsets else range(0)
             for index in sample:
                 with isolate_failure:
-                    self._record_access(block, index * RECORD_BYTES, sample.step)
+                    self._record_access(block, offsets[index], sample.step)
         return b""
 
     def record_fetch(self, fetched: FetchedObject) -> None:

@@ -99,6 +99,8 @@ class Visitors:
         self._visitors: BoundedTable[int, _Visitor] = BoundedTable(1)
         self._prefetches: BoundedTable[int, bytearray] = BoundedTable(1)
         """The access records of each address, oldest first and one per URL."""
+        self._changed_budgets: dict[int, float] = {}
+        """The `full_at_s` of each visitor that the current block has charged."""
         self._used_records: list[bytes] = []
         """The views in the current block whose prefetch the browser cannot have discarded."""
 
@@ -118,6 +120,9 @@ class Visitors:
                 self._record_prefetch(record, block[start : start + RECORD_BYTES])
             elif (view := self._record_rules_request(record)) is not None:
                 result[start : start + RECORD_BYTES] = view
+        for visitor_id, full_at_s in self._changed_budgets.items():
+            self._learned.set_prefetch_budget(visitor_id, full_at_s)
+        self._changed_budgets.clear()
         self._report_used()
         return bytes(result)
 
@@ -151,7 +156,7 @@ class Visitors:
         if (visitor := self._visitors.get(record.visitor_id)) is not None:
             start_s = max(visitor.full_at_s, record.time_us / _US_PER_S)
             visitor.full_at_s = start_s + BUDGET_REFILL_S * size_bytes / BUDGET_BYTES
-            self._learned.set_prefetch_budget(record.visitor_id, visitor.full_at_s)
+            self._changed_budgets[record.visitor_id] = visitor.full_at_s
 
     def _record_rules_request(self, record: _Record) -> bytes | None:
         """Record a request for a page's speculation rules, which shows that it was displayed.
