@@ -15,7 +15,8 @@ from neuro.engine.abi_constants import Control, encode
 if TYPE_CHECKING:
     from neuro.native import Engine
 
-PAGE_RECORD: Final = struct.Struct("<8sQ")
+HASH_BYTES: Final = 8
+PAGE_RECORD: Final = struct.Struct(f"<{HASH_BYTES}sQ")
 """The start of a key's hash, and a time above 8 bits of flags."""
 
 
@@ -37,7 +38,7 @@ class CheckedList(NamedTuple):
     checked_until_ms: int
     """Until then, a change of the front page or the sitemap would have been found."""
     swept_ms: int
-    """The start of the last sweep. Older copies of all other URLs must be revalidated."""
+    """A visitor waits instead of getting a copy of any other page from before this time."""
     age_s_max: int
     """A visitor waits instead of getting an older copy of one of the pages."""
     is_ttl_mostly_final: bool
@@ -46,6 +47,8 @@ class CheckedList(NamedTuple):
     """Whether crawlers get the other pages of the site at any age."""
     pages: bytes
     """The results of `encode_page`, in any order."""
+    rules_digest: int = 0
+    """Identifies the site's rules that the list has applied. The engine does not get it."""
 
 
 def to_ms(time_s: float) -> int:
@@ -65,7 +68,7 @@ def encode_page(
     """Encode a page of a `CheckedList`.
 
     Args:
-        key_hash: The cluster-wide hash of its primary key. Only the first 8 bytes are used.
+        key_hash: The first `HASH_BYTES` of the cluster-wide hash of its primary key.
         outdated_ms: A visitor waits instead of getting a copy from before this time.
         is_ttl_final: Whether it is never served after its TTL, or None if that is not known.
         is_stable: Otherwise it changes by itself, and a TTL that the origin has set applies.
@@ -85,7 +88,8 @@ class CheckedPages:
 
     def set_list(self, site_id: int, checked: CheckedList, now_ms: int) -> None:
         """Replace the list of a site. `now_ms` is the present time of its watcher."""
-        self._engine.control(Control.SET_CHECKED_PAGES, encode((now_ms, checked)), number=site_id)
+        message = encode((now_ms, *checked[:-1]))
+        self._engine.control(Control.SET_CHECKED_PAGES, message, number=site_id)
 
     def remove_list(self, site_id: int) -> None:
         """Leave all expired responses of a site to the staleness budget."""

@@ -52,26 +52,28 @@ def test_long_visit_is_split_without_losing_a_click() -> None:
 
 
 @pytest.mark.parametrize(
-    ("scenario", "immediate_clicks", "busy_percent", "missed"),
+    ("scenario", "immediate_clicks", "is_saturated", "missed"),
     [
-        ("busy", 81, 99, []),
-        ("busy", 79, 99, ["Busy site: 79% as many clicks are prefetched as on an idle node."]),
-        ("busy", 100, 50, ["Busy site: the node uses only 50% of its core."]),
+        ("busy", 50, False, []),
+        ("busy", 100, True, ["Busy site: the engine is saturated; lower --rate."]),
+        ("neighbor", 98, False, []),
         (
             "neighbor",
             96,
-            99,
+            False,
             ["Busy neighbor: 96% as many clicks are prefetched as on an idle node."],
         ),
     ],
 )
 def test_each_missed_target_of_the_replay_is_listed(
-    scenario: str, immediate_clicks: int, busy_percent: int, missed: list[str]
+    scenario: str, immediate_clicks: int, is_saturated: bool, missed: list[str]
 ) -> None:
-    good = under_load.Result(Counts(clicks=200, immediate_clicks=100), busy_percent=99)
+    good = under_load.Result(
+        Counts(clicks=200, immediate_clicks=100), status={"cpu": {"is_saturated": False}}
+    )
     counts = Counts(clicks=200, immediate_clicks=immediate_clicks)
     results = dict.fromkeys(under_load.SCENARIOS, good)
-    results[scenario] = under_load.Result(counts, busy_percent=busy_percent)
+    results[scenario] = under_load.Result(counts, status={"cpu": {"is_saturated": is_saturated}})
     assert list(under_load.list_missed_targets(results)) == missed
 
 

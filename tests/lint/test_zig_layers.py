@@ -42,6 +42,7 @@ LAYERS = (
     ({"proxy"}, {"tls"}),
     ({"compression"}, {"access_log"}),
     ({"shared", "shared/limits", "rules", "rules/access", "rules/conditions", "rules/origin"},),
+    ({"shared/load"},),
     ({"net"},),
     ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance", "slab/purge"}),
     ({"arena"},),

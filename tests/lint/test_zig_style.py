@@ -39,6 +39,7 @@ UNCOUNTED_MEMORY = {
     "rules/site_table.zig": "configuration",
     "shared/cache_groups.zig": "has its own limit",
     "shared/cache_lock.zig": "at most one small record per miss",
+    "shared/checked_pages.zig": "one list per site, which the watcher limits",
     "shared/cluster.zig": "configuration",
     "shared/learned_values.zig": "has its own limit",
     "shared/limits/client_counts.zig": "a few counters per miss",

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 from neuro.config.sites.rules import StaleRule
+from neuro.edge.sites.cache_rules_hash import list_non_default_settings
 from neuro.edge.sites.condition_encoding import PathMode
 from neuro.edge.sites.rule_table import ConditionList
 from neuro.engine.cache.key import primary_of
@@ -20,11 +23,14 @@ class StaleRules:
     Attributes:
         limits: The path patterns of each rule and N, where 1 in N responses may be outdated. With
             0, a response is never served after its TTL.
+        digest: A checksum of the rules, which is the same on all nodes that have them.
     """
 
     def __init__(self, rules: Sequence[StaleRule], default_one_in: int) -> None:
         self.limits = [(rule.path, rule.outdated_max) for rule in rules]
         self.limits.append(((), default_one_in))
+        settings = [list_non_default_settings(rule) for rule in rules]
+        self.digest = crc32(json.dumps([settings, default_one_in], sort_keys=True).encode())
         # The recipes have such a rule, and matching it would double the cost of a decision.
         is_unconditional = not rules or rules[0] == StaleRule(outdated_max=rules[0].outdated_max)
         self._conditions = None if is_unconditional else ConditionList(rules, PathMode.BROAD)

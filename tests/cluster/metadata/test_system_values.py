@@ -39,7 +39,7 @@ def test_owner_can_use_its_bytes_exactly() -> None:
         ("models/1", {owners.MODELS}),
         ("models/", {owners.MODELS, owners.TRAINING, owners.ERASURES}),
         ("models/train/a", {owners.TRAINING}),
-        ("d", {owners.UNDECLARED, owners.DNS}),
+        ("dn", {owners.UNDECLARED, owners.DNS}),
     ],
 )
 def test_prefix_concerns_its_owner_and_those_below_it(

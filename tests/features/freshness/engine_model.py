@@ -30,11 +30,13 @@ class ExpiredCopy(NamedTuple):
 
 def decide(checked: CheckedList, copy: ExpiredCopy, now_s: float) -> Decision:
     """Return the engine's decision. `now_s` is the time of the watcher."""
+    if not copy.is_document:
+        return Decision.BUDGET
     born_ms = max(0.0, 1_000 * (now_s - copy.age_s))
     is_watched = 1_000 * now_s <= checked.checked_until_ms
     if (offset := checked.pages.find(hash_key(copy.key)[:8])) < 0:
         may_serve = checked.serves_crawlers and is_watched and not copy.has_origin_ttl
-        if may_serve and copy.is_for_crawler and copy.is_document:
+        if may_serve and copy.is_for_crawler:
             return Decision.SERVE
         return Decision.WAIT if born_ms < checked.swept_ms else Decision.BUDGET
     _, bits = PAGE_RECORD.unpack_from(checked.pages, offset)

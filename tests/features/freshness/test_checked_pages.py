@@ -11,6 +11,7 @@ import pytest
 
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.config.sites.rules import TtlRule
+from neuro.edge.sites.stale_rules import StaleRules
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.checked_pages import CheckedList, CheckedPages, Decision, encode_page
@@ -33,7 +34,7 @@ HOUR_MS = 3_600_000
 
 @contextlib.asynccontextmanager
 async def run_site(origin: ScriptedOrigin) -> AsyncIterator[CheckedEdge]:
-    """Run a site without a budget, whose lists only the test sets. Paths with `rule` get its TTL."""
+    """Run a site without a budget, whose lists only the test sets. `/rule*` has a rule's TTL."""
     ttl = (TtlRule(path=("/rule*",), ttl_ms=600_000, mode="force"),)
     async with run_checked_edge(origin.url, ttl=ttl) as edge:
         edge.service.freshness.watchers.relay.publish = lambda *_: None  # type: ignore[method-assign]
@@ -110,6 +111,22 @@ async def test_only_two_clients_wait_for_outdated_pages(origin: ScriptedOrigin) 
             await edge.next_fetched()
         assert origin.counts[last] == 1
         assert (await edge.get(last)).body == b"new"
+
+
+async def test_list_that_has_applied_other_rules_is_ignored(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", b"old", *EXPIRED)
+    async with run_site(origin) as edge:
+        await edge.compare(b"/a")
+        freshness = edge.service.freshness
+        await wait_for(lambda: freshness.watchers.sites)
+        [(title, site)] = freshness.watchers.sites.items()
+        for digest, is_served in (
+            (StaleRules((), default_one_in=10).digest, False),
+            (site.stale_rules.digest, True),
+        ):
+            checked = list_pages(b"/a")._replace(rules_digest=digest)
+            freshness.watchers.apply_list(title, checked, NOW_MS)
+            assert freshness.covers_now(BASE + b"/a") == is_served
 
 
 async def test_soft_purged_page_is_not_served_stale(origin: ScriptedOrigin) -> None:

@@ -210,6 +210,10 @@ def test_sweeps_leave_the_other_pages_of_a_site_that_is_too_large_to_the_budget(
     assert plan.pages.expired_s > NOW_S
     assert keys[-1] not in {order.key for order in plan.orders}
     assert decide(plan, keys[-1], NOW_S + 3) == Decision.BUDGET
+    record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 4)
+    assert decide(plan, keys[-1], NOW_S + 5) == Decision.WAIT
+    plan.record_view(View(keys[-1], 1), NOW_S + 5)
+    assert decide(plan, keys[-1], NOW_S + 5) == Decision.WAIT
 
 
 @pytest.mark.parametrize(
@@ -219,8 +223,8 @@ def test_change_rate_limits_the_age_only_on_a_site_that_is_too_large(
     count: int, decision: Decision
 ) -> None:
     rates = ChangeRates()
-    for key in (keys := list_keys(count))[:9]:
-        rates.record(CachedCopy.from_key(key, PAGE, 0, TTL_S), 3_600, is_changed=True)
+    for key in 5 * (keys := list_keys(count))[:9]:
+        rates.record(CachedCopy.from_key(key, PAGE, 0, TTL_S), 60, is_changed=True)
     plan = make_plan(keys, rates)
     assert decide(plan, FRONT, NOW_S + 10) == Decision.SERVE
     assert decide(plan, FRONT, NOW_S + 100) == decision

@@ -205,7 +205,7 @@ async def test_only_hints_pass_between_regions(nodes: dict[int, Node]) -> None:
         (REPORT_EVENTS, None),
         (REPORT_EVENTS, [["site", [KEY]]]),
         (REPORT_EVENTS, [["site", []], 7]),
-        (SEND_ORDERS, [2, 0, [["site", [float("nan"), 0, 0, False, False, b""]]], []]),
+        (SEND_ORDERS, [2, 0, [["site", [float("nan"), 0, 0, False, False, b"", 0]]], []]),
         (CHECK_PAGE, ["text", b"", True, True, False]),
         (SEND_ORDERS, [2, 0, [], [["site", [1, "text", 0, 0]]]]),
     ],

@@ -328,7 +328,7 @@ fn decideOnExpired(
     var buffer: [32 << 10]u8 = undefined;
     var scratch = Scratch.init(&buffer);
     if (!(staleness_budget.coversAsStored(&scratch, object) catch false)) return .wait;
-    const copy = staleness_budget.describeCopy(object, at_s, false);
+    const copy = staleness_budget.describeCopy(object, at_s, false) orelse return .budget;
     return engine.shared.checked_pages.decide(copy, now_ms);
 }
 

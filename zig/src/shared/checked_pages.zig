@@ -30,15 +30,13 @@ pub const Decision = enum {
     budget,
 };
 
-/// A copy whose TTL has ended, and the client that requests it.
+/// A page or another document whose TTL has ended, and the client that requests it.
 pub const Copy = struct {
     site_id: u32,
     primary_key: []const u8,
     age_s: u64,
     /// Whether the origin has set the TTL, rather than a rule.
     has_origin_ttl: bool,
-    /// Whether it is a page or a feed.
-    is_document: bool,
     is_for_crawler: bool,
 };
 
@@ -89,7 +87,7 @@ const Site = struct {
             // Crawlers request many unchecked pages, rarely, and submit no forms. They get a copy
             // of any age, and their request causes its revalidation.
             const may_serve = self.list.serves_crawlers and !copy.has_origin_ttl and is_watched;
-            if (may_serve and copy.is_for_crawler and copy.is_document) return .serve;
+            if (may_serve and copy.is_for_crawler) return .serve;
             return if (born_ms < self.list.swept_ms) .wait else .budget;
         };
         const page = self.pages[index];

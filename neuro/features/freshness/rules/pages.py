@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
-from neuro.engine.checked_pages import encode_page, to_ms
+from neuro.engine.checked_pages import HASH_BYTES, encode_page, to_ms
 from neuro.features.freshness.sending.budget import COST_S_MIN
 from neuro.features.freshness.sending.queue import Reason
 
@@ -178,6 +178,8 @@ class Pages:
         """Whether a page has differed only in a region that comparisons ignore."""
         self.expired_s = -inf
         """When the TTL of the pages with a single view was last ended."""
+        self.deployed_s = -inf
+        """When the scripts or stylesheets of the front page last changed."""
         self.cost_s = COST_S_MIN
         """The average origin time for a page that sweeps check."""
         self._cost_count = 0
@@ -215,6 +217,8 @@ class Pages:
             self._query_count += 1
         if key in self._single_views:
             page.outdated_s = self.expired_s
+        elif self.is_partial:
+            page.outdated_s = self.deployed_s
         self._remove_single_view(key)
         self.update_record(page)
         self.schedule(page, now_s)
@@ -436,7 +440,7 @@ class Pages:
         """Encode a page for the engines' list, after its state has changed."""
         is_swept = self.is_evidence(page)
         record = encode_page(
-            page.record or hash_key(page.key),
+            (page.record or hash_key(page.key))[:HASH_BYTES],
             outdated_ms=to_ms(page.outdated_s),
             is_ttl_final=page.has_varying_urls if page.may_be_stale else True,
             is_stable=page.is_stable,

@@ -132,6 +132,8 @@ class SitePlan:
         self.change_count = 0
         self.orders: list[Order] = []
         """What all nodes of the region must do with their copies. The caller empties this list."""
+        self.is_list_urgent = False
+        """Whether the engines' list lacks that a page is outdated. The caller resets this."""
         self.full_until_s = -inf
         """The time until which no page is added to the full cache."""
         self.needs_complete_sitemap = True
@@ -360,6 +362,7 @@ class SitePlan:
         self._open_change(evidence, page.key, now_s, unchanged_s=page.checked_s).page_count += 1
         if is_deployment:
             self.sweeps.record_sign(Cause.PAGE, now_s, is_site_wide=True)
+            self.pages.deployed_s = now_s
             for other in self.pages.by_key.values():
                 if other is not page:
                     self._mark_outdated(other, now_s)
@@ -388,6 +391,7 @@ class SitePlan:
 
     def _mark_outdated(self, page: Page, now_s: float) -> None:
         page.outdated_s = now_s
+        self.is_list_urgent = True
         self.pages.update_record(page)
         if page.state != State.CACHED or now_s < page.fetched_s + page.ttl_s:
             self.orders.append(Order(Action.EXPIRE_PAGE, page.key))
@@ -474,7 +478,9 @@ class SitePlan:
         return CheckedList(
             checked_until_ms=to_ms(self.probes.recent_until_s),
             # Most other pages of a partial table are listed, and no sweep could reach them all.
-            swept_ms=0 if self.pages.is_partial else to_ms(self.pages.expired_s),
+            swept_ms=to_ms(
+                self.pages.deployed_s if self.pages.is_partial else self.pages.expired_s
+            ),
             age_s_max=int(self.pages.find_age_s_max()),
             is_ttl_mostly_final=is_ttl_mostly_final,
             serves_crawlers=allows_all_stale and not is_ttl_mostly_final,

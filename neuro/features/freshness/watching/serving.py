@@ -23,6 +23,8 @@ class Lists:
 
     def apply(self, site: Site, checked: CheckedList, now_ms: int) -> None:
         """Replace the list of a site. `now_ms` is the present time of its watcher."""
+        if checked.rules_digest != site.stale_rules.digest:  # A rollout has not reached both nodes.
+            return
         site_id = self._get_sites().find_id(site.rules.title)
         self._applied[site.rules.title] = site, site_id
         self._engine.set_list(site_id, checked, now_ms)

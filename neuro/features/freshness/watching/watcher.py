@@ -87,9 +87,12 @@ admit the control request, so that such a limit does not remove a page.
 """
 PUBLISHED_PAGES_PER_S: Final = 2_000
 """Limits how often a site's list of checked pages is sent. This is 32 kB/s for each peer."""
+URGENT_LISTS_S: Final = 30.0
+"""The burst of that limit for lists with newly outdated pages. It allows 2 of the largest."""
 PROBED_PAGES_MAX: Final = 2
 """If the first page of a probe fails or cannot be stored, another one takes its place."""
 _WITHOUT_COMPARISON: Final = (Outcome.FAILED, Outcome.NOT_STORED, Outcome.CACHE_FULL)
+_TIMER_PRECISION_S: Final = 0.001
 _PROBE: Final = Request(Reason.PROBE, -inf, PROBE_KEY)
 _FIRST_DIRECTORY: Final = re.compile(rb"/[\w.-]+/")
 
@@ -126,7 +129,7 @@ class SiteWatcher:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._list_timer: asyncio.TimerHandle | None = None
-        self._published_s = -inf
+        self._list_limit = TokenBucket(PUBLISHED_PAGES_PER_S)
         self._active_s = -inf
         self._activity = Changes()
         self._download_s = 0.0
@@ -301,23 +304,34 @@ class SiteWatcher:
             self._tasks[name] = keep_running(work, f"site watcher: {name}")
 
     def _send_orders(self) -> None:
+        # The list goes first, because an order may end the TTL of a page that it would still allow.
+        if self.plan.pages.is_unpublished and (
+            self._list_timer is None or self.plan.is_list_urgent
+        ):
+            self._publish_when_due()
         if orders := self.plan.orders:
             self.plan.orders = []
             self._parts.relay.order(self.site.rules.title, orders)
-        if self.plan.pages.is_unpublished and self._list_timer is None:
-            due_s = self._published_s + len(self.plan.pages.by_key) / PUBLISHED_PAGES_PER_S
-            delay_s = max(0.0, due_s - monotonic())
-            self._list_timer = asyncio.get_running_loop().call_later(delay_s, self._publish_list)
 
-    def _publish_list(self) -> None:
-        self._list_timer = None
-        self._published_s = monotonic()
-        pages = self.plan.pages
-        pages.is_unpublished = False
-        checked = self.plan.list_checked(
-            pages.by_key.values(), allows_all_stale=self.site.stale_rules.allows_all
+    def _publish_when_due(self) -> None:
+        if self._list_timer is not None:
+            self._list_timer.cancel()
+            self._list_timer = None
+        plan, rules = self.plan, self.site.stale_rules
+        delay_s = self._list_limit.compute_debt_s(monotonic())
+        if plan.is_list_urgent:
+            delay_s -= URGENT_LISTS_S
+        if delay_s > _TIMER_PRECISION_S:
+            self._list_timer = asyncio.get_running_loop().call_later(
+                delay_s, self._publish_when_due
+            )
+            return
+        plan.pages.is_unpublished = plan.is_list_urgent = False
+        self._list_limit.charge(len(plan.pages.by_key), monotonic())
+        checked = plan.list_checked(plan.pages.by_key.values(), allows_all_stale=rules.allows_all)
+        self._parts.relay.publish(
+            self.site.rules.title, checked._replace(rules_digest=rules.digest)
         )
-        self._parts.relay.publish(self.site.rules.title, checked)
 
     # ---------------------------------------------------------------- checks
 

@@ -3,8 +3,8 @@
 Only such pages may appear in speculation rules. Any other link may be an action, such as a logout,
 which a browser must not request before the click.
 
-The engine's dry run decides, once for each cached response. While that response stays in the cache,
-a lookup in the slab shows whether it is fresh.
+The engine's dry run decides which variant of a URL a browser gets. While the URL's variants stay
+the same, a lookup in the slab shows whether that one is fresh.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from json.encoder import encode_basestring_ascii
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.abi_constants import Encoded, encode
-from neuro.engine.cache.http_messages import SOFT_PURGED
+from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED
 from neuro.engine.cache.key import to_reference
 from neuro.features.learning.sessions.object_reader import is_html
 from neuro.util.bounded_table import BoundedTable
@@ -99,26 +99,29 @@ class CachedPages:
         primary.release()
         known = self._results.get((key, self._variant))
         if known is not None and known.primary_handle == primary.handle:
-            is_updated = self._update(known)
-            if is_updated:
-                return known
+            page = self._update(key, known)
+            if page is not None:
+                return page
         return self._run_dry(key, headers, primary.handle)
 
-    def _update(self, page: CachedPage) -> bool:
-        """Update a result from the slab, or return False if that takes a dry run."""
+    def _update(self, key: bytes, page: CachedPage) -> CachedPage | None:
+        """Return a result with the present state of the slab, or None if that takes a dry run."""
         if (stored := self._slab.acquire(page.stored_key, touch=False)) is None:
-            return False
+            return None
         try:
-            if stored.handle != page.handle or stored.needs_revalidation:
-                return False
+            if stored.needs_revalidation:
+                return None
+            if stored.handle != page.handle:  # A revalidation has replaced the variant.
+                if stored.flags & NO_DIRECT_HIT:
+                    return None
+                page = self._record(key, stored, page.primary_handle, serves=page.is_confirmed)
             stale_s = self._clock.wall_s() - stored.expires
             is_fresh = stale_s < 0
             page.is_hit = is_fresh
             page.is_expired = not is_fresh and _had_ttl(stored)
-            if is_fresh:
-                return page.is_confirmed
             # Within stale-while-revalidate, only a dry run shows whether it is a hit.
-            return stale_s >= stored.stale_while_revalidate_s
+            is_known = page.is_confirmed if is_fresh else stale_s >= stored.stale_while_revalidate_s
+            return page if is_known else None
         finally:
             stored.release()
 
@@ -129,22 +132,27 @@ class CachedPages:
             return None
         if (stored := self._slab.pin(found.handle)) is None:
             return None
+        page = self._record(key, stored, primary_handle, serves=found.serves)
+        stored.release()
+        return page
+
+    def _record(
+        self, key: bytes, stored: Object, primary_handle: int, *, serves: bool
+    ) -> CachedPage:
         reference = encode_basestring_ascii(to_reference(key.decode("latin-1")))
         hashes = self._slab.hash(key)[0], self._slab.hash(stored.key)[0]
-        page = CachedPage(
+        page = self._results[key, self._variant] = CachedPage(
             primary_handle=primary_handle,
             stored_key=stored.key,
-            handle=found.handle,
-            entry=Encoded(encode((*hashes, primary_handle, found.handle, reference))),
+            handle=stored.handle,
+            entry=Encoded(encode((*hashes, primary_handle, stored.handle, reference))),
             reference_bytes=len(reference) - len('""'),
             is_page=stored.status == HTTPStatus.OK and is_html(stored.headers),
             is_cached_by_browsers=bool(_BROWSER_TTL.search(b"\n" + stored.headers.lower())),
-            is_confirmed=found.serves,
-            is_hit=found.serves,
+            is_confirmed=serves,
+            is_hit=serves,
             is_expired=stored.expires <= self._clock.wall_s() and _had_ttl(stored),
         )
-        stored.release()
-        self._results[key, self._variant] = page
         return page
 
 

@@ -39,7 +39,7 @@ class RuleFile(NamedTuple):
     selecting_names: bytes
     """The request headers that the choice of variants depends on, separated by commas."""
     sources: list[Encoded]
-    """The pages whose links were used. The file is outdated as soon as one of them is replaced."""
+    """The pages whose links were used. The file is outdated as soon as one of them changes."""
     predicted: list[Encoded]
     """The pages to prefetch at once, the likeliest first."""
     linked: list[Encoded]

@@ -21,7 +21,7 @@ import asyncio
 import struct
 import time
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -88,6 +88,8 @@ class _View:
     site: Site
     load: Load
     next_pages: NextPages | None = None
+    found: dict[bytes, CachedPage | None] = field(default_factory=dict)
+    """The lookups of the current step, by key."""
 
 
 @dataclass(slots=True)
@@ -305,6 +307,7 @@ class SpeculationRules(Service):
 
     def _send(self, view: _View) -> None:
         """Reply with the rules. All lookups are in this step, so no reload divides them."""
+        view.found.clear()
         own = self._find_own_source(view)
         sources = [own] if own else []
         predicted = self._select_predicted(view, sources)
@@ -363,7 +366,10 @@ class SpeculationRules(Service):
 
     def _find_page(self, key: bytes, view: _View) -> CachedPage | None:
         """With a staleness budget, the page may have expired. The engine checks that again."""
-        return self._cached.find(key, view.headers, may_be_stale=view.site.has_staleness_budget)
+        if key not in view.found:
+            may_be_stale = view.site.has_staleness_budget
+            view.found[key] = self._cached.find(key, view.headers, may_be_stale=may_be_stale)
+        return view.found[key]
 
     def _get_links(self, page: CachedPage) -> Links | None:
         return self._predictor.documents.get_links(page.handle, page.stored_key)

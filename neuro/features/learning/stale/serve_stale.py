@@ -314,14 +314,17 @@ class SiteStaleness:
             pinned.release()
 
     def find_coverage(self, key: bytes, at_s: float) -> Coverage | None:
-        """Return how an expired object could be served stale at `at_s`, or None if it cannot."""
+        """Return how an expired object could be served stale at `at_s`, or None if it cannot.
+
+        The engine has already checked that the response itself allows this.
+        """
         budget = self.find_budget(key) if self.is_active else None
         if budget is None or not budget.is_active:
             return None
         if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
             return None
         try:
-            if at_s < pinned.expires or not self._may_charge(pinned):
+            if at_s < pinned.expires or self._has_failed(pinned):
                 return None
             cached = _read_cached_copy(pinned)
             coverage = Coverage(budget, pinned.born, self._is_short_lived(pinned))
@@ -329,10 +332,9 @@ class SiteStaleness:
             pinned.release()
         return coverage if budget.may_serve_stale(cached, at_s) else None
 
-    def _may_charge(self, pinned: Object) -> bool:
-        """Whether the response allows stale use, and no charge for it is left unsettled."""
+    def _has_failed(self, pinned: Object) -> bool:
         pending = self._find_pending(pinned.key, pinned.born)
-        return not (pending and pending.has_failed) and self._is_eligible(pinned)
+        return pending is not None and pending.has_failed
 
     def _is_short_lived(self, pinned: Object) -> bool:
         """Use the lifetime that `Age` has left. Only its report has the time of a 304 response."""

@@ -76,5 +76,6 @@ def test_fetches_and_pauses_are_shown() -> None:
         )
     )
     assert "fetched: 7 (0 B), 5 of them not modified (304)" in text
-    assert "learning: limit of 0.4 cores\n    overload for a.test: learning from 50%" in text
+    assert "learning: limit of 0.4 cores\n    the engine is saturated" in text
+    assert "\n    overload for a.test: learning from 50%" in text
     assert "http://origin: concurrency limit 1, paused for 50 s" in text

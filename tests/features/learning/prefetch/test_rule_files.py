@@ -126,6 +126,17 @@ async def test_page_that_the_origin_makes_private_leaves_the_rules(origin: Any, 
 
 
 @pytest.mark.slow
+async def test_rules_outlast_a_new_copy_of_the_same_page(edge: Any) -> None:
+    await edge.service.purger.purge([parse_selector("tag", "/a")], is_soft=True, actor="")
+    async with open_browser(edge, 61) as browser:
+        await browser.client.get("/a")
+        assert "; hit" in (await browser.client.get("/a")).headers["cache-status"]
+    before = edge.count("slow_path")
+    assert (await list_named(edge, 60))["moderate"] == ["/b", "/c"]
+    assert edge.count("slow_path") == before
+
+
+@pytest.mark.slow
 async def test_link_that_an_edit_removes_leaves_the_rules(origin: Any, edge: Any) -> None:
     origin.gives(b"/a", b"<a href=/c>", *PAGE, b"Vary: Accept-Language")
     async with open_browser(edge, 61) as browser:

@@ -147,6 +147,7 @@ fn store(input: *const Input, scratch: *Scratch, file: *const RuleFile, content:
     const files = &loop.shared.learned.rule_files;
     const page_key = (try findPageKey(input, scratch)).?;
     const headers = try input.clientHeaders(scratch);
+    const digest = hashSources(input, file, .same_objects) orelse return;
     files.put(
         loop.slab.hashKey(baseOf(page_key)).lo,
         file.version,
@@ -157,7 +158,7 @@ fn store(input: *const Input, scratch: *Scratch, file: *const RuleFile, content:
         try hashVariant(input, scratch, headers, page_key, file.selecting_names),
         file.version,
         .{ .until_ms = loop.now_ms + file.lifetime_ms, .use_count = file.use_count },
-        content,
+        try scratch.concat(&.{ std.mem.asBytes(&digest), content }),
     );
 }
 
@@ -174,12 +175,26 @@ fn findCachedFile(
     const names = try files.use(host_hash, loop.now_ms, memory) orelse return null;
     const hash = try hashVariant(input, scratch, headers, page_key, names);
     const content = try files.use(hash, loop.now_ms, memory) orelse return null;
-    const file = decode(scratch, content) orelse return null;
+    const file = decode(scratch, content[@sizeOf(u64)..]) orelse return null;
+    const digest = hashSources(input, &file, .any_objects) orelse return null;
+    return if (digest == std.mem.bytesToValue(u64, content[0..@sizeOf(u64)])) file else null;
+}
+
+/// Return a hash of the bodies that a file's links are from, or null if one of them is gone. A
+/// revalidation may replace an object, but keeps this hash.
+fn hashSources(
+    input: *const Input,
+    file: *const RuleFile,
+    required: enum { same_objects, any_objects },
+) ?u64 {
+    var hasher = std.hash.Wyhash.init(0);
     for (file.sources) |source| {
         const object = findPublic(input, source, file.may_be_stale) orelse return null;
-        if (loop.slab.handleOf(object) != source.handle) return null;
+        const is_same = input.loop().slab.handleOf(object) == source.handle;
+        if (required == .same_objects and !is_same) return null;
+        hasher.update(std.mem.asBytes(&[_]u64{ object.body_crc32c, object.bodyLength() }));
     }
-    return file;
+    return hasher.final();
 }
 
 /// Return the key of a page's file for the values of some headers, whose names are separated by

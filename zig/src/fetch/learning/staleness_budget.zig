@@ -193,7 +193,8 @@ pub fn decide(
     object: *Object,
 ) Scratch.Error!Action {
     const loop = input.loop();
-    if (state.waiting_site_id != null or !try isEligible(input, scratch, object)) return .revalidate;
+    if (state.waiting_site_id != null) return .revalidate;
+    if (!try isEligible(input, scratch, object)) return .revalidate;
     const handle = loop.slab.handleOf(object);
     if (state.queried) |queried| {
         const is_same = queried.handle == handle and queried.born_s == object.born();
@@ -214,7 +215,7 @@ fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action 
     const loop = input.loop();
     const checked = &loop.shared.checked_pages;
     const is_for_crawler = prefetch_training_flags.classifyClient(&input.snapshot.request) == .bot;
-    const copy = describeCopy(object, loop.wall_s, is_for_crawler);
+    const copy = describeCopy(object, loop.wall_s, is_for_crawler) orelse return null;
     const decision = checked.decide(copy, loop.now_ms);
     switch (decision) {
         .budget => return null,
@@ -229,14 +230,15 @@ fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action 
     return .{ .serve = if (decision == .serve) .stale_checked else .stale_outdated };
 }
 
-/// Describe a response at the Unix time `at_s`. The result points into the object.
-pub fn describeCopy(object: *const Object, at_s: u64, is_for_crawler: bool) checked_pages.Copy {
+/// Describe a response at the Unix time `at_s`, or return null if checks do not apply to its type.
+/// The result points into the object.
+pub fn describeCopy(object: *const Object, at_s: u64, is_for_crawler: bool) ?checked_pages.Copy {
+    if (!object.traits.kind.is_page and !isTextDocument(object)) return null;
     return .{
         .site_id = object.owner,
         .primary_key = purge.primaryOf(object.key()),
         .age_s = @as(u32, @truncate(at_s)) -| object.born(),
         .has_origin_ttl = isFromOrigin(metadata.readFreshnessSource(object.meta()) catch ""),
-        .is_document = object.traits.kind.is_page or isFeed(object),
         .is_for_crawler = is_for_crawler,
     };
 }
@@ -249,11 +251,17 @@ fn isFromOrigin(freshness_source: []const u8) bool {
     return false;
 }
 
-fn isFeed(object: *const Object) bool {
+/// Whether a response is a feed or other text, but not a stylesheet, a script or an image. Mirrors
+/// `_describe` in neuro/features/freshness/stored_copies.py.
+fn isTextDocument(object: *const Object) bool {
     const line = response_parser.Lines.find(object.headers(), "content-type") orelse return false;
-    if (std.ascii.startsWithIgnoreCase(line.value, "image/")) return false;
-    return std.mem.indexOf(u8, line.value, "xml") != null or
-        std.mem.indexOf(u8, line.value, "json") != null;
+    for ([_][]const u8{ "text/css", "text/javascript", "image/" }) |start| {
+        if (std.ascii.startsWithIgnoreCase(line.value, start)) return false;
+    }
+    for ([_][]const u8{ "json", "xml", "text/" }) |part| {
+        if (std.mem.indexOf(u8, line.value, part) != null) return true;
+    }
+    return false;
 }
 
 /// Record Python's reply, which is the name of a `Reply` or empty.
@@ -384,7 +392,8 @@ fn sendReport(state: *const State, ending: Ending) void {
     const settings = ending.input.snapshot.settings;
     const is_used = settings.has_staleness_budget or settings.has_checks;
     if (is_used) updateWithheld(ending, finding, current);
-    const is_required = is_used and (isRequired(state, ending, finding, current) or ending.is_check);
+    const is_required =
+        is_used and (isRequired(state, ending, finding, current) or ending.is_check);
     const is_page = current != null and current.?.traits.kind.is_page;
     // Checks let a page be served long after its expiry, and compare the next version with it.
     if (settings.has_checks and is_page) retain(ending.input, current.?);
@@ -464,11 +473,13 @@ fn copyPage(ending: Ending) ?[]u8 {
 fn updateWithheld(ending: Ending, finding: Finding, current: ?*Object) void {
     const loop = ending.input.loop();
     const withheld = &loop.shared.learned.withheld;
-    if (ending.cache.stale) |previous| switch (finding) {
-        .changed => if (previous.isIndexed()) withheld.add(loop.slab.handleOf(previous)),
-        .unchanged => _ = withheld.remove(loop.slab.handleOf(previous)),
-        .unknown => {},
-    };
+    if (ending.cache.stale) |previous| {
+        if (finding == .unchanged or !previous.isIndexed()) {
+            _ = withheld.remove(loop.slab.handleOf(previous));
+        } else if (finding == .changed) {
+            withheld.add(loop.slab.handleOf(previous));
+        }
+    }
     // A peer's stale response may have been soft-purged, which its copy does not show.
     const object = current orelse return;
     if (ending.is_from_peer and object.expires() <= loop.wall_s) {

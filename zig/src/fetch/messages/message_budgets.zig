@@ -23,7 +23,7 @@ pub const stale_queries = fair("stale queries", 2000, 1024);
 pub const stale_results = perNode("stale results", 5, 512);
 /// New and unchanged pages of sites with background checks. They decide nothing by themselves, so a
 /// weighted sample is enough. The results of the checks have no limit.
-pub const page_results = perNode("page results", 10, 1024);
+pub const page_results = fair("page results", 10, 2048);
 /// Changed responses on those sites have their own limit, so that routine results cannot hide them.
 pub const changes = perNode("changes", 200, 2048);
 /// Results that include the previous body of a page.
