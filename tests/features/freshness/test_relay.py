@@ -53,6 +53,7 @@ class Node:
     network: CallNetwork
     watcher: int = 1
     region: tuple[int, ...] = (1, 2, 3)
+    has_site: bool = True
     message_count: int = 0
     events: list[Event] = field(default_factory=list)
     lists: list[CheckedList] = field(default_factory=list)
@@ -92,6 +93,8 @@ class Node:
         yield
 
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
+        if not self.has_site:
+            return Fetched(check.key, Outcome.UNUSABLE, self.number), Exchange()
         return Fetched(check.key, Outcome.CHANGED, self.number), Exchange(0.2, 200)
 
 
@@ -175,6 +178,14 @@ async def test_watcher_checks_a_page_itself_if_its_owner_fails(nodes: dict[int, 
     assert await nodes[1].relay.check(2, CHECK) == await nodes[2].check(CHECK)
     nodes[2].port.is_closed = True
     assert await nodes[1].relay.check(2, CHECK) == await nodes[1].check(CHECK)
+
+
+async def test_watcher_checks_a_page_itself_if_its_owner_lacks_the_site(
+    nodes: dict[int, Node],
+) -> None:
+    nodes[2].has_site = False
+    fetched, _ = await nodes[1].relay.check(2, CHECK)
+    assert (fetched.node, fetched.outcome) == (1, Outcome.CHANGED)
 
 
 async def test_orders_are_repeated_until_they_arrive(nodes: dict[int, Node]) -> None:

@@ -190,10 +190,15 @@ class Relay(Service):
             return None
 
     async def check(self, node: int | None, check: Check) -> tuple[Fetched, Exchange]:
-        """Execute a check at a key's owner, or here if that is None or does not respond."""
+        """Execute a check at a key's owner, or here if that is None or does not respond.
+
+        The same applies if the owner's rules exclude the page, because they may be out of date.
+        """
         if node is not None:
             with contextlib.suppress(CallFailed):
-                return await self._calls.call_with_heartbeats(node, CHECK_PAGE, check)
+                fetched, exchange = await self._calls.call_with_heartbeats(node, CHECK_PAGE, check)
+                if fetched.outcome != Outcome.UNUSABLE or exchange != Exchange():
+                    return fetched, exchange
         return await self._handler.check(check)
 
     def _add_orders(self, node: int, title: str, orders: Collection[Order]) -> None:
