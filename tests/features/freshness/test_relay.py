@@ -92,6 +92,9 @@ class Node:
         self.expired.append(order.key)
         yield
 
+    def may_check(self, _check: Check, /) -> bool:
+        return self.has_site
+
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
         if not self.has_site:
             return Fetched(check.key, Outcome.UNUSABLE, self.number), Exchange()
@@ -180,12 +183,11 @@ async def test_watcher_checks_a_page_itself_if_its_owner_fails(nodes: dict[int, 
     assert await nodes[1].relay.check(2, CHECK) == await nodes[1].check(CHECK)
 
 
-async def test_watcher_checks_a_page_itself_if_its_owner_lacks_the_site(
-    nodes: dict[int, Node],
-) -> None:
+async def test_only_the_rules_of_the_watcher_exclude_a_page(nodes: dict[int, Node]) -> None:
     nodes[2].has_site = False
-    fetched, _ = await nodes[1].relay.check(2, CHECK)
-    assert (fetched.node, fetched.outcome) == (1, Outcome.CHANGED)
+    assert (await nodes[1].relay.check(2, CHECK))[0].outcome == Outcome.FAILED
+    nodes[1].has_site = False
+    assert (await nodes[1].relay.check(2, CHECK))[0].outcome == Outcome.UNUSABLE
 
 
 async def test_orders_are_repeated_until_they_arrive(nodes: dict[int, Node]) -> None:

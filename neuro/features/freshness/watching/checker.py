@@ -33,6 +33,7 @@ from neuro.util.url_encoding import encode_url
 if TYPE_CHECKING:
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.service import EdgeService
+    from neuro.engine.dry_run import Peek
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.messages import Check
     from neuro.features.freshness.stored_copies import Copy
@@ -83,6 +84,10 @@ def describe_exchange(result: FetchResult, duration_s: float) -> Exchange:
     )
 
 
+def _make_headers(check: Check) -> Headers:
+    return add_user_agent(Headers.from_bytes(check.variant) or BROWSER_HEADERS)
+
+
 def _explain_uncacheable(result: FetchResult) -> str:
     """Name the cookies or the header that have kept a response out of the cache."""
     causes = list_causes(result.reason, b"", result.header_lines)
@@ -128,14 +133,19 @@ class Checker:
         if is_stored and comparison is not None and not comparison.done():
             comparison.set_result(fetched)
 
+    def find_copy(self, check: Check) -> Peek | None:
+        """Return the cache's state for a check, or None if the site's rules exclude the page."""
+        return self._fetcher.peek_checked(
+            check.key, _make_headers(check), is_listed=check.is_listed
+        )
+
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
         """Fetch or revalidate a page, and return the result and what it has cost the origin."""
-        headers = add_user_agent(Headers.from_bytes(check.variant) or BROWSER_HEADERS)
+        headers = _make_headers(check)
         if check.step == Step.CONTROL:
             _, exchange = await self._send(check, headers)
             return self._describe_no_copy(check, Outcome.FAILED, "", None), exchange
-        found = self._fetcher.peek_checked(check.key, headers, is_listed=check.is_listed)
-        if found is None:
+        if (found := self.find_copy(check)) is None:
             problem = "the site's rules deny, redirect or bypass it"
             return self._describe_no_copy(check, Outcome.UNUSABLE, problem, None), Exchange()
         previous = read_copy(self._slab, found.handle)

@@ -88,6 +88,7 @@ class Handler(Protocol):
     def apply_list(self, title: str, checked: CheckedList, now_ms: int, /) -> None: ...
     def describe_as_watcher(self, title: str, key: bytes, /) -> PageCheck | None: ...
     def execute(self, title: str, order: Order, /) -> Iterator[None]: ...
+    def may_check(self, check: Check, /) -> bool: ...
     async def check(self, check: Check) -> tuple[Fetched, Exchange]: ...
 
 
@@ -192,13 +193,16 @@ class Relay(Service):
     async def check(self, node: int | None, check: Check) -> tuple[Fetched, Exchange]:
         """Execute a check at a key's owner, or here if that is None or does not respond.
 
-        The same applies if the owner's rules exclude the page, because they may be out of date.
+        The check fails if only the owner's rules exclude the page, as during a change of the rules.
         """
         if node is not None:
             with contextlib.suppress(CallFailed):
                 fetched, exchange = await self._calls.call_with_heartbeats(node, CHECK_PAGE, check)
-                if fetched.outcome != Outcome.UNUSABLE or exchange != Exchange():
-                    return fetched, exchange
+                is_excluded = fetched.outcome == Outcome.UNUSABLE and exchange == Exchange()
+                if is_excluded and self._handler.may_check(check):
+                    problem = f"node {node} has other rules for it"
+                    fetched = fetched._replace(outcome=Outcome.FAILED, problem=problem)
+                return fetched, exchange
         return await self._handler.check(check)
 
     def _add_orders(self, node: int, title: str, orders: Collection[Order]) -> None:

@@ -275,6 +275,10 @@ class Watchers(Service):
                 limit.charge(1, monotonic())
             yield
 
+    def may_check(self, check: Check) -> bool:
+        """Whether this node's rules allow a check."""
+        return self._checker.find_copy(check) is not None
+
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
         """Execute a check on this node."""
         fetched, exchange = await self._checker.check(check)
