@@ -584,6 +584,8 @@ def test_nonces_cause_no_purges_but_leave_no_older_copy(tmp_path: Path, blog: Bl
     blog.head = '<input type="hidden" name="token" value="NONCE">'
     with run_nodes(tmp_path, blog, 3) as nodes:
         wait_until_cached(nodes[0], len(blog.texts))
+        # A page that moves to a starting node before the nonce is known can count as changed.
+        changes = read_checks(nodes[0])["changes"]
         for _ in range(3):  # A node stores what it has requested several times.
             bodies = {request(node.edge, "GET", "/", headers=GZIP)[2] for node in nodes}
 
@@ -592,7 +594,7 @@ def test_nonces_cause_no_purges_but_leave_no_older_copy(tmp_path: Path, blog: Bl
             return current.isdisjoint(bodies)
 
         wait_until(are_replaced, "a probe has replaced all copies", poll_s=0.5)
-        assert not read_checks(nodes[0])["change_count"]
+        assert read_checks(nodes[0])["changes"] == changes
 
 
 @pytest.mark.slow
