@@ -40,6 +40,7 @@ _SUGGESTIONS: Final = {
     "reverse-proxy": "serve --origin URL",
     "reload": "ctl config reload",
     "info": "doctor",
+    "version": "--version",
     "validate": "config validate FILE",
     "stop": "ctl --help; to stop a node, press Ctrl-C or run `kill PID`",
 }
@@ -115,12 +116,6 @@ app = App(
 )
 
 
-@app.command("version", rich_help_panel="About")
-def print_version() -> None:
-    """Print the version."""
-    print(f"neurocache {neuro.__version__}")
-
-
 @app.command(
     "train-job",
     hidden=True,
@@ -151,7 +146,7 @@ def render_completion(shell: str) -> str:
 
 def _exit_with_version(is_set: bool) -> None:
     if is_set:
-        print_version()
+        print(f"neurocache {neuro.__version__}")
         raise typer.Exit
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-COMMANDS = ("serve", "up", "join", "ctl", "config", "doctor", "test", "licenses", "version")
+COMMANDS = ("serve", "up", "join", "ctl", "config", "doctor", "test", "licenses")
 
 
 @pytest.fixture(autouse=True)
@@ -86,7 +86,7 @@ def test_help_lists_every_command_and_exit_code(capsys: pytest.CaptureFixture[st
     assert all(meaning in unwrap(text) for meaning in exit_codes.MEANINGS.values())
 
 
-@pytest.mark.parametrize("args", [["version"], ["--version"], ["-V"]])
+@pytest.mark.parametrize("args", [["--version"], ["-V"]])
 def test_the_version_has_one_source(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(args) == exit_codes.OK
     assert capsys.readouterr().out == f"neurocache {neuro.__version__}\n"

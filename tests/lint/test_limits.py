@@ -17,8 +17,8 @@ from neuro.config import OPTIONS
 from neuro.config.reference_docs import render_reference
 from tests.support.repository import ROOT, name_of, sources
 
-COMMANDS_MAX = 67
-SETTINGS_MAX = 283
+COMMANDS_MAX = 66
+SETTINGS_MAX = 282
 INTERNAL_COMMANDS = {"neurocache train-job", "neurocache test role"}
 """Entry points of the program's own child processes."""
 

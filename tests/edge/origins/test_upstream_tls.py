@@ -303,7 +303,7 @@ async def test_engine_and_python_clients_use_one_system_store(
     monkeypatch.setattr(system_trust_store, "_BUNDLES", bundles)
     variables = {"SSL_CERT_FILE": files["named"] if is_named else "", "no_proxy": "*"}
     with mock.patch.dict(os.environ, variables, REQUESTS_CA_BUNDLE=files["second"]):
-        assert main(["version"]) == 0
+        assert main(["--version"]) == 0
         for name, root in roots.items():
             leaf = issue("origin", root, names=("127.0.0.1",))
             error = None if name == ("named" if is_named else "first") else "local issuer"
