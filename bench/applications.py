@@ -11,13 +11,22 @@ import contextlib
 import os
 import sys
 import time
-import tomllib
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from statistics import mean
 from typing import TYPE_CHECKING, NamedTuple
 
-from bench.results import ROOT, print_progress, write_section
-from neuro.config.sites.recipes import RECIPES
-from neuro.util.units import parse_duration_ms
+from bench.results import (
+    PRODUCT,
+    Comparison,
+    format_range,
+    print_progress,
+    render_table,
+    write_chart,
+    write_section,
+    write_summary,
+)
+from bench.servers import Nginx
 from tests.applications import editors
 from tests.applications.deployment import open_deployment
 from tests.applications.harness import Installation
@@ -25,7 +34,9 @@ from tests.applications.scenario import Scenario
 from tests.support.ports import reserve_port
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Callable, Mapping, Sequence
+
+    import httpx
 
     from tests.applications.editors import Change
 
@@ -36,10 +47,12 @@ APPLICATIONS = {
     "Static files": editors.STATIC,
 }
 CHANGES = ("edit", "scheduled post", "deployment")
+NGINX_TTL_S = 60
+"""With this TTL, nginx makes the same promise as a node: a change appears within a minute."""
 VIEW_INTERVAL_S = 2
 QUIET_S = 120
-"""The pause before each change behind a node, in which the hint of the previous one expires."""
-APPEAR_S_MAX = 900
+"""The pause before each change, in which a node's hint of the previous one expires."""
+APPEAR_S_MAX = 300
 
 _NGINX = """
 proxy_cache_path cache keys_zone=pages:1m inactive=1d;
@@ -57,146 +70,152 @@ server {{
     }}
 }}
 """
-_HEADER = """\
-| Application | Cache | All pages cached | Edit | Scheduled post | Deployment |
-|---|---|---:|---:|---:|---:|"""
 
 
-class Result(NamedTuple):
-    """The times of one application behind both caches. Delays are keyed by the kind of change."""
+class Delays(NamedTuple):
+    """The time until one change has appeared behind each cache."""
 
-    application: str
-    ttl_s: int
-    warm_s: float
-    node_delays_s: dict[str, float]
-    nginx_delays_s: dict[str, float]
-
-    def render(self) -> str:
-        """Return a table row for each cache."""
-        node = " | ".join(f"{self.node_delays_s[name]:.0f} s" for name in CHANGES)
-        nginx = " | ".join(f"{self.nginx_delays_s[name]:.0f} s" for name in CHANGES)
-        return (
-            f"| {self.application} | **NeuroCache** | {self.warm_s:.0f} s | {node} |\n"
-            f"| | nginx, TTL {self.ttl_s // 60} min | on first view | {nginx} |"
-        )
+    node_s: float
+    nginx_s: float
 
 
-def read_page_ttl_s(recipe: str) -> int:
-    """Return the TTL of a recipe's pages, which is that of its first rule that overrides one."""
-    (site,) = tomllib.loads(RECIPES[recipe].text)["site"]
-    rule = next(each for each in site["ttl"] if each.get("mode") == "override")
-    return parse_duration_ms(rule["ttl"]) // 1_000
+class Run(NamedTuple):
+    """The times of one installation.
 
-
-def make_changes(scenario: Scenario) -> Iterator[Change]:
-    """Make the application's changes one by one, up to the last of `CHANGES`."""
-    remaining = set(CHANGES)
-    changes = scenario.application.change(scenario.site)
-    while remaining:
-        change = next(changes)
-        remaining.discard(change.name)
-        yield change._replace(saved_s=change.saved_s or time.time())
-
-
-def measure_delays_s(scenario: Scenario, changes: Iterable[Change]) -> dict[str, float]:
-    """View each changed page and the front page at an interval, until both equal the origin's.
-
-    Returns:
-        The time from each change to that view.
-    Raises:
-        TimeoutError: A change has not appeared within `APPEAR_S_MAX`.
+    Attributes:
+        warm_s: The time until the node had cached all pages.
+        delays: The delays of each of `CHANGES`.
     """
-    pending = {change.name: change for change in changes}
-    paths = {"/", *(change.path for change in pending.values())}
-    outdated = {path: scenario.read_origin(path) for path in paths}
-    """The origin's version of each page that the visitor has not yet got."""
-    delays_s = {}
-    deadline_s = time.time() + APPEAR_S_MAX
-    while time.time() < deadline_s:
-        outdated = {path: new for path, new in outdated.items() if scenario.read_view(path) != new}
-        for name, change in list(pending.items()):
-            if outdated.keys().isdisjoint({"/", change.path}):
-                assert change.saved_s is not None
-                delays_s[name] = time.time() - change.saved_s
-                del pending[name]
-        if not pending:
-            return delays_s
+
+    warm_s: float
+    delays: Mapping[str, Delays]
+
+
+def measure_delay_s(
+    expected: Mapping[str, str], view: Callable[[str], str], saved_s: float
+) -> float:
+    """View pages at an interval, and return the time since `saved_s` when all are as expected.
+
+    Raises:
+        TimeoutError: That has not happened within `APPEAR_S_MAX`.
+    """
+    outdated = [*expected]
+    while outdated := [path for path in outdated if view(path) != expected[path]]:
+        if time.time() > saved_s + APPEAR_S_MAX:
+            raise TimeoutError(f"pages still outdated after {APPEAR_S_MAX} s: {outdated}")
         time.sleep(VIEW_INTERVAL_S)
-    raise TimeoutError(f"pages still outdated after {APPEAR_S_MAX} s: {sorted(outdated)}")
+    return time.time() - saved_s
 
 
-def follow_node(scenario: Scenario) -> dict[str, float]:
-    """Make each change on a quiet site, and return the delays."""
-    delays_s: dict[str, float] = {}
-    time.sleep(QUIET_S)
-    for change in make_changes(scenario):
-        delays_s |= measure_delays_s(scenario, [change])
-        if not delays_s.keys() >= set(CHANGES):
-            time.sleep(QUIET_S)
-    return delays_s
+def start_nginx(scenario: Scenario, stack: contextlib.ExitStack) -> httpx.Client:
+    """Put a new nginx in front of the application, and return a client for it."""
+    site, port = scenario.site, reserve_port()
+    nginx = Installation(site.folder.parent / f"nginx-{port}", port, site.url, stack)
+    nginx.start_nginx(_NGINX.format(port=port, application_port=site.port, ttl_s=NGINX_TTL_S))
+    return site.open_direct_client(port)
 
 
-def start_nginx(scenario: Scenario, ttl_s: int, stack: contextlib.ExitStack) -> None:
-    """Put a caching nginx in front of the application."""
-    site = scenario.site
-    nginx = Installation(site.folder.parent / "nginx", reserve_port(), site.url, stack)
-    nginx.start_nginx(_NGINX.format(port=nginx.port, application_port=site.port, ttl_s=ttl_s))
-    site.entry_port = nginx.port
-
-
-def follow_nginx(scenario: Scenario, ttl_s: int) -> dict[str, float]:
-    """Cache all pages, make all changes in the middle of their TTL, and return the delays."""
+def fill_nginx(scenario: Scenario, nginx: httpx.Client) -> None:
+    """Cache all pages, and wait for the middle of their TTL."""
     started_s = time.time()
     for path in scenario.listed:
-        scenario.site.view(path)
+        scenario.read_page(nginx, path)
     cached_s = (started_s + time.time()) / 2
-    time.sleep(cached_s + ttl_s / 2 - time.time())
-    return measure_delays_s(scenario, list(make_changes(scenario)))
+    time.sleep(max(0.0, cached_s + NGINX_TTL_S / 2 - time.time()))
 
 
-def install(names: Sequence[str], stack: contextlib.ExitStack) -> dict[str, Scenario]:
-    """Install each of these applications once."""
-    sites = [stack.enter_context(open_deployment()) for _ in names]
+def time_change(scenario: Scenario, change: Change, nginx: httpx.Client) -> Delays:
+    """Wait until the changed page and the front page equal the origin's, behind both caches."""
+    saved_s = change.saved_s or time.time()
+    expected = {path: scenario.read_origin(path) for path in (change.path, "/")}
+    views = (partial(scenario.read_page, each) for each in (scenario.site.open_client(), nginx))
     with ThreadPoolExecutor() as pool:
-        scenarios = pool.map(Scenario, sites, [APPLICATIONS[name] for name in names])
-    return dict(zip(names, scenarios, strict=True))
+        return Delays(*pool.map(lambda view: measure_delay_s(expected, view, saved_s), views))
 
 
-def measure(names: Sequence[str]) -> list[Result]:
-    """Measure both caches. The nodes fill their caches one at a time, and then all runs overlap."""
-    ttls_s = {name: read_page_ttl_s(APPLICATIONS[name].recipe) for name in names}
-    nginx_runs, node_runs, warm_s = {}, {}, {}
-    with contextlib.ExitStack() as stack, ThreadPoolExecutor(2 * len(names)) as pool:
+def follow_changes(scenario: Scenario, warm_s: float) -> Run:
+    """Make the application's changes on a quiet site, up to the last of `CHANGES`."""
+    delays: dict[str, Delays] = {}
+    changes = scenario.application.change(scenario.site)
+    while not delays.keys() >= set(CHANGES):
+        time.sleep(QUIET_S - NGINX_TTL_S / 2)
+        with contextlib.ExitStack() as stack:
+            fill_nginx(scenario, nginx := start_nginx(scenario, stack))
+            change = next(changes)
+            if change.name in CHANGES:
+                delays[change.name] = time_change(scenario, change, nginx)
+    return Run(warm_s, delays)
+
+
+def measure(names: Sequence[str], run_count: int) -> dict[str, list[Run]]:
+    """Install each application once per run. The nodes fill their caches one at a time."""
+    plan = [*names] * run_count
+    futures: dict[str, list[Future[Run]]] = {name: [] for name in names}
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(len(plan)) as pool:
         print_progress("installing the applications")
-        behind_nginx = install(names, stack)
-        behind_node = install(names, stack)
-        for name, scenario in behind_node.items():
+        sites = [stack.enter_context(open_deployment()) for _ in plan]
+        scenarios = [*pool.map(Scenario, sites, [APPLICATIONS[name] for name in plan])]
+        for name, scenario in zip(plan, scenarios, strict=True):
             print_progress(f"starting a node for {name}")
-            warm_s[name] = scenario.start()
+            warm_s = scenario.start()
             assert not scenario.problems
-            node_runs[name] = pool.submit(follow_node, scenario)
-        for name, scenario in behind_nginx.items():
-            start_nginx(scenario, ttls_s[name], stack)
-            nginx_runs[name] = pool.submit(follow_nginx, scenario, ttls_s[name])
-    return [
-        Result(name, ttls_s[name], warm_s[name], node_runs[name].result(), run.result())
-        for name, run in nginx_runs.items()
+            futures[name].append(pool.submit(follow_changes, scenario, warm_s))
+    return {name: [future.result() for future in each] for name, each in futures.items()}
+
+
+def render_results(results: Mapping[str, Sequence[Run]]) -> str:
+    """Render the mean and the range of each time."""
+
+    def describe(times_s: Sequence[float]) -> list[str]:
+        return [f"{mean(times_s):.0f}", format_range(times_s, 0)]
+
+    rows = [["Application", "Time until", "NeuroCache (s)", "Range", "nginx (s)", "Range"]]
+    for name, runs in results.items():
+        rows.append([name, "all pages are cached", *describe([run.warm_s for run in runs]), "", ""])
+        for change in CHANGES:
+            node_s, nginx_s = zip(*(run.delays[change] for run in runs), strict=True)
+            rows.append(["", f"the {change} appears", *describe(node_s), *describe(nginx_s)])
+    return render_table(rows, 2)
+
+
+def average(delays: Sequence[Delays]) -> Delays:
+    """Return the mean delay of each cache."""
+    return Delays(*map(mean, zip(*delays, strict=True)))
+
+
+def write_overview(results: Mapping[str, Sequence[Run]]) -> None:
+    """Write the means of all changes: by run to the summary, and by application to the chart."""
+    peer = f"nginx {Nginx.read_version()}, TTL {NGINX_TTL_S} s"
+    by_run = [
+        average([each for run in runs for each in run.delays.values()])
+        for runs in zip(*results.values(), strict=True)
     ]
+    node_s, nginx_s = zip(*by_run, strict=True)
+    title = "Time until a change appears (s)"
+    write_summary("applications.md", [Comparison(title, peer, node_s, nginx_s)])
+    panels = {}
+    for name, runs in results.items():
+        delays = average([each for run in runs for each in run.delays.values()])
+        panels[name] = {PRODUCT: delays.node_s, peer: delays.nginx_s}
+    write_chart("applications", "Mean time until a change appears, in seconds", panels)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print the table, and with `--write` also put it into the README and the benchmark's page."""
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=APPLICATIONS, default=list(APPLICATIONS))
-    parser.add_argument("--write", action="store_true", help="update the README and the page")
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--write", action="store_true", help="update the page and the README")
     options = parser.parse_args(arguments)
-    table = "\n".join([_HEADER, *(result.render() for result in measure(options.only))])
-    load = os.getloadavg()[2]
-    dated = f"{table}\n\nMeasured on {time.strftime('%F')}, at a load average of {load:.1f}."
-    print(dated)
+    results = measure(options.only, options.runs)
+    caption = (
+        f"Means of {options.runs} runs on {time.strftime('%F')}, "
+        f"at a load average of {os.getloadavg()[1]:.1f}."
+    )
+    print(text := f"{render_results(results)}\n\n{caption}")
     if options.write:
-        write_section(str(ROOT / "README.md"), "applications", table)
-        write_section("applications.md", "applications", dated)
+        write_section("applications.md", "applications", text)
+        write_overview(results)
     return 0
 
 

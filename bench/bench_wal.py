@@ -23,6 +23,7 @@ from neuro.kvstore.log.wal import Wal
 from neuro.kvstore.log.wal_format import Record, encode_records, frame_batch
 from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, bootstrap_snapshot
+from neuro.raft.errors import NotLeader
 from tests.support.in_memory_cluster import InMemoryCluster, Member
 
 VALUE_BYTES = 256 + 8 + 16  # Value, key and command overhead.
@@ -106,7 +107,7 @@ class RunningCluster:
         while True:
             try:
                 await self.leader.propose(payload)
-            except ReplicaError:
+            except (NotLeader, ReplicaError):
                 self.leader = await self.group.leader()
             else:
                 return

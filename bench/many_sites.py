@@ -1,6 +1,7 @@
 """Measures the CPU time of a start, a reload, a push and an edit with many sites.
 
 Every site has a certificate with its own ECDSA key, in a file with the key and an intermediate.
+`--idle` instead measures the background checks of sites without visitors, which takes 16 minutes.
 """
 
 from __future__ import annotations
@@ -10,12 +11,16 @@ import contextlib
 import subprocess
 import tempfile
 import time
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bench.cpu_time import cpu_time_us
+from bench.prediction.browser import NAVIGATION
+from neuro.features.freshness.watching.watcher import ACTIVE_S
 from tests.support.certificate_files import issue, write
-from tests.support.node_process import ServedNode, clean_environment, wait_until
+from tests.support.node_process import ServedNode, clean_environment, request, wait_until
+from tests.support.page_origin import start_page_origin
 from tests.support.ports import reserve_ports
 from tests.support.program import SOURCES
 
@@ -25,6 +30,9 @@ if TYPE_CHECKING:
 NODES: Final = (1, 2, 3)
 _IDLE_S: Final = 10.0
 """The interval at which a node checks its certificate files."""
+_VISIT_INTERVAL_S: Final = 0.05
+"""A node learns of all page views at this rate, and of only a sample at a much higher one."""
+_IDLE_ROUNDS, _IDLE_ROUND_S = 3, 60
 _ISSUER: Final = issue("Intermediate", issue("Root", is_authority=True), is_authority=True)
 
 
@@ -126,20 +134,46 @@ def measure_cluster(directory: Path, program: Sequence[str], count: int) -> int:
         return read_term() - first_term
 
 
+def measure_idle_sites(directory: Path, program: Sequence[str], count: int) -> None:
+    """Print the costs of sites with a recipe, once their only visit is `ACTIVE_S` ago."""
+    origin = start_page_origin(lambda _: ["<html><body>Welcome</body></html>"], paths=())
+    site = '[[site]]\nhosts = ["site{}.example"]\norigins = ["{}"]\nrecipe = "website"\n'
+    file = directory / "idle.toml"
+    file.write_text("".join(site.format(number, origin.url) for number in range(count)))
+    with origin, run_node(directory / "idle", program, "--config", str(file)) as node:
+        node.wait_until_ready()
+        for number in range(count):
+            headers = NAVIGATION | {"host": f"site{number}.example"}
+            assert request(node.edge, "GET", "/", headers=headers)[0] == HTTPStatus.OK
+            time.sleep(_VISIT_INTERVAL_S)
+        time.sleep(ACTIVE_S)
+        for _ in range(_IDLE_ROUNDS):
+            origin.take()
+            before_s = read_cpu_s(node)
+            time.sleep(_IDLE_ROUND_S)
+            share = (read_cpu_s(node) - before_s) / _IDLE_ROUND_S
+            rate = len(origin.take()) / _IDLE_ROUND_S
+            print(f"idle sites: {share:.1%} of a core, {rate:.1f} origin requests/s", flush=True)
+
+
 def main(args: Sequence[str] | None = None) -> int:
     """Run the benchmark. With `--check`, return 1 if a push caused an election."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sites", type=int, default=10_000)
     parser.add_argument("--only", choices=("node", "cluster"))
+    parser.add_argument("--idle", action="store_true", help="measure idle sites with a recipe")
     parser.add_argument("--program", type=Path, help="a single binary instead of the source tree")
     parser.add_argument("--tiny", action="store_true")
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args(args)
     program = SOURCES if options.program is None else [str(options.program.resolve())]
     count, elections = 3 if options.tiny else options.sites, 0
-    print(f"CPU time with {count:,} sites and certificates", flush=True)
+    print(f"CPU time with {count:,} sites", flush=True)
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
+        if options.idle:
+            measure_idle_sites(directory, program, count)
+            return 0
         for number in range(count):
             write_certificate(directory, number)
         if options.only != "cluster":

@@ -1,15 +1,69 @@
-"""Progress messages, raw results in build/out/benchmarks, and tables in docs/benchmarks."""
+"""Progress messages, and the tables and charts of docs/benchmarks and the README.
+
+A page starts with a summary of its comparisons. The README's table is these summaries together.
+"""
 
 from __future__ import annotations
 
-import json
+import re
+import subprocess
 import sys
+from html import escape
 from pathlib import Path
-from typing import Any, Final
+from statistics import mean
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 PAGES: Final = ROOT / "docs" / "benchmarks"
+README: Final = ROOT / "README.md"
 RESULTS_DIRECTORY: Final = ROOT / "build" / "out" / "benchmarks"
+PRODUCT: Final = "NeuroCache"
+SUMMARIZED_PAGES: Final = (
+    "configs.md",
+    "eviction.md",
+    "clicks.md",
+    "applications.md",
+    "kv-store.md",
+    "comparison.md",
+)
+"""The pages whose summaries are in the README, in its order."""
+_SUMMARY_HEAD: Final = ("Measurement", "Alternative", PRODUCT, "Theirs", "Ratio", "Range", "Better")
+_OWN_LABELS: Final = (PRODUCT, "GPT-2", "PPO", "Cython")
+_OWN_COLOR, _OTHER_COLOR = "#4f46e5", "#0d9488"
+_PANEL_WIDTH, _LABEL_WIDTH, _BAR_WIDTH, _BAR_STEP = 400, 180, 140, 18
+
+
+class Comparison(NamedTuple):
+    """One measurement of NeuroCache and of an alternative, with a value for each run.
+
+    Attributes:
+        title: What was measured, with the unit in parentheses.
+        peer: The alternative's name, followed by its version and setup.
+        digits: Decimal places of the values.
+    """
+
+    title: str
+    peer: str
+    own_runs: Sequence[float]
+    peer_runs: Sequence[float]
+    digits: int = 0
+    is_higher_better: bool = False
+
+    def render(self) -> list[str]:
+        """Return the cells of a summary. One side is better only if it is in every run."""
+        ratios = [own / peer for own, peer in zip(self.own_runs, self.peer_runs, strict=True)]
+        own, peer = mean(self.own_runs), mean(self.peer_runs)
+        if min(ratios) <= 1 <= max(ratios):
+            better = "neither"
+        elif (own > peer) == self.is_higher_better:
+            better = PRODUCT
+        else:
+            better = f"**{self.peer.split()[0]}**"
+        values = (f"{value:,.{self.digits}f}" for value in (own, peer))
+        return [self.title, self.peer, *values, f"{own / peer:.2f}", format_range(ratios), better]
 
 
 def print_progress(text: str) -> None:
@@ -17,27 +71,108 @@ def print_progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
-def save_results(name: str, results: Any, folder: Path = RESULTS_DIRECTORY) -> None:
-    """Save the raw results of the benchmark `name` as JSON."""
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / f"{name}.json").write_text(json.dumps(results, indent=1) + "\n", encoding="utf-8")
+def read_version(*command: str) -> str:
+    """Return the major and minor version that a command such as `nginx -v` prints."""
+    output = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
+    return str(re.findall(r"\d+\.\d+", output)[0])
 
 
-def load_results(name: str, folder: Path = RESULTS_DIRECTORY) -> Any:
-    """Load the saved results of the benchmark `name`, or return None if this host has none."""
-    file = folder / f"{name}.json"
-    return json.loads(file.read_text(encoding="utf-8")) if file.exists() else None
+def format_range(values: Sequence[float], digits: int = 2) -> str:
+    """Return the least and the greatest value."""
+    return f"{min(values):,.{digits}f} to {max(values):,.{digits}f}"
 
 
-def write_section(page: str, name: str, text: str) -> None:
-    """Replace the text between `<!-- NAME -->` and `<!-- /NAME -->` in a page.
+def render_table(rows: Iterable[Sequence[str]], text_columns: int = 1) -> str:
+    """Render a head and its rows as Markdown. Columns after `text_columns` align to the right."""
+    head, *body = rows
+    alignments = ["---" if index < text_columns else "---:" for index in range(len(head))]
+    return "\n".join(f"| {' | '.join(row)} |" for row in (head, alignments, *body))
+
+
+def render_chart(title: str, panels: Mapping[str, Mapping[str, float]]) -> str:
+    """Render SVG bars from 0, two panels in a row. Each panel has its own scale.
+
+    Args:
+        panels: The value of each bar, by the title of its panel and by its label.
+    """
+    parts = [f'<text x="16" y="26" font-size="15" font-weight="bold">{escape(title)}</text>']
+    items, top = [*panels.items()], 56
+    for first in range(0, len(items), 2):
+        row = items[first : first + 2]
+        for column, (name, bars) in enumerate(row):
+            parts += _render_panel(name, bars, 16 + _PANEL_WIDTH * column, top)
+        top += 36 + _BAR_STEP * max(len(bars) for _, bars in row)
+    width, height = 2 * _PANEL_WIDTH, top - 12
+    start = (
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" role="img" '
+        f'viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="12" fill="#1b1a3a">'
+    )
+    background = '<rect width="100%" height="100%" rx="6" fill="#fff"/>'
+    return "\n".join([start, f"<title>{escape(title)}</title>", background, *parts, "</svg>\n"])
+
+
+def _render_panel(title: str, bars: Mapping[str, float], left: int, top: int) -> list[str]:
+    parts = [f'<text x="{left}" y="{top}" font-weight="bold">{escape(title)}</text>']
+    largest = max(bars.values()) or 1
+    digits = 2 if largest < 10 else 1 if largest < 100 else 0
+    for index, (label, value) in enumerate(bars.items()):
+        x, y = left + _LABEL_WIDTH, top + 10 + _BAR_STEP * index
+        width = round(_BAR_WIDTH * value / largest)
+        color = _OWN_COLOR if label.startswith(_OWN_LABELS) else _OTHER_COLOR
+        parts += [
+            f'<text x="{left}" y="{y + 12}">{escape(label)}</text>',
+            f'<rect x="{x}" y="{y}" width="{width}" height="15" fill="{color}"/>',
+            f'<text x="{x + width + 5}" y="{y + 12}">{value:,.{digits}f}</text>',
+        ]
+    return parts
+
+
+def write_chart(name: str, title: str, panels: Mapping[str, Mapping[str, float]]) -> None:
+    """Write a chart to docs/pictures/NAME.svg. See `render_chart`."""
+    file = PAGES.parent / "pictures" / f"{name}.svg"
+    file.write_text(render_chart(title, panels), encoding="utf-8")
+
+
+def _split_page(file: Path, name: str) -> tuple[str, str, str]:
+    start, end = f"<!-- {name} -->", f"<!-- /{name} -->"
+    before, _, rest = file.read_text(encoding="utf-8").partition(start)
+    section, found, after = rest.partition(end)
+    if not found:
+        raise ValueError(f"{file} has no section between {start} and {end}")
+    return before + start, section.strip(), end + after
+
+
+def read_section(page: str | Path, name: str) -> str:
+    """Return the text between `<!-- NAME -->` and `<!-- /NAME -->` in a page.
 
     Raises:
         ValueError: The page lacks one of the markers.
     """
-    file, start, end = PAGES / page, f"<!-- {name} -->", f"<!-- /{name} -->"
-    before, _, rest = file.read_text(encoding="utf-8").partition(start)
-    _, found, after = rest.partition(end)
-    if not found:
-        raise ValueError(f"{file} has no section between {start} and {end}")
-    file.write_text(f"{before}{start}\n\n{text.strip()}\n\n{end}{after}", encoding="utf-8")
+    return _split_page(PAGES / page, name)[1]
+
+
+def write_section(page: str | Path, name: str, text: str) -> None:
+    """Replace the text that `read_section` returns."""
+    before, _, after = _split_page(PAGES / page, name)
+    (PAGES / page).write_text(f"{before}\n\n{text.strip()}\n\n{after}", encoding="utf-8")
+
+
+def render_summary(comparisons: Iterable[Comparison]) -> str:
+    """Render a table with a row for each comparison."""
+    return render_table([_SUMMARY_HEAD, *(each.render() for each in comparisons)], 2)
+
+
+def render_readme_table() -> str:
+    """Render the summaries of all pages as one table, whose rows link to their pages."""
+    rows: list[Sequence[str]] = [_SUMMARY_HEAD]
+    for page in SUMMARIZED_PAGES:
+        for line in read_section(page, "summary").splitlines()[2:]:
+            title, *cells = line.strip("| ").split(" | ")
+            rows.append([f"[{title}](docs/benchmarks/{page})", *cells])
+    return render_table(rows, 2)
+
+
+def write_summary(page: str, comparisons: Iterable[Comparison]) -> None:
+    """Replace the summary of a page, and its rows in the README."""
+    write_section(page, "summary", render_summary(comparisons))
+    write_section(README, "comparison", render_readme_table())

@@ -61,6 +61,9 @@ next-page) # measure the share of clicks that GPT-2 and the hand rule predict (1
 prefetch-load) # replay real clicks against an idle node, a busy site and its quiet neighbor (7 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.under_load ${BENCH_ARGS:-}
     ;;
+clicks) # time real clicks in Chromium over a link with delay, behind a node and nginx (8 minutes); needs root; BENCH_ARGS="--traces DIR"
+    $python -m bench.prediction.clicks ${BENCH_ARGS:-}
+    ;;
 links) # measure what a page's links add to prediction, on the clicks of Wikispeedia (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.links ${BENCH_ARGS:-}
     ;;

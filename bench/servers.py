@@ -20,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench.results import read_version
 from tests.support.certificates import make_certificate
 from tests.support.ports import reserve_port
 
@@ -37,6 +38,7 @@ class Server(ABC):
 
     Attributes:
         folder: Private directory, which may be removed after `stop()`.
+        address: The IP address on which it accepts clients.
         disk_bytes: Size of the on-disk cache; 0 selects a small in-memory cache.
         launcher: Command prefix that replaces the default one, which pins the server to `core`.
     """
@@ -48,6 +50,7 @@ class Server(ABC):
     process: subprocess.Popen[bytes] | None = None
     disk_bytes: int = 0
     launcher: tuple[str, ...] = ()
+    address: str = "127.0.0.1"
 
     name = "server"
     program = ""
@@ -62,6 +65,11 @@ class Server(ABC):
             if shutil.which(cls.program, path=SEARCH_PATH)
             else f"`{cls.program}` is not installed"
         )
+
+    @classmethod
+    def read_version(cls) -> str:
+        """Return the major and minor version of the installed program."""
+        return read_version(shutil.which(cls.program, path=SEARCH_PATH) or cls.program, "-V")
 
     @abstractmethod
     def command(self) -> list[str]:
@@ -92,7 +100,7 @@ class Server(ABC):
         deadline = time.monotonic() + START_TIMEOUT_S
         while time.monotonic() < deadline and self.process.poll() is None:
             with socket.socket() as probe:
-                if probe.connect_ex(("127.0.0.1", self.port)) == 0:
+                if probe.connect_ex((self.address, self.port)) == 0:
                     return
             time.sleep(0.05)
         self.stop()
@@ -152,7 +160,7 @@ http {{
   proxy_cache_path {at}/cache keys_zone=main:16m max_size={size} inactive=1h use_temp_path=off;
   upstream origin {{ server 127.0.0.1:{self.origin_port}; keepalive 16; }}
   server {{
-    listen 127.0.0.1:{self.port} reuseport backlog=1024;
+    listen {self.address}:{self.port} reuseport backlog=1024;
     proxy_http_version 1.1; proxy_set_header Connection ""; proxy_cache main; proxy_cache_lock on;
     location / {{ proxy_pass http://origin; }}
   }}"""
@@ -192,7 +200,7 @@ class Node(Server):
         return [
             program, "serve", "--id", str(self.number), "--threads", "1",
             "--config", str(file), "--content-bind", f"127.0.0.1:{reserve_port()}",
-            "--edge", f"127.0.0.1:{self.port}", "--admin", f"127.0.0.1:{self.admin_port}",
+            "--edge", f"{self.address}:{self.port}", "--admin", f"127.0.0.1:{self.admin_port}",
             "--raft-bind", f"127.0.0.1:{self.raft_port}",
             "--client-bind", f"127.0.0.1:{reserve_port()}",
             "--cache-size" if self.disk_bytes else "--memory",

@@ -11,7 +11,8 @@ from statistics import mean
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.comparison.measure import SATURATION_SHARE, Run
-from bench.comparison.servers import CACHES, MAIN_CACHES
+from bench.comparison.servers import CACHES
+from bench.results import Comparison, format_range, render_table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -27,13 +28,6 @@ CACHE_SIZE_RATIO_MAX: Final = 1.15
 LOG_LINE_BYTES_MIN: Final = 200
 _AVERAGED: Final = ("p50_ms", "p99_ms", "cache_bytes", "memory_bytes")
 _NOT_SUMMED: Final = ("server", "rate", "date", "pair", "is_reference", "errors", "training_bytes")
-_COLORS: Final = dict(
-    zip(
-        (kind.name for kind in MAIN_CACHES),
-        ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"),
-        strict=True,
-    )
-)
 
 
 class Metric(NamedTuple):
@@ -74,6 +68,13 @@ PREFETCHED: Final = Metric(
     "Prefetched page views (%)", lambda run: 100 * run.prefetched_views / run.views, 1
 )
 _HEADLINES: Final = (WAIT, CPU, OUTDATED_VIEWS, MEMORY, ORIGIN, BYTES)
+_SUMMARY_TITLES: Final = {
+    WAIT: "Busy site: wait per page view (ms)",
+    OUTDATED_VIEWS: "Busy site: outdated page views (%)",
+    CPU: "Busy site: CPU time per request (µs)",
+    MEMORY: "Busy site: memory beyond the cache (MiB)",
+    VIEWS: "Saturated core: page views per second",
+}
 _DETAILS: Final = (
     PREFETCHED,
     Metric("p99 waiting time (ms)", lambda run: run.p99_ms),
@@ -161,7 +162,7 @@ class Pair:
     def describe_range(self, metric: Metric) -> str:
         """Return the least and the greatest ratio of the rounds."""
         ratios = [_divide(metric, *each) for each in zip(self.own, self.reference, strict=True)]
-        return f"{min(ratios):.2f} to {max(ratios):.2f}"
+        return format_range(ratios)
 
 
 def _divide(metric: Metric, own: Run, reference: Run) -> float:
@@ -256,12 +257,6 @@ def _check_conditions(pair: Pair) -> Iterator[str]:
 # ---------------------------------------------------------------- pages
 
 
-def _render_table(rows: Sequence[Sequence[str]]) -> str:
-    head, *body = rows
-    lines = [head, ["---", *["---:"] * (len(head) - 1)], *body]
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
-
-
 def _render_pair(pair: Pair) -> str:
     totals = add_up(pair.own), add_up(pair.reference)
     rows = [[_name_rate(pair.rate), *pair.titles, "Ratio", "Range of the rounds"]]
@@ -273,7 +268,7 @@ def _render_pair(pair: Pair) -> str:
             rows.append([*row, f"{pair.compare(metric):.2f}", pair.describe_range(metric)])
         elif any(map(metric.read, totals)):
             rows.append([*row, "", ""])
-    return _render_table(rows)
+    return render_table(rows)
 
 
 def render_tables(runs: Sequence[Run]) -> str:
@@ -297,33 +292,29 @@ def render_rounds(runs: Sequence[Run]) -> str:
             minutes = add_up(side[:count]).seconds / 60
             rows.append([f"Until minute {minutes:.0f}", *(each.format(run) for each in metrics)])
         rows.append(["Whole run", *(metric.format(add_up(side)) for metric in metrics)])
-        tables.append(_render_table(rows))
+        tables.append(render_table(rows))
     return "\n\n".join(tables)
 
 
-def render_chart(runs: Sequence[Run]) -> str:
-    """Render each server's ratios to the tuned nginx at the fixed rate, as SVG bars from 0."""
+def list_ratios(runs: Sequence[Run]) -> dict[str, dict[str, float]]:
+    """Return the panels of the chart: each server's ratios to the tuned nginx at the fixed rate."""
     rate = max(run.rate for run in runs)
     pairs = [pair for pair in list_pairs(runs) if pair.rate == rate and pair.names[1] == NGINX]
-    title = f"Relative to a tuned nginx, {_name_rate(rate).lower()} (lower is better)"
-    parts, top = [f'<text x="16" y="26" font-size="15" font-weight="bold">{title}</text>'], 56
-    for row in zip(_HEADLINES[::2], _HEADLINES[1::2], strict=True):
-        for left, metric in zip((16, 376), row, strict=True):
-            values = {pair.names[0]: pair.compare(metric) for pair in pairs}
-            label = metric.title.partition(" (")[0].removesuffix(" per 100")
-            parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{label}</text>')
-            for index, (name, value) in enumerate(values.items()):
-                x, y = left + 155, top + 10 + 18 * index
-                width, baseline = round(130 * value / (max(values.values()) or 1)), f'y="{y + 12}"'
-                parts += [
-                    f'<text x="{left}" {baseline}>{CACHES[name].title}</text>',
-                    f'<rect x="{x}" y="{y}" width="{width}" height="15" fill="{_COLORS[name]}"/>',
-                    f'<text x="{x + width + 5}" {baseline}>{value:.2f}</text>',
-                ]
-        top += 36 + 18 * len(pairs)
-    start = (
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="720" height="{top - 12}" role="img" '
-        f'viewBox="0 0 720 {top - 12}" font-family="sans-serif" font-size="12" fill="#1b1a3a">'
-    )
-    background = '<rect width="100%" height="100%" rx="6" fill="#fff"/>'
-    return "\n".join([start, f"<title>{title}</title>", background, *parts, "</svg>\n"])
+    return {
+        metric.title.partition(" (")[0].removesuffix(" per 100"): {
+            pair.titles[0]: pair.compare(metric) for pair in pairs
+        }
+        for metric in _HEADLINES
+    }
+
+
+def list_comparisons(runs: Sequence[Run], nginx_version: str) -> Iterator[Comparison]:
+    """Yield the summary of a default node beside the tuned nginx."""
+    for pair in list_pairs(runs):
+        if pair.names != (OURS, NGINX):
+            continue
+        for metric, title in _SUMMARY_TITLES.items():
+            if (metric is VIEWS) == (pair.rate == 0):
+                own, peer = ([*map(metric.read, side)] for side in (pair.own, pair.reference))
+                name = f"nginx {nginx_version}, tuned"
+                yield Comparison(title, name, own, peer, metric.digits, metric is VIEWS)

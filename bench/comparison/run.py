@@ -23,9 +23,17 @@ from typing import TYPE_CHECKING
 
 from bench.comparison import report
 from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
+from bench.comparison.programs import locate_debian_program
 from bench.comparison.servers import CACHES, Cache, NeuroCache, Origin, PreviousNeuroCache
 from bench.comparison.site import VISIT_COUNT, Site
-from bench.results import PAGES, RESULTS_DIRECTORY, print_progress, write_section
+from bench.results import (
+    RESULTS_DIRECTORY,
+    print_progress,
+    read_version,
+    write_chart,
+    write_section,
+    write_summary,
+)
 from bench.servers import start, write_certificate
 
 if TYPE_CHECKING:
@@ -140,6 +148,14 @@ def _enter_network_namespace() -> None:
         os.execvp("unshare", ["unshare", "--net", *user, "sh", "-c", script, "sh", *sys.orig_argv])
 
 
+def _write_overview(runs: list[Run]) -> None:
+    rate = max(run.rate for run in runs)
+    title = f"Relative to a tuned nginx, at {rate:,} requests/s (lower is better)"
+    write_chart("comparison", title, report.list_ratios(runs))
+    version = read_version(*locate_debian_program("nginx"), "-v")
+    write_summary("comparison.md", report.list_comparisons(runs, version))
+
+
 def main(arguments: list[str] | None = None) -> int:
     """Measure, save each run as it ends, and report all saved runs."""
     options = parse(arguments)
@@ -171,7 +187,7 @@ def main(arguments: list[str] | None = None) -> int:
         section = "over-time" if options.over_time else "results"
         write_section("comparison.md", section, f"Measured on {runs[-1].date}.\n\n{text}")
         if not options.over_time:
-            (PAGES.parent / "pictures" / "comparison.svg").write_text(report.render_chart(runs))
+            _write_overview(runs)
     return int(bool(errors or (options.check and missed)))
 
 

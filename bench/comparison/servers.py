@@ -224,8 +224,8 @@ class Nginx(DebianCache, servers.Nginx):
   proxy_set_header X-Forwarded-Proto https;
   server {{ listen unix:{at}/gzip.sock backlog=4096; location / {{ proxy_pass http://origin; }} }}
   server {{
-    listen 127.0.0.1:{self.port} ssl backlog=1024; http2 on;
-    listen 127.0.0.1:{self.port} quic reuseport rcvbuf=4m sndbuf=4m; quic_gso on;
+    listen {self.address}:{self.port} ssl backlog=1024; http2 on;
+    listen {self.address}:{self.port} quic reuseport rcvbuf=4m sndbuf=4m; quic_gso on;
     add_header Alt-Svc 'h3=":{self.port}"; ma=86400';
     access_log {at}/access.log timed buffer=64k flush=1s;
     proxy_cache main; proxy_cache_key $host$uri?$clean_args:$encoding; proxy_ignore_headers Vary;
@@ -332,9 +332,16 @@ wait"""
         return int(subprocess.check_output([*command, "-I", "SMA.cache.g_bytes"]).split()[1])
 
 
-MAIN_CACHES: Final = (NeuroCache, NeuroCacheWithoutLearning, Nginx, TunedNginx, Varnish)
-VARIANTS: Final = (NeuroCacheWithHandRule, NeuroCacheWithFormulas)
-"""Each lacks one model."""
 CACHES: Final[dict[str, type[Cache]]] = {
-    kind.name: kind for kind in (*MAIN_CACHES, *VARIANTS, PreviousNeuroCache)
+    kind.name: kind
+    for kind in (
+        NeuroCache,
+        NeuroCacheWithoutLearning,
+        Nginx,
+        TunedNginx,
+        Varnish,
+        NeuroCacheWithHandRule,
+        NeuroCacheWithFormulas,
+        PreviousNeuroCache,
+    )
 }

@@ -119,6 +119,10 @@ class Site:
         robots = "".join(f"Sitemap: https://{HOST}{path}\n" for path in files)
         return files | {"/robots.txt": robots.encode()}
 
+    def make_text(self, size_bytes: int) -> bytes:
+        """Return paragraphs of markup without links or subresources."""
+        return self._markup[:size_bytes]
+
     def make_body(self, path: str, version: int = 0) -> bytes:
         """Return the body for a path. Only pages have versions.
 

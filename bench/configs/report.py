@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from statistics import geometric_mean, median, quantiles
+from statistics import geometric_mean, median
 from typing import TYPE_CHECKING, Final
 
 from bench.configs.columns import PUT, WITHOUT_ORIGIN
 from bench.configs.rows import ROWS
+from bench.results import Comparison, format_range, render_table
 from bench.servers import Node
 from neuro.config.sites.recipes import RECIPES
 
@@ -24,6 +25,19 @@ REPEAT_RATIO: Final = 1.3
 """A cell above this multiple of nginx's CPU time is measured again, with more rounds."""
 AT_MOST_NGINX: Final = (("access-log", "hit"), ("default", "unknown-host"))
 """Rows and columns of the cells that must not cost more than in nginx."""
+SUMMARY_TITLES: Final = {
+    ("wordpress", "hit"): "Hit of a 12 KiB page: CPU time (µs)",
+    ("default", "hit-2MB"): "Hit of a 2 MB file: CPU time (µs)",
+}
+_HEAD: Final = (
+    "Configuration",
+    "Request",
+    "NeuroCache (µs)",
+    "nginx (µs)",
+    "Ratio",
+    "Range",
+    "Without Python (%)",
+)
 
 
 @dataclass(frozen=True)
@@ -77,6 +91,17 @@ class Result:
         return median(self.ratios)
 
 
+def _list_cpu_us(cell: Sequence[Run]) -> tuple[list[float], list[float]]:
+    """Return the CPU time per request in each of a cell's runs, of the node and of nginx."""
+    own: list[float] = []
+    nginx: list[float] = []
+    for run in cell:
+        (own if run.server == Node.name else nginx).append(
+            max(1, run.cpu_us) / max(1, run.requests)
+        )
+    return own, nginx
+
+
 def summarize(runs: Sequence[Run]) -> list[Result]:
     """Combine the runs of each cell."""
     cells: dict[tuple[str, str], list[Run]] = {}
@@ -85,12 +110,9 @@ def summarize(runs: Sequence[Run]) -> list[Result]:
     results = []
     for (row, column), both in cells.items():
         ours = [run for run in both if run.server == Node.name]
-        theirs = [run for run in both if run.server != Node.name]
         requests = max(1, sum(run.requests for run in ours))
         share = max(0.0, 1 - sum(run.slow_path_requests for run in ours) / requests)
-        cpu_us, nginx_cpu_us = (
-            [max(1, run.cpu_us) / max(1, run.requests) for run in each] for each in (ours, theirs)
-        )
+        cpu_us, nginx_cpu_us = _list_cpu_us(both)
         medians = median(cpu_us), median(nginx_cpu_us)
         ratios = tuple(own / other for own, other in zip(cpu_us, nginx_cpu_us, strict=True))
         is_valid = not any(run.error for run in both)
@@ -101,41 +123,29 @@ def summarize(runs: Sequence[Run]) -> list[Result]:
 
 
 def to_markdown(results: Sequence[Result]) -> str:
-    """Render a summary and a table for the cells that have targets, and for all others."""
-    lines = [
-        "Each cell has the CPU time per request in us for NeuroCache / nginx, and the share of",
-        "requests served without Python. Cells below 99% are bold.",
-    ]
-    if recipes := _select_recipe_cells(results):
-        lines += [
-            "",
-            "## Summary for the recipes",
-            "",
-            "All cells of the recipes' rows, except for `webdav`:",
-        ]
-        lines += ["", *_render_summary(recipes)]
+    """Render a table for hits and synthetic responses, and one for all other requests."""
+    sections = []
     for title, needs_no_origin in (
         ("Hits and synthetic responses", True),
         ("Other requests", False),
     ):
         if part := [result for result in results if result.needs_no_origin == needs_no_origin]:
-            lines += ["", f"## {title}", "", *_render_summary(part), "", *_render_table(part)]
-    if expensive := [each for each in results if each.ratio > REPEAT_RATIO]:
-        lines += ["", f"## Cells above {REPEAT_RATIO} times nginx", ""]
-        lines += ["| Configuration | Request | Rounds | Ratio (quartiles) |", "|---|---|---:|---:|"]
-        lines += [
-            f"| {each.row} | {each.column} | {len(each.ratios)} | {render_ratio(each)} |"
-            for each in expensive
-        ]
-    return "\n".join(lines) + "\n"
+            mean = geometric_mean(result.ratio for result in part)
+            losses = sum(result.ratio > 1 for result in part)
+            summary = f"The geometric mean of the ratios is {mean:.2f}. "
+            summary += f"nginx takes less CPU time in {losses} of {len(part)} rows."
+            table = render_table([_HEAD, *map(_render_row, part)], 2)
+            sections += [f"### {title}", summary, table]
+    return "\n\n".join(sections)
 
 
-def render_ratio(result: Result) -> str:
-    """Render a cell's ratio to nginx, with its quartiles if there are several rounds."""
-    if len(result.ratios) == 1:
-        return f"{result.ratio:.2f}"
-    low, _, high = quantiles(result.ratios)
-    return f"{result.ratio:.2f} ({low:.2f} to {high:.2f})"
+def list_comparisons(runs: Sequence[Run], nginx_version: str) -> list[Comparison]:
+    """Return the summary of the cells in `SUMMARY_TITLES` that were measured."""
+    comparisons = []
+    for cell, title in SUMMARY_TITLES.items():
+        if both := [run for run in runs if (run.row, run.column) == cell]:
+            comparisons.append(Comparison(title, f"nginx {nginx_version}", *_list_cpu_us(both), 1))
+    return comparisons
 
 
 def list_missed_targets(results: Sequence[Result]) -> list[str]:
@@ -180,32 +190,13 @@ def _check(checked: Sequence[Result], cell_ratio_max: float) -> list[str]:
     return missed
 
 
-def _render_summary(results: Sequence[Result]) -> list[str]:
-    worst = max(results, key=lambda result: result.ratio)
-    in_engine = sum(result.engine_share >= ENGINE_SHARE_MIN for result in results)
-    mean = geometric_mean(result.ratio for result in results)
+def _render_row(result: Result) -> list[str]:
     return [
-        f"- Served without Python (at least 99%): {in_engine} of {len(results)} cells.",
-        f"- Geometric mean of the CPU time: {mean:.2f} times nginx's.",
-        f"- Cells with more CPU time than nginx: {sum(result.ratio > 1 for result in results)}.",
-        f"- Worst cell: `{worst.row}`, `{worst.column}`, {worst.ratio:.2f} times nginx's.",
+        result.row,
+        result.column if result.is_valid else f"{result.column} (wrong)",
+        f"{result.cpu_us:,.1f}",
+        f"{result.nginx_cpu_us:,.1f}",
+        f"{result.ratio:.2f}",
+        format_range(result.ratios),
+        f"{100 * result.engine_share:.0f}",
     ]
-
-
-def _render_table(results: Sequence[Result]) -> list[str]:
-    cells = {(result.row, result.column): _render_cell(result) for result in results}
-    columns = list(dict.fromkeys(column for _, column in cells))
-    return [
-        f"| Configuration | {' | '.join(columns)} |",
-        f"|---|{'---:|' * len(columns)}",
-        *(
-            f"| {row} | {' | '.join(cells.get((row, column), '') for column in columns)} |"
-            for row in dict.fromkeys(row for row, _ in cells)
-        ),
-    ]
-
-
-def _render_cell(result: Result) -> str:
-    text = f"{result.cpu_us:.0f} / {result.nginx_cpu_us:.0f} ({result.engine_share:.0%})"
-    text = text if result.engine_share >= ENGINE_SHARE_MIN else f"**{text}**"
-    return text if result.is_valid else f"{text} (wrong)"

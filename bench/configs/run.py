@@ -27,7 +27,14 @@ from bench.configs.columns import WITHOUT_ORIGIN
 from bench.configs.rows import ROWS
 from bench.configs.servers import Nginx, Node, Origin, run_origin
 from bench.cpu_time import cpu_time_us
-from bench.results import print_progress, write_section
+from bench.results import (
+    PRODUCT,
+    format_range,
+    print_progress,
+    write_chart,
+    write_section,
+    write_summary,
+)
 from bench.servers import count_origin, start
 
 if TYPE_CHECKING:
@@ -202,10 +209,25 @@ def measure_columns(
             print_progress(
                 f"{row.name:<22}{column.name:<19}{result.engine_share:>7.1%} without Python"
                 f"{result.cpu_us:>9.1f} us, nginx{result.nginx_cpu_us:>8.1f} us, "
-                f"ratio {report.render_ratio(result)}"
+                f"ratio {result.ratio:.2f} ({format_range(result.ratios)})"
             )
             runs += measured
     return runs
+
+
+def write_page(runs: Sequence[report.Run], options: argparse.Namespace) -> None:
+    """Write the summary, the chart and the tables of the page."""
+    results = report.summarize(runs)
+    write_summary("configs.md", report.list_comparisons(runs, Nginx.read_version()))
+    panels = {
+        each.column: {PRODUCT: each.cpu_us, "nginx": each.nginx_cpu_us}
+        for each in results
+        if each.row == "wordpress"
+    }
+    write_chart("configs", "CPU time per request in µs, with the WordPress recipe", panels)
+    date = time.strftime("%F")
+    head = f"Medians of {options.rounds} runs of at most {options.seconds:g} s, on {date}."
+    write_section("configs.md", "results", f"{head}\n\n{report.to_markdown(results)}")
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -229,10 +251,7 @@ def main(arguments: list[str] | None = None) -> int:
     if options.markdown:
         options.markdown.write_text(tables)
     if options.write:
-        date = time.strftime("%F")
-        head = f"Medians of {options.rounds} runs of at most {options.seconds:g} s, on {date}."
-        targets = "".join(f"- {text}\n" for text in report.list_missed_targets(results)) or "None."
-        write_section("configs.md", "results", f"{head}\n{tables}\n## Missed targets\n\n{targets}")
+        write_page(runs, options)
     errors = [f"{run.row}, {run.column}, {run.server}: {run.error}" for run in runs if run.error]
     missed = report.list_missed_targets(results) if options.check else []
     for word, texts in (("WRONG", errors), ("target missed", missed)):

@@ -2,7 +2,8 @@
 
 Run `python -m bench.eviction.live --traces DIR`. The origin's pages are slow, and its other files
 are fast. Nothing expires, and nothing is prefetched or compressed, so only admission and eviction
-differ. The exit code is 1 if a target is missed. docs/benchmarks/eviction.md has the results.
+differ. The caches run at the same time, so that the host's speed affects them equally. The exit
+code is 1 if a target is missed. docs/benchmarks/eviction.md has the results.
 """
 
 from __future__ import annotations
@@ -13,19 +14,27 @@ import re
 import sys
 import tempfile
 import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from statistics import mean
+from typing import Final, NamedTuple
 
 import uvloop
 
 from bench import servers
 from bench.eviction.workloads import LOGS, Workload, load_workload
-from bench.results import write_section
+from bench.results import (
+    PRODUCT,
+    Comparison,
+    format_range,
+    render_table,
+    write_chart,
+    write_section,
+    write_summary,
+)
 from neuro.features.learning.eviction.traces import IS_PAGE
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 REQUESTS_PER_S: Final = 1_000
 WAIT_SHARE_MAX: Final = 0.8
@@ -77,7 +86,7 @@ class Node(servers.Node):
 
 
 CACHES: Final[dict[str, type[servers.Server]]] = {
-    "NeuroCache": Node,
+    PRODUCT: Node,
     "nginx": Nginx,
     "Varnish": Varnish,
 }
@@ -88,7 +97,15 @@ class Result(NamedTuple):
 
     waited_s: float
     origin_requests: int
-    origin_bytes: int
+    origin_mb: float
+
+
+Results = Mapping[str, Sequence[Result]]
+METRICS: Final = {
+    "waited_s": "Total waiting time (s)",
+    "origin_requests": "Origin requests",
+    "origin_mb": "Origin traffic (MB)",
+}
 
 
 class Replay:
@@ -122,7 +139,7 @@ class Replay:
                     tasks.create_task(self._visit(port, b"/timer?%d" % index, 0, is_scored=False))
         for _, writer in self._idle:
             writer.close()
-        return Result(self._waited_s, self._origin_requests, self._origin_bytes)
+        return Result(self._waited_s, self._origin_requests, self._origin_bytes / 1e6)
 
     async def _visit(self, port: int, target: bytes, client: int, *, is_scored: bool) -> None:
         connection = self._idle.pop() if self._idle else None
@@ -166,12 +183,47 @@ async def measure(workload: Workload, server: servers.Server) -> Result:
         await replay.origin.stop()
 
 
-def format_table(results: dict[str, Result]) -> Iterator[str]:
-    """Yield the lines of a Markdown table."""
-    yield "| Cache | Total waiting time | Origin requests | Origin traffic |"
-    yield "|---|---:|---:|---:|"
-    for name, (waited_s, requests, size) in results.items():
-        yield f"| {name} | {waited_s:,.0f} s | {requests:,} | {size / 1e6:,.0f} MB |"
+def run_cache(name: str, options: argparse.Namespace) -> Result:
+    """Replay the log against a new server."""
+    with tempfile.TemporaryDirectory() as directory:
+        server = CACHES[name](Path(directory), 0, 0, disk_bytes=options.mebibytes << 20)
+        server.launcher = ("env",)
+        if isinstance(server, Node) and options.program:
+            server.binary = str(options.program.resolve())
+        return uvloop.run(measure(load_workload(options.site, options.traces), server))
+
+
+def list_runs(results: Results, metric: str) -> dict[str, list[float]]:
+    """Return a field of `Result` in each run of each cache."""
+    return {name: [getattr(run, metric) for run in runs] for name, runs in results.items()}
+
+
+def format_table(results: Results) -> str:
+    """Render the mean and the range of each metric, for each cache."""
+    rows = [["Cache", *(text for title in METRICS.values() for text in (title, "Range"))]]
+    for name in results:
+        rows.append([name])
+        for metric in METRICS:
+            runs = list_runs(results, metric)[name]
+            rows[-1] += [f"{mean(runs):,.0f}", format_range(runs, 0)]
+    return render_table(rows)
+
+
+def write_page(results: Results) -> None:
+    """Write the summary, the chart and the table of the page."""
+    comparisons = []
+    for metric, peer in (("waited_s", "nginx"), ("waited_s", "Varnish"), ("origin_mb", "nginx")):
+        runs, name = list_runs(results, metric), f"{peer} {CACHES[peer].read_version()}"
+        title = f"Full cache: {METRICS[metric][0].lower()}{METRICS[metric][1:]}"
+        comparisons.append(Comparison(title, name, runs[PRODUCT], runs[peer]))
+    write_summary("eviction.md", comparisons)
+    panels = {
+        title: {name: mean(runs) for name, runs in list_runs(results, metric).items()}
+        for metric, title in METRICS.items()
+    }
+    write_chart("eviction", "A WordPress log and a full cache (lower is better)", panels)
+    caption = f"Means of {len(results[PRODUCT])} runs, on {time.strftime('%F')}."
+    write_section("eviction.md", "live", f"{format_table(results)}\n\n{caption}")
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -180,21 +232,22 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--traces", type=Path, required=True, help="directory with public traces")
     parser.add_argument("--site", choices=LOGS, default="wordpress-2016")
     parser.add_argument("--mebibytes", type=int, default=64, help="size of each cache")
+    parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--program", type=Path, help="the single binary; default: the source tree")
-    parser.add_argument("--write", action="store_true", help="update the page")
+    parser.add_argument("--write", action="store_true", help="update the page and the README")
     options = parser.parse_args(arguments)
-    workload, results = load_workload(options.site, options.traces), {}
-    with tempfile.TemporaryDirectory() as directory:
-        for name, kind in CACHES.items():
-            server = kind(Path(directory, name), 0, 0, disk_bytes=options.mebibytes << 20)
-            if isinstance(server, Node) and options.program:
-                server.binary = str(options.program.resolve())
-            results[name] = uvloop.run(measure(workload, server))
-    print(table := "\n".join(format_table(results)))
+    results: dict[str, list[Result]] = {name: [] for name in CACHES}
+    with ProcessPoolExecutor(len(CACHES)) as pool:
+        for _ in range(options.runs):
+            futures = {name: pool.submit(run_cache, name, options) for name in CACHES}
+            for name, future in futures.items():
+                results[name].append(future.result())
+    print(format_table(results))
     if options.write:
-        write_section("eviction.md", "live", table)
-    own_s = results.pop("NeuroCache").waited_s
-    return int(any(own_s > WAIT_SHARE_MAX * other.waited_s for other in results.values()))
+        write_page(results)
+    waited_s = {name: mean(runs) for name, runs in list_runs(results, "waited_s").items()}
+    own_s = waited_s.pop(PRODUCT)
+    return int(own_s > WAIT_SHARE_MAX * min(waited_s.values()))
 
 
 if __name__ == "__main__":

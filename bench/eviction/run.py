@@ -163,7 +163,7 @@ def measure_recovery(actor: bytes) -> tuple[str, float]:
         change = make_change(random.Random(2))
         lru = traffic_changes.count_lru_misses(change)
         own = [traffic_changes.count_slab_misses(change, weights) for weights in (None, actor)]
-        cells = " | ".join(f"{count:,} ({count / lru:.1f})" for count in own)
+        cells = " | ".join(f"{count:,}" for count in own)
         lines.append(f"| {name} | {lru:,} | {cells} |")
         ratios.append(max(own) / lru)
     return "\n".join(lines), max(ratios)

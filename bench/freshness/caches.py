@@ -40,9 +40,10 @@ class Result(NamedTuple):
             crawler_waits=100 * counters.crawl_waits / max(1, counters.crawls),
         )
 
-    def __str__(self) -> str:
-        waits = f"{self.waits:.1f}; {self.crawler_waits:.1f}"
-        return f"{waits}; {self.outdated:.2f}; {self.fetches:,.0f}"
+    def format_cells(self) -> list[str]:
+        """Return the waits, the crawlers' waits, the outdated views and the fetches as text."""
+        waits = f"{self.waits:.1f}", f"{self.crawler_waits:.1f}"
+        return [*waits, f"{self.outdated:.2f}", f"{self.fetches:,.0f}"]
 
 
 def skip_warm_up(site: Scenario) -> Scenario:

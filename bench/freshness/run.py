@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from bench.freshness.caches import Nginx, Result, replay_neurocache, skip_warm_up
 from bench.freshness.site import SITES, apply_edits, list_sitemap, load_public, make_site
 from bench.prediction.log_formats import read_log
-from bench.results import print_progress, write_section
+from bench.results import print_progress, render_table, write_chart, write_section
 from bench.simulation.simulated_checks import Edit
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 
@@ -30,7 +30,7 @@ EDITS_FILE: Final = Path(__file__).with_name("wordpress_edits.json")
 EDITS_A_DAY: Final = (3, 30)
 THEMES: Final = {"twentytwentythree": "", "twentytwentyone": ", sidebar"}
 PRODUCT: Final = "**NeuroCache**"
-CRAWLER: Final = "with a crawler"
+CRAWLER: Final = "nginx, crawler"
 SAVES: Final = "saves as hints"
 WRITES: Final = "also a harmless write every 30 s"
 NO_SAVES: Final = "no save seen"
@@ -59,9 +59,11 @@ invalidates a site at each recognized save. With edits, it is a prototype of the
 """
 WAIT_POINTS_MAX: Final = 0.5
 OUTDATED_POINTS_MAX: Final = 0.2
-LEGEND: Final = (
-    "Each cell: % of people's views that wait; % of crawlers' requests that wait; % of the views\n"
-    "that are outdated; origin requests per day.\n"
+METRICS: Final = (
+    "Views that wait (%)",
+    "Crawler requests that wait (%)",
+    "Outdated views (%)",
+    "Origin requests per day",
 )
 
 
@@ -83,9 +85,9 @@ def compare_plugins(site: Scenario, results: dict[str, Result]) -> dict[str, Res
     product = others.pop(PRODUCT)
     crawls = product.fetches - Nginx(site).replay().fetches
     caches = {
-        "with a purge plugin": Nginx(site, purges="related"),
-        "with both": Nginx(site, crawls_a_day=crawls, purges="related"),
-        "purging and crawling all at each edit": Nginx(
+        "nginx, purge plugin": Nginx(site, purges="related"),
+        "nginx, plugin and crawler": Nginx(site, crawls_a_day=crawls, purges="related"),
+        "nginx, purge and crawl all": Nginx(
             site, crawls_a_day=len(list_sitemap(site)), purges="all"
         ),
     }
@@ -126,28 +128,36 @@ def list_misses(name: str, results: dict[str, Result]) -> list[str]:
     return [target for target, points in excess.items() if points > 0]
 
 
-def format_targets(rows: dict[str, dict[str, Result]]) -> Iterator[str]:
-    """Yield the lines of a Markdown table with one row per site."""
-    yield "| Site | NeuroCache | nginx with a crawler | Outdated in the reference | Missed |"
-    yield "|---|---|---|---|---|"
-    for name, results in rows.items():
-        reference = f"{REFERENCES[name]:.2f}" if name in REFERENCES else ""
-        missed = ", ".join(list_misses(name, results))
-        yield f"| {name} | {results[PRODUCT]} | {results[CRAWLER]} | {reference} | {missed} |"
+def format_caches(sites: dict[str, dict[str, Result]]) -> str:
+    """Render a row for each cache on each site."""
+    rows = [["Site", "Cache", *METRICS]]
+    for site, results in sites.items():
+        for index, (cache, result) in enumerate(results.items()):
+            rows.append(["" if index else site, cache, *result.format_cells()])
+    return render_table(rows, 2)
 
 
-def format_caches(columns: dict[str, dict[str, Result]]) -> Iterator[str]:
-    """Yield the lines of a Markdown table with one row per cache."""
-    yield f"| Cache | {' | '.join(columns)} |"
-    yield "|---|" + "---|" * len(columns)
-    for cache in next(iter(columns.values())):
-        yield f"| {cache} | {' | '.join(str(each[cache]) for each in columns.values())} |"
+def format_variants(sites: dict[str, dict[str, Result]]) -> str:
+    """Render NeuroCache's result on each site, and the outdated views of nginx with a crawler."""
+    rows = [["Site", *METRICS, "Outdated with nginx and a crawler (%)"]]
+    for site, results in sites.items():
+        rows.append([site, *results[PRODUCT].format_cells(), f"{results[CRAWLER].outdated:.2f}"])
+    return render_table(rows)
+
+
+def write_edits_chart(sites: dict[str, dict[str, Result]]) -> None:
+    """Chart the outdated views of each cache."""
+    panels = {
+        site: {cache.strip("*"): result.outdated for cache, result in results.items()}
+        for site, results in sites.items()
+    }
+    write_chart("freshness", "Outdated page views in % (lower is better)", panels)
 
 
 def measure(name: str, site: Scenario) -> dict[str, Result]:
     """Replay a site in NeuroCache and in nginx."""
     product = replay_neurocache(site)
-    print_progress(f"{name}: {product}")
+    print_progress(f"{name}: {'; '.join(product.format_cells())}")
     return compare(site, product)
 
 
@@ -178,10 +188,15 @@ def main(arguments: list[str] | None = None) -> int:
             for variant, varied in vary_hints(site).items():
                 rows[f"{title}, {variant}"] = measure(f"{title}, {variant}", varied)
             columns[title] = compare_plugins(site, rows[f"{title}, {SAVES}"])
-    print(text := "\n".join([LEGEND, *format_caches(columns), "", *format_targets(rows)]))
+    tables = [format_caches(columns), *([format_variants(rows)] if options.edits else [])]
+    print(text := "\n\n".join(tables))
     if options.write:
         write_section("freshness.md", "edits" if options.edits else "logs", text)
-    return int(any(list_misses(name, results) for name, results in rows.items()))
+        if options.edits:
+            write_edits_chart(columns)
+    missed = [f"{name}: {each}" for name in rows for each in list_misses(name, rows[name])]
+    print(*(f"Missed: {each}" for each in missed), sep="\n")
+    return int(bool(missed))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""The origin of the comparison, with additional pages that consist only of links.
+"""The origin of the comparison, with additional pages that consist of links and text.
 
 LINKS is a JSON file with the links of each such page. The pages have no latency and do not expire.
 
-Usage: python -m bench.prediction.linked_origin PORT VERSIONS LINKS
+Usage: python -m bench.prediction.linked_origin PORT VERSIONS LINKS TEXT_BYTES
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ _HEAD: Final = (
 class LinkedOrigin(Origin):
     """An origin that serves the additional pages on every host."""
 
-    def __init__(self, versions: Path, links: dict[str, list[str]]) -> None:
+    def __init__(self, versions: Path, links: dict[str, list[str]], text_bytes: int) -> None:
         super().__init__(versions, seed=0)
         self._links = links
+        self._text = self._site.make_text(text_bytes).decode()
 
     def serve(self, head: str, transport: asyncio.Transport) -> None:
         """Respond with an additional page, or like the origin of the comparison."""
@@ -39,11 +40,12 @@ class LinkedOrigin(Origin):
         if links is None:
             super().serve(head, transport)
             return
-        anchors = "".join(f'<a href="{html.escape(link)}">More</a>' for link in links)
-        body = f"<!doctype html><html><body>{anchors}</body></html>".encode()
+        anchors = "".join(f'<a href="{html.escape(link)}">More</a> ' for link in links)
+        body = f"<!doctype html><html><body>{anchors}{self._text}</body></html>".encode()
         transport.write(_HEAD % len(body) + body)
 
 
 if __name__ == "__main__":
-    port, versions, links = sys.argv[1:]
-    uvloop.run(main(int(port), LinkedOrigin(Path(versions), json.loads(Path(links).read_text()))))
+    port, versions, file, text_bytes = sys.argv[1:]
+    origin = LinkedOrigin(Path(versions), json.loads(Path(file).read_text()), int(text_bytes))
+    uvloop.run(main(int(port), origin))

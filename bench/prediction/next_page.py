@@ -18,7 +18,7 @@ import numpy as np
 
 from bench.prediction import log_formats
 from bench.prediction.page_views import LogLine, PageView, find_page_views, read_page_views
-from bench.results import write_section
+from bench.results import write_chart, write_section
 from neuro.features.learning.actions.speculation_rules import PROBABILITY_MIN
 from neuro.features.learning.actions.visitors import HISTORY_MAX
 from neuro.features.learning.gpt.examples import View, hash_url, make_examples, replay
@@ -151,6 +151,16 @@ def _load(options: argparse.Namespace) -> Iterator[tuple[str, list[PageView]]]:
         yield log.name, read_page_views(log)
 
 
+def _write_chart(head: str, lines: Sequence[str]) -> None:
+    """Chart the columns of GPT-2 and of the hand rule."""
+    titles, *rows = (line.strip("| ").split(" | ") for line in (head, *lines))
+    panels = {
+        row[0]: {title: float(row[titles.index(title)]) for title in ("GPT-2", "Hand rule")}
+        for row in rows
+    }
+    write_chart("next-page", "Predicted clicks in % (higher is better)", panels)
+
+
 def main(arguments: list[str] | None = None) -> None:
     """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(prog="bench.prediction.next_page", description=__doc__)
@@ -176,6 +186,8 @@ def main(arguments: list[str] | None = None) -> None:
     if options.write:
         text = "\n".join([*lines, "", f"Measured on {time.strftime('%F')}."])
         write_section("next-page.md", section, text)
+        if not options.fine_tune:
+            _write_chart(lines[0], lines[2:])
 
 
 if __name__ == "__main__":

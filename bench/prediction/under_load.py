@@ -1,7 +1,9 @@
 """Replays a log's clicks against an idle and a busy node, and counts the prefetched ones.
 
-docs/benchmarks/next-page.md describes the method. With `--check`, the exit code is 1 if a target
-was missed.
+A node on one core has two sites with the WordPress recipe, and each scenario starts a new node.
+The load is that of the comparison. Each page links to its successors in the log and to random
+pages, and a crawler keeps all of them cached. With `--check`, the exit code is 1 if a target was
+missed.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from bench.cpu_time import cpu_time_us
 from bench.prediction.browser import NAVIGATION, Address, Counts, connect, replay_visit
 from bench.prediction.next_page import LOGS, load_views
 from bench.prediction.page_views import PageView, read_page_views
-from bench.results import print_progress, write_section
+from bench.results import print_progress, render_table
 from bench.servers import read_text, start
 from tests.support.certificates import make_certificate
 
@@ -100,9 +102,12 @@ class Result:
 class LinkedOrigin(Origin):
     """The process of `bench.prediction.linked_origin`."""
 
+    text_bytes = 0
+
     def command(self) -> list[str]:
         """Return the command that runs the module."""
-        arguments = self.port, self.folder.with_name("versions"), self.folder.with_name("links")
+        files = self.folder.with_name("versions"), self.folder.with_name("links")
+        arguments = self.port, *files, self.text_bytes
         return [sys.executable, "-m", "bench.prediction.linked_origin", *map(str, arguments)]
 
 
@@ -142,13 +147,13 @@ def make_links(visits: Sequence[Sequence[str]]) -> dict[str, list[str]]:
     return links
 
 
-async def _crawl(site: Address, paths: Sequence[str]) -> int:
+async def crawl(site: Address, paths: Sequence[str]) -> int:
     """Request pages as a bot, from which a node does not learn, and return the number of misses."""
     miss_count = 0
     async with connect(site, client=0) as connection:
         for first in range(0, len(paths), CRAWL_STREAMS):
             pages = await connection.get_all(paths[first : first + CRAWL_STREAMS], _CRAWLER)
-            statuses = [page.headers["cache-status"] for page in pages.values()]
+            statuses = [page.headers.get("cache-status", "") for page in pages.values()]
             miss_count += sum("; hit" not in status for status in statuses)
     return miss_count
 
@@ -156,7 +161,7 @@ async def _crawl(site: Address, paths: Sequence[str]) -> int:
 async def _keep_cached(site: Address, paths: Sequence[str], result: Result) -> None:
     while True:
         await asyncio.sleep(CRAWL_INTERVAL_S)
-        result.evictions += await _crawl(site, paths)
+        result.evictions += await crawl(site, paths)
 
 
 async def _visit(site: Address, client: int, paths: Sequence[str], counts: Counts) -> None:
@@ -164,14 +169,14 @@ async def _visit(site: Address, client: int, paths: Sequence[str], counts: Count
         await replay_visit(connection, paths, counts)
 
 
-async def _replay(
+async def replay(
     node: NeuroCache, host: str, visits: Sequence[Sequence[str]], seconds: float
 ) -> Result:
     """Start the visits at even intervals within `seconds`, and wait for their end."""
     site = Address(host, node.port)
     result = Result()
     paths = sorted({path for visit in visits for path in visit})
-    await _crawl(site, paths)
+    await crawl(site, paths)
     async with asyncio.TaskGroup() as tasks:
         crawler = tasks.create_task(_keep_cached(site, paths, result))
         began_s = time.monotonic()
@@ -229,17 +234,17 @@ def run_all(options: argparse.Namespace, visits: Sequence[Sequence[str]]) -> dic
                 if scenario.has_load:
                     warm_up_s = WARM_UP_SHARE * options.seconds
                     running.enter_context(_apply_load(node, options.rate, warm_up_s))
-                results[name] = uvloop.run(_replay(node, scenario.host, visits, options.seconds))
+                results[name] = uvloop.run(replay(node, scenario.host, visits, options.seconds))
     return results
 
 
-def render_table(results: Mapping[str, Result]) -> str:
+def render_results(results: Mapping[str, Result]) -> str:
     """Render the results, with a column for each scenario."""
     columns = [_describe(result) for result in results.values()]
-    rows = [["", *(SCENARIOS[name].title for name in results)], ["---", *["---:"] * len(results)]]
+    rows = [["", *(SCENARIOS[name].title for name in results)]]
     titles = dict.fromkeys(title for column in columns for title in column)
     rows += [[title, *(column.get(title, "") for column in columns)] for title in titles]
-    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+    return render_table(rows)
 
 
 def _describe(result: Result) -> dict[str, str]:
@@ -292,7 +297,6 @@ def main(arguments: list[str] | None = None) -> int:
     add("--rate", type=int, default=LOAD_RATE, help="requests/s of the other traffic")
     add("--program", type=os.path.abspath, help="another build of neurocache")
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
-    add("--write", action="store_true", help="update docs/benchmarks/next-page.md")
     add("--check", action="store_true", help="exit with status 1 if a target is missed")
     options = parser.parse_args(arguments)
     if options.log:
@@ -304,10 +308,8 @@ def main(arguments: list[str] | None = None) -> int:
     conclusion = "\n".join(missed) or "All targets are met."
     subject = f"{name}, with {len(views):,} page views in {options.seconds:.0f} s"
     caption = f"Measured on {time.strftime('%F')}: {subject}."
-    text = f"{render_table(results)}\n\n{caption}"
+    text = f"{render_results(results)}\n\n{caption}"
     print(f"{text}\n\n{conclusion}")
-    if options.write:
-        write_section("next-page.md", "under-load", text)
     return 1 if options.check and missed else 0
 
 

@@ -87,8 +87,6 @@ class Deployment(Installation):
         self.cluster = Cluster(self.folder.parent, count=0)
         self.cms: Deployment | None = None
         """The WordPress on another host that has this site's content."""
-        self.entry_port = self.port
-        """The port that clients use while there is no node."""
         self._entry: int | None = None
         self._recorder = Installation(self.folder.parent / "recorder", reserve_port(), "", stack)
         self.origin = self.open_direct_client()
@@ -137,9 +135,9 @@ class Deployment(Installation):
         """Return a client that keeps its cookies, and uses the nodes in turn."""
         return self._open_client(self._list_entries)
 
-    def open_direct_client(self) -> httpx.Client:
-        """Return a client whose requests no node sees."""
-        return self._open_client(lambda: [Address("127.0.0.1", self.port)])
+    def open_direct_client(self, port: int = 0) -> httpx.Client:
+        """Return a client whose requests no node sees. They go to `port`, or to the application."""
+        return self._open_client(lambda: [Address("127.0.0.1", port or self.port)])
 
     @contextlib.contextmanager
     def entering_at(self, node: int) -> Iterator[None]:
@@ -193,7 +191,7 @@ class Deployment(Installation):
     def _list_entries(self) -> list[Address]:
         if self._entry is not None:
             return [self.cluster.nodes[self._entry].edge]
-        return [node.edge for node in self.nodes] or [Address("127.0.0.1", self.entry_port)]
+        return [node.edge for node in self.nodes] or [Address("127.0.0.1", self.port)]
 
     def _open_client(self, list_addresses: Callable[[], list[Address]]) -> httpx.Client:
         transport = _Balancer(list_addresses)

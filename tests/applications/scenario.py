@@ -121,12 +121,12 @@ class Scenario:
 
     def read_origin(self, path: str) -> str:
         """Return the origin's page, in a form that can be compared."""
-        self.site.origin.cookies.clear()
-        return self._read(self.site.origin.get(path))
+        return self.read_page(self.site.origin, path)
 
-    def read_view(self, path: str) -> str:
-        """Return the page that a new visitor gets, in the same form as `read_origin`."""
-        return self._read(self.site.view(path))
+    def read_page(self, client: httpx.Client, path: str) -> str:
+        """Return the page that a client gets as a new visitor, in a form that can be compared."""
+        client.cookies.clear()
+        return self._read(client.get(path))
 
     def expect(self, is_met: bool, problem: str) -> None:
         if not is_met:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from bench import applications
-from bench.applications import Result, measure_delays_s, read_page_ttl_s
-from tests.applications.editors import Change
+from bench.applications import CHANGES, Delays, Run, measure_delay_s, render_results
+
+EXPECTED = {"/": "new", "/edited/": "new"}
 
 
 class FakeSite:
@@ -24,33 +23,28 @@ class FakeSite:
     def sleep(self, duration_s: float) -> None:
         self._now_s += duration_s
 
-    def read_origin(self, path: str) -> str:
-        return "new"
-
-    def read_view(self, path: str) -> str:
+    def view(self, path: str) -> str:
         return "new" if self._now_s >= self._replaced_s[path] else "old"
 
 
+@pytest.mark.parametrize(("front_s", "edited_s"), [(110, 129), (129, 0)])
 def test_change_has_appeared_when_its_page_and_the_front_page_are_current(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, front_s: float, edited_s: float
 ) -> None:
-    site: Any = FakeSite({"/": 110, "/new/": 0, "/edited/": 129})
+    site = FakeSite({"/": front_s, "/edited/": edited_s})
     monkeypatch.setattr(applications, "time", site)
-    changes = [Change("post", "/new/", saved_s=95), Change("edit", "/edited/", saved_s=100)]
-    assert measure_delays_s(site, changes) == {"post": 15, "edit": 30}
+    assert measure_delay_s(EXPECTED, site.view, saved_s=95) == 130 - 95
 
 
 def test_change_that_never_appears_fails_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> None:
-    site: Any = FakeSite({"/": 0, "/edited/": 10_000})
+    site = FakeSite({"/": 0, "/edited/": 10_000})
     monkeypatch.setattr(applications, "time", site)
     with pytest.raises(TimeoutError, match="/edited/"):
-        measure_delays_s(site, [Change("edit", "/edited/", saved_s=100)])
+        measure_delay_s(EXPECTED, site.view, saved_s=100)
 
 
-def test_rows_have_the_recipes_ttl_and_the_order_of_the_header() -> None:
-    node = {"scheduled post": 2.2, "deployment": 3.0, "edit": 0.9}
-    nginx = {"scheduled post": 302.0, "deployment": 303.0, "edit": 301.0}
-    assert Result("Blog", read_page_ttl_s("wordpress"), 9.6, node, nginx).render().splitlines() == [
-        "| Blog | **NeuroCache** | 10 s | 1 s | 2 s | 3 s |",
-        "| | nginx, TTL 10 min | on first view | 301 s | 302 s | 303 s |",
-    ]
+def test_rows_have_the_mean_and_the_range_of_the_runs() -> None:
+    runs = [Run(10, dict.fromkeys(CHANGES, each)) for each in (Delays(1, 30), Delays(5, 34))]
+    table = render_results({"Blog": runs})
+    assert "| Blog | all pages are cached | 10 | 10 to 10 |" in table
+    assert "| the edit appears | 3 | 1 to 5 | 32 | 30 to 34 |" in table

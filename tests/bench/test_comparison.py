@@ -76,7 +76,16 @@ def test_table_has_the_ratio_of_the_totals_and_the_range_of_the_rounds() -> None
     runs[0] = replace(runs[0], waited_s=1_100)
     row = "| Waiting time per page view (ms) | 80 | 100 | 0.80 | 0.70 to 1.10 |"
     assert row in report.render_tables(runs)
-    assert ">0.80<" in report.render_chart(runs)
+    assert report.list_ratios(runs)["Waiting time per page view"] == {"NeuroCache": 0.8}
+    wait, *_ = report.list_comparisons(runs, "1.26")
+    assert wait.render()[1:] == [
+        "nginx 1.26, tuned",
+        "80",
+        "100",
+        "0.80",
+        "0.70 to 1.10",
+        "neither",
+    ]
     assert "| Until minute 6 | 1.00 | 0.100 | 200 | 70 |" in report.render_rounds(runs)
 
 

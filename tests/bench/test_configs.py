@@ -99,7 +99,9 @@ def test_benchmark_measures_a_node_and_nginx(tmp_path: Path) -> None:
     "change", [{"requests": 0}, {"wrong_statuses": 11}, {"origin_requests": 11}]
 )
 def test_invalid_run_is_marked(change: dict[str, int]) -> None:
-    assert "| 30 / 60 (100%) |" in report.to_markdown(report.summarize([HIT, NGINX_HIT]))
+    assert "| default | hit | 30.0 | 60.0 | 0.50 |" in report.to_markdown(
+        report.summarize([HIT, NGINX_HIT])
+    )
     invalid = replace(NGINX_HIT, **change)  # type: ignore[arg-type]
     assert "(wrong)" in report.to_markdown(report.summarize([HIT, invalid]))
 
@@ -156,4 +158,4 @@ def test_expensive_cell_is_replaced_by_a_longer_measurement(
     options = run.parse(["--columns", *costs_us, "--rounds", "1"])
     results = report.summarize(run.measure_row(ROWS["default"], Origin(Path(), 0, 0), options))
     assert [each.column for each in results] == ["hit", "304"]
-    assert report.to_markdown(results).endswith("| default | hit | 3 | 1.50 (1.40 to 2.00) |\n")
+    assert "| hit | 90.0 | 60.0 | 1.50 | 1.40 to 2.00 |" in report.to_markdown(results)

@@ -12,7 +12,7 @@ import pytest
 
 from bench.kv_store import run as benchmark
 from bench.kv_store.measure import KEY_COUNT, Run
-from bench.kv_store.run import check_targets, count_quiet, keep_quiet, summarize, to_markdown, write
+from bench.kv_store.run import check_targets, count_quiet, keep_quiet, summarize, to_markdown
 from bench.kv_store.stores import VALUE, Etcd, make_call, make_frame
 from neuro.framing import FrameDecoder
 from tests.support.repository import ROOT
@@ -56,27 +56,15 @@ def test_single_client_is_rated_by_latency_above_the_disk() -> None:
 def test_wrong_response_invalidates_the_result() -> None:
     stats = summarize([make_run("etcd", "put", 1_000, errors=1)])
     assert [result.passed for result in check_targets(stats)] == [False]
-    assert "| put | 64 | etcd | 1,000 |" in to_markdown(stats, check_targets(stats))
+    assert "| put | 64 | etcd | 1,000 |" in to_markdown(stats)
 
 
-def test_parts_measured_one_after_another_are_stored_together(tmp_path: Path) -> None:
-    write([make_run("etcd", "put", 1_000), make_run("etcd", "get", 5_000)], tmp_path, tmp_path)
-    write([make_run("etcd", "put", 2_000, connections=1)], tmp_path, tmp_path)
-    write(
-        [make_run("etcd", "put", 3_000), make_run("neurocache", "put", 9_000)], tmp_path, tmp_path
-    )
-    table = (tmp_path / "kv-store.md").read_text()
-    rows = [
-        line.split(" | ")[:4] for line in table.splitlines() if line.startswith(("| put", "| get"))
-    ]
-    assert rows == [
-        ["| put", "1", "etcd", "2,000"],
-        ["| put", "64", "etcd", "3,000"],
-        ["| put", "64", "neurocache", "9,000"],
-        ["| get", "64", "etcd", "5,000"],
-    ]
-    assert "PASS: put x 64: 3.00 times" in table
-    assert "2026-01-02; load average before a run 0.5 to 0.5, CPU steal time" in table
+def test_summary_pairs_the_rounds_of_both_stores() -> None:
+    runs = [make_run("etcd", "put", rate) for rate in (1_000, 2_000)]
+    runs += [make_run("neurocache", "put", rate) for rate in (3_000, 3_000)]
+    runs.append(make_run("neurocache", "put", 1, connections=1))
+    (writes,) = benchmark.list_comparisons(runs, "etcd 3.5")
+    assert writes.render()[2:] == ["3,000", "1,500", "2.00", "1.50 to 3.00", "NeuroCache"]
 
 
 def test_noisy_rounds_are_excluded_unless_they_have_errors() -> None:
