@@ -76,6 +76,8 @@ class Fetched(NamedTuple):
     """The CRC-32 of each cache tag, in 4 bytes."""
     digest: int = 0
     """A checksum of the new copy's body, or 0 if that is unknown."""
+    variant: int = 0
+    """A checksum of the request headers that select it, which include the content coding."""
     validators: int = 0
     """A checksum of its `ETag` and `Last-Modified`."""
     is_recurring: bool = False

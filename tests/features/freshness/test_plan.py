@@ -76,6 +76,24 @@ def decide(plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = F
     return engine_model.decide(checked, copy, now_s)
 
 
+@pytest.mark.parametrize(("variant", "cause"), [(1, Cause.PAGE), (2, Cause.RECURRING)])
+def test_other_bytes_than_those_of_a_lost_copy_prove_a_change_only_in_the_same_variant(
+    variant: int, cause: Cause
+) -> None:
+    plan = make_plan([FRONT])
+    record(plan, Fetched(FRONT, Outcome.STORED, digest=1, variant=1))
+    record(plan, Fetched(FRONT, Outcome.STORED, digest=2, variant=variant), NOW_S + 10)
+    assert plan.change_count == (cause == Cause.PAGE)
+    assert plan.sweeps.get_sign_s(cause) == NOW_S + 10
+
+
+def test_change_is_a_deployment_even_if_another_page_has_shown_it_first() -> None:
+    plan = make_warm_plan(keys := list_keys(2))
+    for key in reversed(keys):
+        record(plan, Fetched(key, Outcome.CHANGED, has_new_assets=True), NOW_S + 10)
+    assert [(each.evidence, each.page_count) for each in plan.changes] == [("assets", 2)]
+
+
 def test_site_without_any_copy_is_probed_rarely() -> None:
     plan = make_plan([])
     plan.record_check(

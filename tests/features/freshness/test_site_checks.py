@@ -598,6 +598,23 @@ def test_nonces_cause_no_purges_but_leave_no_older_copy(tmp_path: Path, blog: Bl
 
 
 @pytest.mark.slow
+def test_copy_in_another_encoding_is_no_change(tmp_path: Path, blog: Blog) -> None:
+    blog.head = "<p>A text that is long enough to be compressed.</p>" * 100
+    with run_nodes(tmp_path, blog, more='compression.encodings = ["zstd", "gzip"]') as (node,):
+        wait_until_cached(node, len(PATHS))
+        blog.texts["/new/"] = "old"
+        for encoding in ("gzip, zstd", "gzip"):
+            headers = BROWSER | {"Accept-Encoding": encoding}
+            received = request(node.edge, "GET", "/new/", headers=headers)[1]
+            assert received["content-encoding"] == encoding.split()[-1]
+            blog.checked.clear()
+            save(node)
+            wait_until(lambda: "/new/" in blog.checked, "the page is checked")
+            wait_until_cached(node, len(blog.texts))
+        assert not any(each["pages"] for each in read_checks(node)["changes"])
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("ttl_source", ["origin", "rule"])
 def test_one_view_reveals_a_site_in_a_subdirectory(
     tmp_path: Path, blog: Blog, ttl_source: str

@@ -78,6 +78,8 @@ class Page:
     """The same for any request, including those of clients."""
     digest: int = 0
     """The checksum of its body at the last check, or 0."""
+    variant: int = 0
+    """The checksum of that check's variant."""
     has_lost_copy: bool = False
     """Whether a client has since stored other bytes, without a comparison."""
     differed_s: float = -inf

@@ -257,7 +257,7 @@ class SitePlan:
             is_proved = fetched.digest == page.digest and page.checked_s >= self._gap_ended_s
             if not (is_proved and fetched.digest) or fetched.outcome == Outcome.CHANGED:
                 self._replace(fetched)
-            page.digest = fetched.digest
+            page.digest, page.variant = fetched.digest, fetched.variant
             page.has_lost_copy = False
         if fetched.outcome != Outcome.FAILED:
             page.checked_s = max(page.checked_s, started_s)
@@ -330,9 +330,12 @@ class SitePlan:
         return False
 
     def _record_lost_difference(self, page: Page, fetched: Fetched, now_s: float) -> None:
-        """Record other bytes than at the last check, whose copy was evicted or purged."""
-        suspected = fetched._replace(is_recurring=self.pages.have_varying_bytes)
-        self._record_difference(page, suspected, now_s)
+        """Record other bytes than at the last check, whose copy was evicted or purged.
+
+        They prove no change if they may be due to a nonce, or to another encoding or language.
+        """
+        may_be_noise = self.pages.have_varying_bytes or fetched.variant != page.variant
+        self._record_difference(page, fetched._replace(is_recurring=may_be_noise), now_s)
 
     def _compare_validators(self, fetched: Fetched, now_s: float) -> None:
         """Start a sweep if the probed page has the same bytes with other validators."""
@@ -380,6 +383,8 @@ class SitePlan:
             self.changes.append(Change(now_s, evidence, key))
             self.change_count += 1
             self._on_started(self.changes[-1])
+        elif evidence == "assets":  # Another page can show a deployment before the front page.
+            last.evidence, last.key = evidence, key
         self.changes[-1].updated_s = now_s
         return self.changes[-1]
 

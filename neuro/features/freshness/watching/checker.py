@@ -9,6 +9,7 @@ from http import HTTPStatus
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
+from zlib import crc32
 
 from neuro.config.sites.recipe_detection import DRUPAL_SETTING, is_drupal
 from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
@@ -59,6 +60,7 @@ def describe_copy(copy: Copy, outcome: Outcome, node: int, previous_born_s: floa
         ttl_s=copy.ttl_s,
         previous_born_s=previous_born_s,
         kind=copy.kind,
+        variant=crc32(repr(copy.meta.vary_values).encode()),
         validators=copy.validators,
         tags=b"".join(hash_tags(copy.meta.tags)),
     )
