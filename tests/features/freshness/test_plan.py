@@ -76,14 +76,18 @@ def decide(plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = F
     return engine_model.decide(checked, copy, now_s)
 
 
-@pytest.mark.parametrize(("variant", "cause"), [(1, Cause.PAGE), (2, Cause.RECURRING)])
+@pytest.mark.parametrize(
+    ("index", "variant", "change_count", "cause"),
+    [(1, 1, 1, Cause.PAGE), (1, 2, 0, Cause.RECURRING), (0, 2, 0, Cause.PAGE)],
+    ids=["same variant", "other variant", "other variant of the front page"],
+)
 def test_other_bytes_than_those_of_a_lost_copy_prove_a_change_only_in_the_same_variant(
-    variant: int, cause: Cause
+    index: int, variant: int, change_count: int, cause: Cause
 ) -> None:
-    plan = make_plan([FRONT])
-    record(plan, Fetched(FRONT, Outcome.STORED, digest=1, variant=1))
-    record(plan, Fetched(FRONT, Outcome.STORED, digest=2, variant=variant), NOW_S + 10)
-    assert plan.change_count == (cause == Cause.PAGE)
+    plan = make_warm_plan(keys := list_keys(2))
+    record(plan, Fetched(keys[index], Outcome.STORED, digest=1, variant=1))
+    record(plan, Fetched(keys[index], Outcome.STORED, digest=2, variant=variant), NOW_S + 10)
+    assert plan.change_count == change_count
     assert plan.sweeps.get_sign_s(cause) == NOW_S + 10
 
 

@@ -334,7 +334,11 @@ class SitePlan:
 
         They prove no change if they may be due to a nonce, or to another encoding or language.
         """
-        may_be_noise = self.pages.have_varying_bytes or fetched.variant != page.variant
+        is_other_variant = fetched.variant != page.variant
+        if is_other_variant and page in (self.pages.front, self.pages.choose_probed()):
+            # The promise rests on this page, and a change may have passed unseen.
+            self.sweeps.record_sign(Cause.PAGE, now_s)
+        may_be_noise = self.pages.have_varying_bytes or is_other_variant
         self._record_difference(page, fetched._replace(is_recurring=may_be_noise), now_s)
 
     def _compare_validators(self, fetched: Fetched, now_s: float) -> None:
