@@ -203,9 +203,10 @@ def write_overview(results: Mapping[str, Sequence[Run]]) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", nargs="+", choices=APPLICATIONS, default=list(APPLICATIONS))
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--write", action="store_true", help="update the page and the README")
+    scope = parser.add_mutually_exclusive_group()
+    scope.add_argument("--only", nargs="+", choices=APPLICATIONS, default=list(APPLICATIONS))
+    scope.add_argument("--write", action="store_true", help="update the page and the README")
     options = parser.parse_args(arguments)
     results = measure(options.only, options.runs)
     caption = (

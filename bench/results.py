@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 from html import escape
+from math import inf
 from pathlib import Path
 from statistics import mean
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -53,8 +54,8 @@ class Comparison(NamedTuple):
     is_higher_better: bool = False
 
     def render(self) -> list[str]:
-        """Return the cells of a summary. One side is better only if it is in every run."""
-        ratios = [own / peer for own, peer in zip(self.own_runs, self.peer_runs, strict=True)]
+        """Return the cells of a summary, with means. A side is better only if it always is."""
+        ratios = [divide(*pair) for pair in zip(self.own_runs, self.peer_runs, strict=True)]
         own, peer = mean(self.own_runs), mean(self.peer_runs)
         if min(ratios) <= 1 <= max(ratios):
             better = "neither"
@@ -63,7 +64,15 @@ class Comparison(NamedTuple):
         else:
             better = f"**{self.peer.split()[0]}**"
         values = (f"{value:,.{self.digits}f}" for value in (own, peer))
-        return [self.title, self.peer, *values, f"{own / peer:.2f}", format_range(ratios), better]
+        ratio = f"{divide(own, peer):.2f}"
+        return [self.title, self.peer, *values, ratio, format_range(ratios), better]
+
+
+def divide(own: float, peer: float) -> float:
+    """Return the ratio of two measurements, which is 1 if both are 0."""
+    if peer:
+        return own / peer
+    return inf if own else 1.0
 
 
 def print_progress(text: str) -> None:

@@ -35,7 +35,7 @@ cluster-nodes) # count the log entries of 3, 9 and 21 real nodes on Raft and on 
 cluster-members) # purge with the control planes of 21 to 300 members on etcd, and kill a third (4 minutes)
     $python -m bench.cluster_size.members ${BENCH_ARGS:-}
     ;;
-applications) # time the changes of real applications behind a node and behind nginx (20 minutes); downloads 2 GB; needs micromamba
+applications) # time the changes of real applications behind a node and behind nginx (15 minutes); downloads 2 GB; needs micromamba
     make --no-print-directory program build/out/applications/.fetched
     TEST_PROGRAM=$PWD/dist/neurocache $python -m bench.applications ${BENCH_ARGS:-}
     ;;
@@ -62,7 +62,8 @@ prefetch-load) # replay real clicks against an idle node, a busy site and its qu
     $python -m bench.prediction.under_load ${BENCH_ARGS:-}
     ;;
 clicks) # time real clicks in Chromium over a link with delay, behind a node and nginx (8 minutes); needs root; BENCH_ARGS="--traces DIR"
-    $python -m bench.prediction.clicks ${BENCH_ARGS:-}
+    make --no-print-directory program
+    $python -m bench.prediction.clicks --program dist/neurocache ${BENCH_ARGS:-}
     ;;
 links) # measure what a page's links add to prediction, on the clicks of Wikispeedia (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.links ${BENCH_ARGS:-}

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.comparison.measure import SATURATION_SHARE, Run
 from bench.comparison.servers import CACHES
-from bench.results import Comparison, format_range, render_table
+from bench.results import Comparison, divide, format_range, render_table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -166,9 +166,7 @@ class Pair:
 
 
 def _divide(metric: Metric, own: Run, reference: Run) -> float:
-    if base := metric.read(reference):
-        return metric.read(own) / base
-    return inf if metric.read(own) else 1.0
+    return divide(metric.read(own), metric.read(reference))
 
 
 def list_pairs(runs: Sequence[Run]) -> list[Pair]:

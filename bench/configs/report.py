@@ -26,7 +26,7 @@ REPEAT_RATIO: Final = 1.3
 AT_MOST_NGINX: Final = (("access-log", "hit"), ("default", "unknown-host"))
 """Rows and columns of the cells that must not cost more than in nginx."""
 SUMMARY_TITLES: Final = {
-    ("wordpress", "hit"): "Hit of a 12 KiB page: CPU time (µs)",
+    ("wordpress", "hit"): "Hit of a WordPress page: CPU time (µs)",
     ("default", "hit-2MB"): "Hit of a 2 MB file: CPU time (µs)",
 }
 _HEAD: Final = (

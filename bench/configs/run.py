@@ -76,6 +76,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if "all" in options.columns:
         options.columns = COLUMN_NAMES
+    for row, column in report.SUMMARY_TITLES if options.write else ():
+        if row not in options.rows or column not in options.columns:
+            parser.error(f"--write needs the row {row} and the column {column}")
     options.core, options.load_core = min(os.sched_getaffinity(0)), max(os.sched_getaffinity(0))
     return options
 
@@ -250,7 +253,7 @@ def main(arguments: list[str] | None = None) -> int:
         options.json.write_text(json.dumps(data, indent=1) + "\n")
     if options.markdown:
         options.markdown.write_text(tables)
-    if options.write:
+    if options.write and not any(run.error for run in runs):
         write_page(runs, options)
     errors = [f"{run.row}, {run.column}, {run.server}: {run.error}" for run in runs if run.error]
     missed = report.list_missed_targets(results) if options.check else []

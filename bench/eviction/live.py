@@ -230,11 +230,12 @@ def main(arguments: list[str] | None = None) -> int:
     """Run the benchmark from the command line, and return the exit code."""
     parser = argparse.ArgumentParser(prog="bench.eviction.live", description=__doc__)
     parser.add_argument("--traces", type=Path, required=True, help="directory with public traces")
-    parser.add_argument("--site", choices=LOGS, default="wordpress-2016")
+    scope = parser.add_mutually_exclusive_group()
+    scope.add_argument("--site", choices=LOGS, default="wordpress-2016")
+    scope.add_argument("--write", action="store_true", help="update the page and the README")
     parser.add_argument("--mebibytes", type=int, default=64, help="size of each cache")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--program", type=Path, help="the single binary; default: the source tree")
-    parser.add_argument("--write", action="store_true", help="update the page and the README")
     options = parser.parse_args(arguments)
     results: dict[str, list[Result]] = {name: [] for name in CACHES}
     with ProcessPoolExecutor(len(CACHES)) as pool:

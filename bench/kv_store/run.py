@@ -78,6 +78,8 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         help="exit with status 1 if a target is missed",
     )
     options = parser.parse_args(arguments)
+    if options.write and (options.tiny or options.ops != list(OPS)):
+        parser.error("--write needs a complete run")
     if options.tiny:
         options.connections, options.rounds, options.seconds = [8], 1, 0.5
     return options
@@ -195,7 +197,7 @@ def main(arguments: list[str] | None = None) -> int:
     checks = check_targets(summaries)
     print(to_markdown(summaries))
     print(*(f"{'PASS' if each.passed else 'FAIL'}: {each.text}" for each in checks), sep="\n")
-    if options.write:
+    if options.write and not any(run.errors for run in runs):
         write_page(runs)
     # An incorrect response always fails; a missed target fails only with `--check`.
     is_missed = any(not check.passed for check in checks)

@@ -1,6 +1,6 @@
 """Times the clicks of a real log in Chromium, over a link with delay, behind a node and nginx.
 
-Both caches have all pages, so the difference is what the browser has prefetched. The node first
+All caches have all pages, so the difference is what the browser has prefetched. The node first
 learns from the earlier visits of the log. This needs root. docs/benchmarks/clicks.md has the method
 and the results.
 """
@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from cryptography.hazmat.primitives import serialization
 
 from bench.comparison.programs import locate_debian_program
-from bench.comparison.servers import Cache, NeuroCache, TunedNginx
+from bench.comparison.servers import Cache, NeuroCache, Nginx, TunedNginx
 from bench.prediction.browser import Address
 from bench.prediction.next_page import LOGS, load_views
 from bench.prediction.page_views import read_page_views
@@ -41,7 +41,6 @@ from bench.prediction.under_load import (
 )
 from bench.regions.network import Network, get_address
 from bench.results import (
-    PRODUCT,
     Comparison,
     format_range,
     print_progress,
@@ -56,7 +55,7 @@ from tests.support.certificates import make_certificate
 from tests.web.browser import open_browser
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Sequence
 
     from playwright.async_api import Browser, Page
 
@@ -67,7 +66,8 @@ TRAINING_VIEWS_PER_S: Final = 30
 READING_S: Final = 0.7
 """Enough for the rules and the prefetches to arrive. People read for much longer."""
 FIRST_PAGE: Final = "First page of a visit"
-POINTING_S: Final = {"Click after a hover": (0.3, 0.08), "Tap, without a hover": (0.0, 0.08)}
+CLICK, TAP = "Click after a hover", "Tap on a link"
+POINTING_S: Final = {CLICK: (0.3, 0.08), TAP: (0.0, 0.08)}
 """How long the pointer rests on a link, and how long its button is then held down."""
 _BROWSER_HOST, _SERVER_HOST = 0, 1
 _READ_PAINT: Final = """() => new Promise(resolve => new PerformanceObserver(entries => {
@@ -97,6 +97,15 @@ class Node(NeuroCache):
     """The node of the comparison, with only the site of the log."""
 
     hosts = (QUIET_HOST,)
+
+
+class NginxWithHoverRule(TunedNginx):
+    """The tuned nginx of the comparison, of whose settings only the speculation rule matters."""
+
+    title = "nginx, hover rule"
+
+
+CACHES: Final[tuple[type[Cache], ...]] = (Node, Nginx, NginxWithHoverRule)
 
 
 async def _read_view(page: Page) -> View:
@@ -177,7 +186,7 @@ def _write_certificate(folder: Path) -> str:
 
 
 def measure(visits: Sequence[Sequence[str]], options: argparse.Namespace) -> list[Views]:
-    """Fill both caches, let the node learn from the first visits, and time the later ones."""
+    """Fill the caches, let the node learn from the first visits, and time the later ones."""
     links, split = make_links(visits), int(TRAINING_SHARE * len(visits))
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -187,23 +196,24 @@ def measure(visits: Sequence[Sequence[str]], options: argparse.Namespace) -> lis
         stack.callback(network.close)
         origin = LinkedOrigin(folder / "origin", 0, 0, launcher=("env",))
         origin.text_bytes = PAGE_BYTES
-        node, nginx = (
+        caches = [
             kind(folder / kind.name, origin.port, 0, disk_bytes=256 << 20, launcher=("env",))
-            for kind in (Node, TunedNginx)
-        )
-        assert isinstance(node, Node)
+            for kind in CACHES
+        ]
+        node = next(cache for cache in caches if isinstance(cache, Node))
         node.binary, node.extra_args = options.program, ("--insecure",)
-        node.address = nginx.address = "0.0.0.0"  # Only the simulated network can reach them.
+        for cache in caches:
+            cache.address = "0.0.0.0"  # Only the simulated network can reach it.
         with network.enter(_SERVER_HOST):
-            start(stack, origin, node, nginx)
+            start(stack, origin, *caches)
             print_progress("filling the caches, and replaying the earlier visits")
-            for cache in (node, nginx):
+            for cache in caches:
                 asyncio.run(crawl(Address(QUIET_HOST, cache.port), [*links]))
             seconds = sum(map(len, visits[:split])) / TRAINING_VIEWS_PER_S
             asyncio.run(replay(node, QUIET_HOST, visits[:split], seconds))
         with network.enter(_BROWSER_HOST):
             later = [visit for visit in visits[split:] if len(visit) > 1]
-            return asyncio.run(browse((node, nginx), trust, later, options))
+            return asyncio.run(browse(caches, trust, later, options))
 
 
 def list_means_ms(runs: Sequence[Views], kind: str, title: str) -> list[float]:
@@ -225,13 +235,17 @@ def render_results(runs: Sequence[Views]) -> str:
 
 def write_overview(runs: Sequence[Views]) -> None:
     """Write the summary and the chart of the page."""
-    peer = f"nginx {read_version(*locate_debian_program('nginx'), '-v')}, hover rule"
-    comparisons, panels = [], dict[str, Mapping[str, float]]()
-    for kind in (*reversed(POINTING_S), FIRST_PAGE):
-        own, other = (list_means_ms(runs, kind, each.title) for each in (Node, TunedNginx))
-        comparisons.append(Comparison(f"{kind}: time to the page (ms)", peer, own, other))
-        panels[kind] = {PRODUCT: mean(own), peer: mean(other)}
+    version = read_version(*locate_debian_program("nginx"), "-v")
+    comparisons = []
+    for kind, peer in ((TAP, Nginx), (TAP, NginxWithHoverRule), (CLICK, NginxWithHoverRule)):
+        own, other = (list_means_ms(runs, kind, each.title) for each in (Node, peer))
+        name = peer.title.replace("nginx", f"nginx {version}")
+        comparisons.append(Comparison(f"{kind}: first paint (ms)", name, own, other))
     write_summary("clicks.md", comparisons)
+    panels = {
+        kind: {each.title: mean(list_means_ms(runs, kind, each.title)) for each in CACHES}
+        for kind in (TAP, CLICK, FIRST_PAGE)
+    }
     title = f"Mean time to the first paint in ms, at a round-trip time of {ROUND_TRIP_MS} ms"
     write_chart("clicks", title, panels)
 
