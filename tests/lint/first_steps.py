@@ -41,7 +41,8 @@ def read_steps() -> dict[str, str]:
     blocks = [block for block in read_blocks(README) if "neurocache " in block]
     readme = [line for block in blocks for line in block.splitlines() if line.startswith("neuro")]
     _build, origin, serve_origin, requests, purge, save = read_blocks(QUICKSTART)
-    names = ("init", "serve", "serve-id", "put", "get", "dashboard")
+    names = ["init", "serve", "serve-id", "put", "get", "dashboard"]
+    names += ["test-start", "test-test", "test-stop"]
     return {
         **dict(zip(names, readme, strict=True)),
         **dict(zip(("save", "show", "doctor"), save.splitlines(), strict=True)),

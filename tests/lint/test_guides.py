@@ -64,7 +64,10 @@ def test_readme_builds_with_the_commands_that_the_workflows_run() -> None:
 @pytest.mark.root
 @pytest.mark.needs("ip")
 def test_readme_works_when_pasted(tmp_path: Path) -> None:
-    output = follow("origin init serve browse stop serve-id put get dashboard", tmp_path)
+    steps = (
+        "origin init serve browse stop serve-id put get dashboard test-start test-test test-stop"
+    )
+    output = follow(steps, tmp_path)
     assert "\nerror: " not in output
     assert 'recipe = "website"' in (tmp_path / "work" / "neurocache.toml").read_text()
     assert "# prints v\nv\n" in output
