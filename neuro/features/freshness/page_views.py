@@ -80,6 +80,12 @@ class _Interval(NamedTuple):
     end_s: float
     is_changed: bool
 
+    def has_replaced(self, at_s: float, born_s: int) -> bool:
+        """Whether a view was of the older copy, which may stay readable after its replacement."""
+        if born_s:
+            return born_s <= self.start_s and at_s <= self.end_s
+        return at_s <= self.end_s + _CLOCK_ERROR_S
+
     def estimate_outdated(self, at_s: float) -> float:
         """Return the probability that a view of the older copy came after a change."""
         if not self.is_changed or at_s <= self.start_s:
@@ -103,9 +109,9 @@ class _Page:
     """Whether it is cached only because a check has fetched it."""
 
     def record_view(self, at_s: float, born_s: int, weight: int) -> None:
-        """Record views without a wait. `born_s` is 0 if their copy has been replaced."""
+        """Record views without a wait. `born_s` is 0 if their copy has left the cache."""
         last = self.last
-        if last is not None and not born_s and at_s <= last.end_s + _CLOCK_ERROR_S:
+        if last is not None and last.has_replaced(at_s, born_s):
             self.site.outdated += weight * last.estimate_outdated(at_s)
             return
         count, mean_s = self.views.get(born_s, (0, at_s))
