@@ -81,7 +81,8 @@ def test_cluster_of_three_nodes_survives_the_first_node(
         (token,) = find_tokens(second.run("ctl", "members", "replace", "1"))
         assert "node 1 was removed" in spare.run("join", token)
         assert spare.list_kinds() == {2: "voter", 3: "voter", 4: "voter"}
-        assert "; hit" in spare.get("/before")
+        # If the new node already owns the page, it takes the copy over from a peer.
+        assert re.search("; hit|; detail=peer-", spare.get("/before"))
         assert origin.count(b"/before") == 2
 
 
