@@ -82,9 +82,7 @@ class _Interval(NamedTuple):
 
     def has_replaced(self, at_s: float, born_s: int) -> bool:
         """Whether a view was of the older copy, which may stay readable after its replacement."""
-        if born_s:
-            return born_s <= self.start_s and at_s <= self.end_s
-        return at_s <= self.end_s + _CLOCK_ERROR_S
+        return born_s <= self.start_s and at_s <= self.end_s + _CLOCK_ERROR_S
 
     def estimate_outdated(self, at_s: float) -> float:
         """Return the probability that a view of the older copy came after a change."""
