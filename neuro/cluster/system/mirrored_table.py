@@ -20,7 +20,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.backends.replicated_log import CommandRejected
-from neuro.cluster.metadata.owners import ACME_LOCK, OWNERS, get_owner
+from neuro.cluster.metadata.owners import ACME_CHALLENGES, ACME_LOCK, OWNERS, get_owner
 from neuro.cluster.system.table import SystemTable
 from neuro.errors import NeuroCacheError
 from neuro.util.backoff import Backoff
@@ -191,7 +191,7 @@ class MirroredTable(SystemTable, Service):
         if not self._is_joined.is_set():
             await _retry_forever(self._upload_all)
             if not (self._list_copied() or self._cluster.get(ACME_LOCK.prefix)):
-                await asyncio.sleep(_BOOTSTRAP_WAIT_S)
+                await self._wait_for_uploads()
             self._is_joined.set()
         all_entries = self._local.items("") | self._cluster.items("")
         self._on_cluster_change(list(all_entries))
@@ -199,6 +199,20 @@ class MirroredTable(SystemTable, Service):
             await self._has_changed.wait()
             self._has_changed.clear()
             await _retry_forever(self._sync_pending)
+
+    async def _wait_for_uploads(self) -> None:
+        """Give the other initial members time to upload their files.
+
+        A challenge ends the wait, because the ACME server may request it from this node.
+        """
+        has_challenge = asyncio.Event()
+        unwatch = self._cluster.watch(ACME_CHALLENGES, lambda _: has_challenge.set())
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_BOOTSTRAP_WAIT_S):
+                    await has_challenge.wait()
+        finally:
+            unwatch()
 
     def _list_copied(self) -> list[str]:
         return list(filter(_is_copied, self._cluster.items("")))

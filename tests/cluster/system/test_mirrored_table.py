@@ -235,6 +235,16 @@ async def test_member_of_an_empty_cluster_waits_for_the_uploads_of_others(
     assert await is_current(table)
 
 
+async def test_member_that_waits_for_uploads_serves_the_challenge_of_another(node: Node) -> None:
+    table = await node.start(wait_s=0)
+    changes = record_changes(table, owners.ACME_CHALLENGES)
+    assert not await is_current(table)
+    node.group.put(CHALLENGE, b"1")
+    await run_ready_tasks()
+    assert table.items(owners.ACME_CHALLENGES.prefix) == {CHALLENGE: b"1"}
+    assert changes == [[CHALLENGE]]
+
+
 async def test_member_writes_to_the_log_and_copies_only_keys_to_files(node: Node) -> None:
     table = await node.start()
     await table.put(KEY, b"1")
