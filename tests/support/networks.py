@@ -115,10 +115,10 @@ class NamespaceNetwork(Network):
         for node in nodes:
             self._nodes = (*self._nodes, node)
             space = self._space(node)
-            cable = f"ncv{self._tag}-{node}"
+            veth = self._veth_name(node)
             _run("ip", "netns", "add", space)
-            _run("ip", "link", "add", cable, "type", "veth", "peer", "eth0", "netns", space)
-            _run("ip", "link", "set", cable, "master", bridge, "up")
+            _run("ip", "link", "add", veth, "type", "veth", "peer", "eth0", "netns", space)
+            _run("ip", "link", "set", veth, "master", bridge, "up")
             _run("ip", "-n", space, "addr", "add", f"{self._ip(node)}/24", "dev", "eth0")
             _run("ip", "-n", space, "link", "set", "eth0", "up")
             _run("ip", "-n", space, "link", "set", "lo", "up")
@@ -128,7 +128,9 @@ class NamespaceNetwork(Network):
         self._remove()
 
     def _remove(self) -> None:
-        words = [["ip", "netns", "del", self._space(node)] for node in self._nodes]
+        # The kernel frees a namespace later, and the next network needs the names of its links.
+        words = [["ip", "link", "del", self._veth_name(node)] for node in self._nodes]
+        words += [["ip", "netns", "del", self._space(node)] for node in self._nodes]
         for each in (*words, ["ip", "link", "del", self._bridge]):
             subprocess.run(each, capture_output=True, check=False)
         self._nodes = ()
@@ -202,6 +204,9 @@ class NamespaceNetwork(Network):
 
     def _space(self, node: int) -> str:
         return f"ncsoak{self._tag}-{node}"
+
+    def _veth_name(self, node: int) -> str:
+        return f"ncv{self._tag}-{node}"
 
     def _ip(self, node: int) -> str:
         return f"{self._net}.{node}"
