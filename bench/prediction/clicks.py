@@ -29,12 +29,12 @@ from cryptography.hazmat.primitives import serialization
 from bench.comparison.programs import locate_debian_program
 from bench.comparison.servers import Cache, NeuroCache, Nginx, TunedNginx
 from bench.prediction.browser import Address
-from bench.prediction.next_page import LOGS, load_views
-from bench.prediction.page_views import read_page_views
 from bench.prediction.under_load import (
     QUIET_HOST,
     LinkedOrigin,
+    add_log_arguments,
     crawl,
+    load_log,
     make_links,
     replay,
     split_visits,
@@ -63,6 +63,8 @@ ROUND_TRIP_MS: Final = 100
 PAGE_BYTES: Final = 40_000
 TRAINING_SHARE: Final = 0.7
 TRAINING_VIEWS_PER_S: Final = 30
+TRAINING_S_MIN: Final = 60
+"""Longer than the sweeps that follow the first visit to a new node."""
 READING_S: Final = 0.7
 """Enough for the rules and the prefetches to arrive. People read for much longer."""
 FIRST_PAGE: Final = "First page of a visit"
@@ -186,7 +188,7 @@ def _write_certificate(folder: Path) -> str:
 
 
 def measure(visits: Sequence[Sequence[str]], options: argparse.Namespace) -> list[Views]:
-    """Fill the caches, let the node learn from the first visits, and time the later ones."""
+    """Let the node learn from the first visits, fill the caches, and time the later visits."""
     links, split = make_links(visits), int(TRAINING_SHARE * len(visits))
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -206,11 +208,12 @@ def measure(visits: Sequence[Sequence[str]], options: argparse.Namespace) -> lis
             cache.address = "0.0.0.0"  # Only the simulated network can reach it.
         with network.enter(_SERVER_HOST):
             start(stack, origin, *caches)
-            print_progress("filling the caches, and replaying the earlier visits")
+            print_progress("replaying the earlier visits, and filling the caches")
+            seconds = max(TRAINING_S_MIN, sum(map(len, visits[:split])) / TRAINING_VIEWS_PER_S)
+            asyncio.run(replay(node, QUIET_HOST, visits[:split], seconds))
+            # This comes last, because the node's first sweeps end the TTL of unlisted pages.
             for cache in caches:
                 asyncio.run(crawl(Address(QUIET_HOST, cache.port), [*links]))
-            seconds = sum(map(len, visits[:split])) / TRAINING_VIEWS_PER_S
-            asyncio.run(replay(node, QUIET_HOST, visits[:split], seconds))
         with network.enter(_BROWSER_HOST):
             later = [visit for visit in visits[split:] if len(visit) > 1]
             return asyncio.run(browse(caches, trust, later, options))
@@ -253,20 +256,14 @@ def write_overview(runs: Sequence[Views]) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(prog="bench.prediction.clicks", description=__doc__)
-    source = parser.add_mutually_exclusive_group(required=True)
-    source.add_argument("--traces", type=Path, help="directory with the public traces")
-    source.add_argument("--log", type=Path, help="a combined log")
+    add_log_arguments(parser)
     add = parser.add_argument
-    add("--name", choices=LOGS, default="nasa-august", help="the log in --traces")
     add("--runs", type=int, default=3)
     add("--clicks", type=int, default=40, help="clicks of each kind in a run")
     add("--program", type=os.path.abspath, help="another build of neurocache")
     add("--write", action="store_true", help="update the page and the README")
     options = parser.parse_args(arguments)
-    if options.log:
-        name, views = options.log.name, read_page_views(options.log)
-    else:
-        name, views = options.name, load_views(options.name, options.traces)
+    name, views = load_log(options)
     locate_debian_program("nginx")  # This downloads it, which the simulated network could not.
     runs = measure(split_visits(views), options)
     caption = (

@@ -284,14 +284,26 @@ def list_missed_targets(results: Mapping[str, Result]) -> Iterator[str]:
             yield f"{scenario.title}: the engine is saturated; lower --rate."
 
 
-def main(arguments: list[str] | None = None) -> int:
-    """Run the benchmark from the command line."""
-    parser = argparse.ArgumentParser(prog="bench.prediction.under_load", description=__doc__)
+def add_log_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that select the log for `load_log`."""
     source = parser.add_mutually_exclusive_group(required=True)
     source.add_argument("--traces", type=Path, help="directory with the public traces")
     source.add_argument("--log", type=Path, help="a combined log")
+    parser.add_argument("--name", choices=LOGS, default="nasa-august", help="the log in --traces")
+
+
+def load_log(options: argparse.Namespace) -> tuple[str, Sequence[PageView]]:
+    """Return the name and the page views of the selected log."""
+    if options.log:
+        return options.log.name, read_page_views(options.log)
+    return options.name, load_views(options.name, options.traces)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the benchmark from the command line."""
+    parser = argparse.ArgumentParser(prog="bench.prediction.under_load", description=__doc__)
+    add_log_arguments(parser)
     add = parser.add_argument
-    add("--name", choices=LOGS, default="nasa-august", help="the log in --traces")
     add("--scenarios", nargs="+", choices=tuple(SCENARIOS), default=list(SCENARIOS))
     add("--seconds", type=float, default=90, help="time in which all visits start")
     add("--rate", type=int, default=LOAD_RATE, help="requests/s of the other traffic")
@@ -299,10 +311,7 @@ def main(arguments: list[str] | None = None) -> int:
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
     add("--check", action="store_true", help="exit with status 1 if a target is missed")
     options = parser.parse_args(arguments)
-    if options.log:
-        name, views = options.log.name, read_page_views(options.log)
-    else:
-        name, views = options.name, load_views(options.name, options.traces)
+    name, views = load_log(options)
     results = run_all(options, split_visits(views))
     missed = [f"- Missed: {text}" for text in list_missed_targets(results)]
     conclusion = "\n".join(missed) or "All targets are met."
