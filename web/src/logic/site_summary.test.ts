@@ -25,7 +25,9 @@ test("data that has not arrived is neither 0 nor off nor healthy", () => {
 });
 
 test("a full cache is a problem only if many pages are missing", () => {
-  assert.equal(findNextStep(makeFacts({ state: "cache_full", cached: 19 })).label, "Nothing to fix");
+  const { label, text } = findNextStep(makeFacts({ state: "cache_full", cached: 19 }));
+  assert.equal(label, "Nothing to fix");
+  assert.match(text, /full, which is normal/);
   assert.match(findNextStep(makeFacts({ state: "cache_full", cached: 10 })).text, /The cache is full/);
 });
 

@@ -91,7 +91,8 @@ export function findNextStep(facts: SiteFacts): NextStep {
   if (!facts.site.has_checks) return { tone: "neutral", label: "No background checks", text: "Pages are cached at their first visit, and a change appears after the TTL or a purge." };
   if (!row?.checks) return { tone: "neutral", label: "Unknown", text: `${capitalize(explainAbsence(facts.report, "the checks have not reported yet"))}.` };
   if (isWarming(row.checks)) return { tone: "neutral", label: "Fetching pages", text: "" };
-  return { tone: "good", label: "Nothing to fix", text: "" };
+  const text = row.checks.state === "cache_full" ? "The cache is full, which is normal. An evicted page is fetched again at its next request." : "";
+  return { tone: "good", label: "Nothing to fix", text };
 }
 
 const isWarming = ({ sitemap, cached, pages, skipped_count }: SiteChecks) => sitemap === "pending" || pages - cached - skipped_count > UNCACHED_SHARE_MAX * pages;
