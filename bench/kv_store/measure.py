@@ -44,7 +44,6 @@ class Run:
     cpu_us_per_request: float
     leader_cpu_share: float
     sync_us_p50: float
-    sync_us_p99: float
     date: str = ""
     load_average: float = 0.0
     """The host's load average before the run."""
@@ -70,8 +69,8 @@ def compile_load(folder: Path) -> Path:
     return program
 
 
-def measure_sync(folder: Path) -> tuple[float, float]:
-    """Return p50 and p99, in microseconds, of a write and fdatasync to a preallocated file."""
+def measure_sync(folder: Path) -> float:
+    """Return the median time, in microseconds, of a write and fdatasync to a preallocated file."""
     times = []
     with tempfile.TemporaryFile(dir=folder) as file:
         file.write(bytes(SYNC_BYTES * SYNC_COUNT))
@@ -83,7 +82,7 @@ def measure_sync(folder: Path) -> tuple[float, float]:
             os.fdatasync(file.fileno())
             times.append((time.perf_counter_ns() - started_ns) / 1_000)
     times.sort()
-    return times[len(times) // 2], times[len(times) * 99 // 100]
+    return times[len(times) // 2]
 
 
 def measure(
@@ -99,7 +98,7 @@ def measure(
     file = store.folder / "request.bin"
     file.write_bytes(request.to_file())
     load_average = round(os.getloadavg()[0], 1)
-    sync_us_p50, sync_us_p99 = measure_sync(store.folder)
+    sync_us_p50 = measure_sync(store.folder)
     command = [
         *(str(load), request.framing, str(store.leader_port), str(connections)),
         *(str(int(warm_s * 1_000)), str(int(seconds * 1_000)), str(KEY_COUNT)),
@@ -130,7 +129,6 @@ def measure(
         cpu_us_per_request=sum(spent) / max(1, found["requests"]),
         leader_cpu_share=spent[store.client_ports.index(store.leader_port)] / max(1, sum(spent)),
         sync_us_p50=sync_us_p50,
-        sync_us_p99=sync_us_p99,
         date=datetime.now(UTC).date().isoformat(),
         load_average=load_average,
         stolen_share=_share_stolen(machine_before, machine_after),

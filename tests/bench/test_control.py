@@ -33,7 +33,6 @@ def make_run(store: str, op: str, rate: float, *, connections: int = 64, errors:
         cpu_us_per_request=2e6 / rate,
         leader_cpu_share=0.5,
         sync_us_p50=100.0,
-        sync_us_p99=200.0,
         date="2026-01-02",
         load_average=0.5,
     )
