@@ -3,27 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import zlib
 from random import Random
 from typing import Any
 
-import brotli
 import pytest
-import zstandard
 
 from neuro.config.sites.rules import CompressionConfig
+from tests.support.content_codings import CODINGS, DECODERS
 from tests.support.site_toml import TEXT, site
 
-DECODERS: dict[bytes, Any] = {
-    b"gzip": lambda: zlib.decompressobj(31).decompress,
-    b"br": lambda: brotli.Decompressor().process,
-    b"zstd": lambda: zstandard.ZstdDecompressor().decompressobj().decompress,
-}
 PIECES = (b"a", b"text " * 20_000, Random(1).randbytes(300_000))
 
 
 @pytest.mark.parametrize("length", [None, 500_000, 1 << 40])
-@pytest.mark.parametrize("coding", DECODERS)
+@pytest.mark.parametrize("coding", CODINGS)
 async def test_everything_before_a_pause_of_the_origin_can_be_decoded(
     start_edge: Any, origin: Any, coding: bytes, length: int | None
 ) -> None:

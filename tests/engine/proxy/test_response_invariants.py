@@ -10,29 +10,21 @@ import base64
 import contextlib
 import functools
 import hashlib
-import zlib
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-import brotli
 import pytest
-import zstandard
 
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from tests.support.content_codings import DECODERS
 from tests.support.peer_cluster import run_cluster
 from tests.support.ranges import Span, parse_range
 
 BODY = b"".join(b"%d bottles of beer on the wall\n" % number for number in range(6_000))
 SLICE = 65_536
-DECODERS: dict[bytes | None, Callable[[], Callable[[bytes], bytes]]] = {
-    None: lambda: bytes,
-    b"gzip": lambda: zlib.decompressobj(31).decompress,
-    b"br": lambda: brotli.Decompressor().process,
-    b"zstd": lambda: zstandard.ZstdDecompressor().decompressobj().decompress,
-}
 
 
 @dataclass(frozen=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 import secrets
 import signal
 import socket
@@ -10,13 +11,14 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import cycle
+from itertools import cycle, product
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from neuro.edge.sites.site_table import EAGER_SITES_MAX
+from tests.support.content_codings import DECODERS
 from tests.support.node_process import (
     DEADLINE_S,
     ServedNode,
@@ -75,6 +77,7 @@ class Blog(RecordingOrigin):
             self.checked.append(path)
             body = f'{text} <a href="/unsubscribe/">a</a><a href="{PATHS[1]}">b</a>{self.head}'
             body = body.replace("NONCE", secrets.token_hex(8))
+            body = body.replace("LANGUAGE", (request.get(b"accept-language") or b"").decode())
             request.respond(body.encode(), b"Content-Type: text/html", *self.header_lines)
 
 
@@ -612,6 +615,43 @@ def test_copy_in_another_encoding_is_no_change(tmp_path: Path, blog: Blog) -> No
             wait_until(lambda: "/new/" in blog.checked, "the page is checked")
             wait_until_cached(node, len(blog.texts))
         assert not any(each["pages"] for each in read_checks(node)["changes"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_variants_cause_no_change_and_all_show_an_edit(
+    tmp_path: Path, blog: Blog, seed: int
+) -> None:
+    blog.head = " LANGUAGE " + "<p>A text that is long enough to be compressed.</p>" * 100
+    blog.header_lines.append(b"Vary: Accept-Language")
+    rng = random.Random(seed)
+    views = [*product(PATHS, ["", "gzip", "br, gzip", "gzip, br, zstd"], ["de", "fr"])]
+    codings: set[bytes | None] = set()
+
+    def read(path: str, encodings: str, language: str) -> str:
+        sent = BROWSER | {"Accept-Encoding": encodings, "Accept-Language": language}
+        _, headers, body = request(node.edge, "GET", path, headers=sent)
+        codings.add(coding := headers.get("content-encoding", "").encode() or None)
+        text = DECODERS[coding]()(body).decode()
+        assert f" {language} " in text
+        return text.split()[0]
+
+    more = 'compression.encodings = ["zstd", "br", "gzip"]'
+    with run_nodes(tmp_path, blog, more=more) as (node,):
+        wait_until_cached(node, len(PATHS))
+        for _ in range(3):
+            assert {read(*each) for each in rng.sample(views, 2 * len(PATHS))} == {"old"}
+            blog.checked.clear()
+            save(node)
+            wait_until_checked(blog)
+            wait_until_cached(node, len(PATHS))
+        assert not any(each["pages"] for each in read_checks(node)["changes"])
+        assert {read(*each) for each in rng.sample(views, len(views) // 2)} == {"old"}
+        blog.texts = dict.fromkeys(PATHS, "new")
+        save(node)
+        wait_for_change(node, 1)
+        wait_until(lambda: {read(*each) for each in views} == {"new"}, "all variants are new")
+    assert codings == DECODERS.keys()
 
 
 @pytest.mark.slow

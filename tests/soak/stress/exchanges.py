@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import re
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import brotli
 import zstandard
@@ -14,16 +14,12 @@ from PIL import Image
 from tests.soak.stress import hostile_headers
 from tests.soak.stress.site import DIRECTORIES, LANGUAGES, Resource, Version, make_text
 from tests.soak.stress.state import Run
+from tests.support.content_codings import CODINGS, DECODERS
 
 _POPULAR_COUNT = 24
 _REQUESTS_PER_NEW_OBJECT = 40
-_DECODERS: dict[str, Callable[[bytes], bytes]] = {
-    "gzip": lambda data: zlib.decompressobj(31).decompress(data),
-    "br": lambda data: brotli.Decompressor().process(data),
-    "zstd": lambda data: zstandard.ZstdDecompressor().decompressobj().decompress(data),
-}
 _OPTIONAL_HEADERS = (
-    (0.4, "accept-encoding", tuple(_DECODERS)),
+    (0.4, "accept-encoding", tuple(coding.decode() for coding in CODINGS)),
     (0.3, "accept-language", LANGUAGES),
     (0.1, "sec-fetch-mode", ("navigate",)),
     (0.06, "cookie", ("session=1", "lang=de", "_ga=1")),
@@ -136,7 +132,7 @@ class Exchange:
     def _check_body(self, expected: bytes, is_complete: bool) -> None:
         headers, body = self.response_headers, bytes(self.body)
         if coding := headers.get("content-encoding"):
-            body = _DECODERS[coding](body)
+            body = DECODERS[coding.encode()]()(body)
         self.run.counts["bytes checked"] += len(body)
         if "boundary=" in headers.get("content-type", ""):
             for found in re.finditer(rb"Content-Range: bytes (\d+)-(\d+)/\d+\r\n\r\n", body):
