@@ -98,6 +98,14 @@ def test_change_is_a_deployment_even_if_another_page_has_shown_it_first() -> Non
     assert [(each.evidence, each.page_count) for each in plan.changes] == [("assets", 2)]
 
 
+def test_change_counts_a_page_once_although_several_fetches_show_it() -> None:
+    plan = make_warm_plan(keys := list_keys(2))
+    changed = Fetched(keys[1], Outcome.CHANGED)
+    plan.record_client_fetch(changed, NOW_S + 100, NOW_S + 100)
+    record(plan, changed, NOW_S + 101)
+    assert [each.page_count for each in plan.changes] == [1]
+
+
 def test_site_without_any_copy_is_probed_rarely() -> None:
     plan = make_plan([])
     plan.record_check(

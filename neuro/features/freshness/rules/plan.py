@@ -356,7 +356,7 @@ class SitePlan:
         else:  # A page that is rarely checked can have a real change at each check.
             page.changes_in_a_row = 1
         is_change = page.is_stable and not fetched.is_recurring
-        page.differed_s = now_s
+        page.differed_s, previous_change_s = now_s, page.changed_s
         if is_change:
             page.changed_s = now_s
         if not self.pages.is_evidence(page):
@@ -366,7 +366,9 @@ class SitePlan:
             return False
         is_deployment = fetched.has_new_assets and page is self.pages.front
         evidence: Evidence = "assets" if is_deployment else "page"
-        self._open_change(evidence, page.key, now_s, unchanged_s=page.checked_s).page_count += 1
+        change = self._open_change(evidence, page.key, now_s, unchanged_s=page.checked_s)
+        if previous_change_s < change.found_s:  # A client's fetch and a check may both show it.
+            change.page_count += 1
         if is_deployment:
             self.sweeps.record_sign(Cause.PAGE, now_s, is_site_wide=True)
             self.pages.deployed_s = now_s
