@@ -73,7 +73,7 @@ _SUMMARY_TITLES: Final = {
     OUTDATED_VIEWS: "Busy site: outdated page views (%)",
     CPU: "Busy site: CPU time per request (µs)",
     MEMORY: "Busy site: memory beyond the cache (MiB)",
-    VIEWS: "Saturated core: page views per second",
+    VIEWS: "Saturated half core: page views per second",
 }
 _DETAILS: Final = (
     PREFETCHED,
