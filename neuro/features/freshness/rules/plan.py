@@ -356,7 +356,8 @@ class SitePlan:
         else:  # A page that is rarely checked can have a real change at each check.
             page.changes_in_a_row = 1
         is_change = page.is_stable and not fetched.is_recurring
-        page.differed_s, previous_change_s = now_s, page.changed_s
+        previous_change_s = page.changed_s
+        page.differed_s = now_s
         if is_change:
             page.changed_s = now_s
         if not self.pages.is_evidence(page):
