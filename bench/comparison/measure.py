@@ -47,6 +47,8 @@ RUN_ERRORS: Final = (
 """What a failing server or load generator can raise."""
 SATURATION_S_MAX: Final = 40
 """Duration of all rounds at saturation. Throughput settles much sooner than outdated views."""
+SATURATION_ROUNDS_MAX: Final = 4
+"""More rounds would be too short to publish."""
 ACCEPT_ENCODING: Final = "gzip, deflate, br, zstd"
 _FILL_RATE: Final = 2_000
 _FILL_REQUESTS_PER_MIB: Final = 250
@@ -305,9 +307,10 @@ def _plan_phases(
     phases = [_Phase(_FILL_RATE, fill_requests / _FILL_RATE)]
     for rate in rates:
         total_s = seconds if rate else min(seconds, SATURATION_S_MAX)
+        count = rounds if rate else min(rounds, SATURATION_ROUNDS_MAX)
         phases.append(_Phase(rate, min(_SETTLE_S_MAX, total_s / 3)))
         # The second phase keeps the load constant while the counters and the memory are read.
-        phases += [_Phase(rate, total_s / rounds, True), _Phase(rate, _READING_S)] * rounds
+        phases += [_Phase(rate, total_s / count, True), _Phase(rate, _READING_S)] * count
     return [*phases, _Phase(phases[-1].rate, _OVERTIME_S_MAX)]
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bench.comparison import report
-from bench.comparison.measure import RUN_ERRORS, SATURATION_S_MAX, Run, measure, prepare_load
+from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
 from bench.comparison.servers import CACHES, Cache, NeuroCache, Nginx, Origin, PreviousNeuroCache
 from bench.comparison.site import VISIT_COUNT, Site
 from bench.results import (
@@ -71,8 +71,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     is_summarized = (report.OURS, report.NGINX) in list_pairs(options)
     if options.write and is_summarized and options.seconds < report.LONG_S_MIN:
         parser.error(f"--write needs --seconds {report.LONG_S_MIN} or more for {report.OURS}")
-    saturation_s = SATURATION_S_MAX if 0 in options.rates else options.seconds
-    round_s = min(options.seconds, saturation_s) / options.rounds
+    round_s = options.seconds / options.rounds
     if options.write and round_s < RUN_S_MIN:
         parser.error(f"--write needs rounds of at least {RUN_S_MIN} s, but one has {round_s:.1f} s")
     return options

@@ -115,7 +115,7 @@ def test_node_runs_the_recipe_as_it_ships() -> None:
 
 @pytest.mark.parametrize(
     "arguments",
-    ["--seconds 719", "--seconds 720 --rounds 5", "--servers varnish --rates 400 --seconds 39"],
+    ["--seconds 719", "--seconds 720 --rounds 73", "--servers varnish --rates 400 --seconds 39"],
 )
 def test_short_runs_cannot_be_published(arguments: str) -> None:
     run.parse(["--write", "--seconds", "720"])
