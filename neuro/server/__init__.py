@@ -9,7 +9,7 @@ In the order of a node's life:
 3. `edge_settings` converts the configuration for the edge. `site_availability` decides which sites
    are down because of a missing file, link or certificate, and which changes are rejected.
 4. `assembly` lists the features, and `node` enters them and the other services in order, such as
-   `cache_sharing_service`, `access_log_controller` and `heap_trimmer`.
+   `cache_sharing_service` and `access_log_controller`.
 5. `request_history` stores the traffic statistics that zig/src/shared/request_history.zig samples,
    and `savings` counts the avoided misses. `reports` produces status, alerts and analytics, and
    merges those of the members. `cache_sharing_status` has the schema of one section.

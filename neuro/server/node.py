@@ -31,7 +31,6 @@ from neuro.server.assembly import FEATURES, NodeParts, start_features
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder, make_dashboard_url
 from neuro.server.handover_changes import HandoverChanges
-from neuro.server.heap_trimmer import HeapTrimmer
 from neuro.server.reload import Reloader
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.health import list_problems
@@ -173,7 +172,6 @@ class Node(Service):
             await self._start_features(control, calls, preloaded)
             preloaded.clear()  # Later reloads replace this data.
             self.services = await self._start_monitors(control, calls, capacity, listener)
-            await self._service_stack.enter_async_context(HeapTrimmer())
             await self._changes.repeat_drain(self.services.cluster.membership)
             admin = self._admin.serve(
                 listener, self.services, tokens.for_purges, lambda: self._admin_names

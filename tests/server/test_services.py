@@ -130,21 +130,6 @@ async def test_stop_or_failed_start_leaves_no_task_or_file(
     await poll_until(lambda: not list_open_names(tmp_path))
 
 
-async def test_node_returns_freed_heap_memory_to_the_system(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def read_heap_mib() -> int:
-        return int(re.findall(r"RssAnon:\s+(\d+)", Path("/proc/self/status").read_text())[0]) >> 10
-
-    monkeypatch.setattr("neuro.server.heap_trimmer.INTERVAL_S", 0.05)
-    async with make_node(tmp_path):
-        blocks = await asyncio.to_thread(lambda: [b"x" * (64 << 10) for _ in range(1_024)])
-        peak_mib = read_heap_mib()
-        # glibc shrinks a heap only from its end, which the remaining blocks prevent.
-        blocks[:] = blocks[::16]
-        await poll_until(lambda: read_heap_mib() < peak_mib - 32)
-
-
 async def test_service_stops_completely_if_its_owner_fails() -> None:
     events = []
 
