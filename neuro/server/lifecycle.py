@@ -29,7 +29,7 @@ from neuro.server.supervisor.worker_link import WorkerLink
 from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
-from neuro.util.linux_process import trim_heap
+from neuro.util.linux_process import limit_free_heap, trim_heap
 from neuro.util.service import cancel_tasks, run_tasks
 from neuro.util.tasks import sleep_until_tick
 from neuro.util.units import format_duration_ms
@@ -66,6 +66,7 @@ def run_node(
     Raises:
         NeuroCacheError: The node failed to start.
     """
+    limit_free_heap()
     link = WorkerLink(channel)
     if (snapshot := link.take_config_snapshot()) is not None:
         config_files.begin_replay(snapshot)

@@ -20,6 +20,12 @@ _CAPABILITY_HEADER: Final = struct.pack("Ii", 0x20080522, 0)  # Version 3, this 
 _MFD_CLOEXEC: Final = 1
 _SYS_PIDFD_OPEN: Final = 434
 """The same on x86-64 and AArch64. glibc has no wrapper before 2.36."""
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+FREE_HEAP_BYTES_MAX: Final = 1 << 20
+"""The free memory that stays at the end of each thread's heap."""
+HEAP_BLOCK_BYTES_MAX: Final = 4 << 20
+"""A larger allocation gets its own mapping. This exceeds the buffers that requests allocate."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -63,6 +69,19 @@ def prctl(option: Prctl, value: int | bytes, pointer: bytes | None = None) -> No
 def set_capabilities(mask: int) -> None:
     """Set the effective and permitted capabilities of the calling thread, or raise `OSError`."""
     call_libc("capset", _CAPABILITY_HEADER, struct.pack("6I", mask, mask, 0, 0, 0, 0))
+
+
+def limit_free_heap() -> None:
+    """Make each thread return the free end of its heap to the system.
+
+    By default, glibc raises the amount that it keeps there whenever a large block is freed, up to
+    64 MiB per thread. `trim_heap` releases that part only for the main thread. The thread that
+    writes a Raft snapshot would therefore keep all of its buffers until the process exits.
+
+    Source: `M_TRIM_THRESHOLD` in mallopt(3).
+    """
+    _libc.mallopt(_M_TRIM_THRESHOLD, FREE_HEAP_BYTES_MAX)
+    _libc.mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
 
 
 def trim_heap() -> None:

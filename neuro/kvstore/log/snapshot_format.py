@@ -13,7 +13,6 @@ from __future__ import annotations
 import json
 import secrets
 import struct
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -36,7 +35,6 @@ ID_BYTES: Final = 16
 _HEAD: Final = struct.Struct("<II")
 _CHUNK: Final = struct.Struct("<III")
 _TOTAL: Final = struct.Struct("<Q")
-_kept: Final = threading.local()
 
 
 class SnapshotCorrupt(NeuroCacheError):
@@ -75,7 +73,7 @@ def encode_snapshot(
     head = json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
     crc = crc32c(head)
     yield MAGIC + _HEAD.pack(len(head), crc) + head
-    compress = _get_compressor().compress
+    compress = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compress
     total = 0
     for chunk in _regroup(chunks):
         stored = compress(chunk)
@@ -84,15 +82,6 @@ def encode_snapshot(
         yield _CHUNK.pack(len(stored), len(chunk), crc) + stored
     end = _TOTAL.pack(total)
     yield _CHUNK.pack(0, 0, crc32c(end, crc)) + end
-
-
-def _get_compressor() -> zstandard.ZstdCompressor:
-    """Return this thread's compressor. Creating one costs zeroing 1 MB."""
-    try:
-        compressor: zstandard.ZstdCompressor = _kept.compressor
-    except AttributeError:
-        compressor = _kept.compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL)
-    return compressor
 
 
 class SnapshotReader:
