@@ -38,9 +38,11 @@ def list_keys(count: int) -> list[bytes]:
     return [FRONT, *(b"%b/post-%05d/" % (BASE, number) for number in range(1, count))]
 
 
-def make_plan(keys: list[bytes], rates: ChangeRates | None = None) -> SitePlan:
+def make_plan(
+    keys: list[bytes], rates: ChangeRates | None = None, allowance: PageAllowance | None = None
+) -> SitePlan:
     """Return a plan whose first probe has just read the sitemap."""
-    pages = Pages(FRONT, rates or ChangeRates(), PageAllowance(), 1 / 8, NOW_S)
+    pages = Pages(FRONT, rates or ChangeRates(), allowance or PageAllowance(), 1 / 8, NOW_S)
     plan = SitePlan(pages, RequestQueue(OriginBudget(SHARE, NOW_S)), NOW_S)
     plan.probes.begin(NOW_S)
     deque(plan.record_sitemap(Sitemap("found", "", dict.fromkeys(keys)), NOW_S), maxlen=0)
@@ -229,6 +231,16 @@ def test_of_a_sitemap_that_is_too_large_only_viewed_pages_are_kept() -> None:
     plan = make_plan(keys)
     plan.record_view(View(keys[-1], 1), NOW_S)
     assert plan.pages.by_key.keys() == {FRONT, keys[-1]}
+
+
+def test_evicted_pages_do_not_enlarge_the_table_of_a_site_that_is_too_large() -> None:
+    keys, cached_count = list_keys(LISTED_MAX + 1), 500
+    plan = make_plan(keys, allowance=PageAllowance(count_cached=lambda: cached_count))
+    plan.record_view(View(keys[1], 1, weight=2), NOW_S)
+    for key in keys[2:]:
+        plan.record_view(View(key, 1), NOW_S)
+        assert len(plan.pages.by_key) <= cached_count + UNLISTED_MAX
+    assert {keys[1], keys[-1]} <= plan.pages.by_key.keys()
 
 
 def test_sweeps_leave_the_other_pages_of_a_site_that_is_too_large_to_the_budget() -> None:

@@ -146,6 +146,8 @@ class PageAllowance:
 
     free_count: int = NODE_PAGES_MAX
     free_single_views: int = NODE_PAGES_MAX
+    count_cached: Callable[[], float] = lambda: inf
+    """Returns the number of responses that fit into the caches, or infinity until they are full."""
 
 
 class Pages:
@@ -208,8 +210,7 @@ class Pages:
         """Return a page that may be requested, which is added if the limits allow it."""
         if (page := self.by_key.get(key)) is not None:
             return page
-        is_crowded = self.is_partial and self._allowance.free_count <= 0
-        if is_crowded or len(self.by_key) >= self._count_max:
+        if self._is_full():
             self._remove_least_demanded()
         if len(key) > URL_LENGTH_MAX or self._allowance.free_count <= 0:
             return None
@@ -225,6 +226,16 @@ class Pages:
         self.update_record(page)
         self.schedule(page, now_s)
         return page
+
+    def _is_full(self) -> bool:
+        if len(self.by_key) >= self._count_max:
+            return True
+        if not self.is_partial:
+            return False
+        # A partial table gains a page at each first view, and does not learn of evictions. If it
+        # has more pages than the caches have responses, the surplus can only be evicted pages.
+        has_outgrown_caches = len(self.by_key) >= self._allowance.count_cached() + UNLISTED_MAX
+        return has_outgrown_caches or self._allowance.free_count <= 0
 
     def remove(self, page: Page) -> None:
         """Stop checking a page."""

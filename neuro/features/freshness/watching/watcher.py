@@ -109,7 +109,7 @@ class WatcherParts:
     rates: ChangeRates
     record_result: Callable[[Fetched, bool], None]
     """Receives each result, and whether all regions must purge the page."""
-    allowance: PageAllowance = field(default_factory=PageAllowance)
+    allowance: PageAllowance
     active_probes: TokenBucket = field(default_factory=lambda: TokenBucket(ACTIVE_PROBES_PER_S))
     idle_probes: TokenBucket = field(default_factory=lambda: TokenBucket(IDLE_PROBES_PER_S))
 

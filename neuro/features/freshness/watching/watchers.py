@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -16,6 +17,7 @@ from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_exempt_node
 from neuro.features.freshness.messages import Action, Gap, Hint, Outcome
+from neuro.features.freshness.rules.pages import PageAllowance
 from neuro.features.freshness.stored_copies import (
     expire_copies,
     expire_file,
@@ -109,8 +111,9 @@ class Watchers(Service):
         self._comparer = comparer
         self._lists = Lists(checked, edge.get_sites)
         self._checker = Checker(edge, fetcher, node)
+        allowance = PageAllowance(count_cached=self._count_cached)
         self._parts = WatcherParts(
-            edge, fetcher, parser, sender, self.relay, rates, self._record_result
+            edge, fetcher, parser, sender, self.relay, rates, self._record_result, allowance
         )
         self._nodes: dict[str, int | None] = {}  # The watcher of each site; None is this node.
         self._saved = load_sites(edge.data_dir) if edge.data_dir else {}
@@ -184,6 +187,13 @@ class Watchers(Service):
 
     def _list_members(self) -> set[int]:
         return set() if self._edge.peers is None else set(self._edge.peers.list_members())
+
+    def _count_cached(self) -> float:
+        """Estimate the responses in the caches of all nodes, once this node's cache is full."""
+        eviction = self._edge.store.slab.eviction()
+        if not eviction["has_been_full"]:
+            return inf
+        return eviction["object_count"] * (1 + len(self._list_members()))
 
     def _assign(self, *, has_gap: bool) -> Iterator[None]:
         """Start and stop the watchers. `has_gap` is true if any site's messages may be lost."""
