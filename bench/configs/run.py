@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
 COLUMN_NAMES: Final = tuple({each.name: 0 for row in ROWS.values() for each in row.columns})
 _LUA: Final = Path(__file__).with_name("load.lua")
+_CONGESTION_CONTROL: Final = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 _UNLIMITED: Final = 1 << 40
 _SETTLE_S: Final = 0.02
 _WARM_UP_S: Final = 0.1
@@ -233,6 +234,11 @@ def main(arguments: list[str] | None = None) -> int:
             raise SystemExit(text)
     if shutil.which("wrk") is None:
         raise SystemExit("`wrk` is not installed")
+    if options.write and _CONGESTION_CONTROL.read_text().startswith("bbr"):
+        raise SystemExit(
+            "cannot publish results with BBR, which hides the differences between large hits\n"
+            "fix: run `sysctl net.ipv4.tcp_congestion_control=cubic`, which is Linux's default"
+        )
     with run_origin(options.load_core) as origin:
         runs = [run for name in options.rows for run in measure_row(ROWS[name], origin, options)]
     if not runs:
