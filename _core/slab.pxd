@@ -58,7 +58,7 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_eviction_state:
         uint64_t lease_counts[5]
-        uint64_t rejection_count, object_count, marker_count, used_bytes
+        uint64_t rejection_count, object_count, marker_count, html_count, used_bytes
         bint has_been_full
 
     ctypedef struct nc_object_usage:

@@ -25,6 +25,7 @@ class _EvictionState(TypedDict):
     rejection_count: int
     object_count: int
     marker_count: int
+    html_count: int
     used_bytes: int
     has_been_full: bool
 

@@ -542,6 +542,7 @@ typedef struct nc_eviction_state {
     uint64_t rejection_count;                /* objects that were not admitted */
     uint64_t object_count;
     uint64_t marker_count; /* the Vary markers among those objects */
+    uint64_t html_count;   /* the HTML responses among them */
     uint64_t used_bytes;
     uint64_t has_been_full;
 } nc_eviction_state;

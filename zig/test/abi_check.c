@@ -40,7 +40,7 @@ OFFSET(nc_slab_stats, size_class, 328);
 SIZE(nc_policy, 16);
 SIZE(nc_miss_prices, 12);
 SIZE(nc_cache_request, 32);
-SIZE(nc_eviction_state, 80);
+SIZE(nc_eviction_state, 88);
 SIZE(nc_object_usage, 16);
 SIZE(nc_simulator_totals, 40);
 SIZE(nc_simulator_step, 76);

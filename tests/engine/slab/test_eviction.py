@@ -10,6 +10,7 @@ import pytest
 
 from neuro._core.slab import VARIANTS, Simulator, Slab, pretrained_eviction_weights
 from neuro.errors import InvalidArgument
+from neuro.features.learning.eviction.traces import IS_PAGE
 from tests.engine.slab import traffic_changes
 from tests.engine.slab.slab_driver import MIB, put, request_object, store_fetched
 
@@ -275,3 +276,14 @@ def test_vary_markers_are_counted_until_they_leave_the_cache(slab: Slab) -> None
     assert store(b"a", 0) == 1
     slab.delete(b"b")
     assert slab.eviction()["marker_count"] == 0
+
+
+def test_pages_are_counted_until_they_leave_the_cache(slab: Slab) -> None:
+    def store(key: bytes, kind: int) -> int:
+        store_fetched(slab, key, 0, kind=kind)
+        return slab.eviction()["html_count"]
+
+    assert [store(b"image", 0), store(b"a", IS_PAGE), store(b"a", IS_PAGE)] == [0, 1, 1]
+    assert [store(b"b", IS_PAGE), store(b"a", 0)] == [2, 1]
+    slab.delete(b"b")
+    assert slab.eviction()["html_count"] == 0

@@ -10,7 +10,13 @@ import pytest
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy, ChangeRates
 from neuro.engine.checked_pages import Decision
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
-from neuro.features.freshness.rules.pages import LISTED_MAX, UNLISTED_MAX, PageAllowance, Pages
+from neuro.features.freshness.rules.pages import (
+    LISTED_MAX,
+    SURPLUS_MAX,
+    UNLISTED_MAX,
+    PageAllowance,
+    Pages,
+)
 from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
 from neuro.features.freshness.rules.sweeps import (
@@ -239,8 +245,8 @@ def test_evicted_pages_do_not_enlarge_the_table_of_a_site_that_is_too_large() ->
     plan.record_view(View(keys[1], 1, weight=2), NOW_S)
     for key in keys[2:]:
         plan.record_view(View(key, 1), NOW_S)
-        assert len(plan.pages.by_key) <= cached_count + UNLISTED_MAX
-    assert {keys[1], keys[-1]} <= plan.pages.by_key.keys()
+        assert len(plan.pages.by_key) <= cached_count + SURPLUS_MAX
+    assert {FRONT, keys[1], *keys[-cached_count:]} <= plan.pages.by_key.keys()
 
 
 def test_sweeps_leave_the_other_pages_of_a_site_that_is_too_large_to_the_budget() -> None:

@@ -31,6 +31,8 @@ LISTED_MAX: Final = 20_000
 """If a sitemap is larger, only the pages that are viewed or named are kept."""
 UNLISTED_MAX: Final = 2_000
 """The pages of a site that are kept because several clients have requested them."""
+SURPLUS_MAX: Final = 2_000
+"""The pages by which a partial table may exceed the number that fit into the caches."""
 SINGLE_VIEWS_MAX: Final = 2_000
 """The pages of a site that are remembered although only one client has requested them."""
 CHECK_INTERVAL_S_MIN: Final = 600.0
@@ -147,7 +149,7 @@ class PageAllowance:
     free_count: int = NODE_PAGES_MAX
     free_single_views: int = NODE_PAGES_MAX
     count_cached: Callable[[], float] = lambda: inf
-    """Returns the number of responses that fit into the caches, or infinity until they are full."""
+    """Returns the number of pages that fit into the caches, or infinity until they are full."""
 
 
 class Pages:
@@ -210,8 +212,13 @@ class Pages:
         """Return a page that may be requested, which is added if the limits allow it."""
         if (page := self.by_key.get(key)) is not None:
             return page
-        if self._is_full():
+        is_crowded = self.is_partial and self._allowance.free_count <= 0
+        if is_crowded or len(self.by_key) >= self._count_max:
             self._remove_least_demanded()
+        # A partial table gains a page at each first view, and does not learn of evictions. It would
+        # therefore grow to its limit even if the caches can hold only a small part of that.
+        if self.is_partial and len(self.by_key) >= self._allowance.count_cached() + SURPLUS_MAX:
+            self._remove_least_demanded(SURPLUS_MAX // 2)
         if len(key) > URL_LENGTH_MAX or self._allowance.free_count <= 0:
             return None
         page = self.by_key[key] = Page(key, now_s, may_be_stale=self._allows_stale(key))
@@ -226,16 +233,6 @@ class Pages:
         self.update_record(page)
         self.schedule(page, now_s)
         return page
-
-    def _is_full(self) -> bool:
-        if len(self.by_key) >= self._count_max:
-            return True
-        if not self.is_partial:
-            return False
-        # A partial table gains a page at each first view, and does not learn of evictions. If it
-        # has more pages than the caches have responses, the surplus can only be evicted pages.
-        has_outgrown_caches = len(self.by_key) >= self._allowance.count_cached() + UNLISTED_MAX
-        return has_outgrown_caches or self._allowance.free_count <= 0
 
     def remove(self, page: Page) -> None:
         """Stop checking a page."""
@@ -279,12 +276,16 @@ class Pages:
         """Return the key to which a listed page redirects, or else the same key."""
         return self._redirects.get(key, key)
 
-    def _remove_least_demanded(self) -> None:
+    def _remove_least_demanded(self, count: int | None = None) -> None:
+        """Remove this many of the optional pages, or else half of them."""
         optional = [
-            page for page in self.by_key.values() if self.is_partial or not self.is_listed(page.key)
+            page
+            for page in self.by_key.values()
+            if (self.is_partial and page.key != self.front_key) or not self.is_listed(page.key)
         ]
-        optional.sort(key=lambda page: page.rank)
-        for page in optional[len(optional) // 2 :]:
+        # Among pages with equal demand, the older ones are the likeliest to have been evicted.
+        optional.sort(key=lambda page: (page.demand, page.added_s))
+        for page in optional[: count or (len(optional) + 1) // 2]:
             self.remove(page)
         self._schedule = sorted(entry for entry in self._schedule if entry[1] in self.by_key)
         self.has_removed_many = True

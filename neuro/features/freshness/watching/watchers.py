@@ -120,6 +120,7 @@ class Watchers(Service):
         self._needs_assignment = asyncio.Event()
         self._tasks = BackgroundTasks()
         self._purged: list[Selector] = []
+        self._html_count_max = 0
         self._file_limits: dict[str, TokenBucket] = {}
         self.request_count = 0
         """The checks that this node has executed."""
@@ -189,11 +190,13 @@ class Watchers(Service):
         return set() if self._edge.peers is None else set(self._edge.peers.list_members())
 
     def _count_cached(self) -> float:
-        """Estimate the responses in the caches of all nodes, once this node's cache is full."""
+        """Estimate how many pages the caches of all nodes hold, once this node's cache is full."""
         eviction = self._edge.store.slab.eviction()
+        # A purge must not shrink the tables.
+        self._html_count_max = max(self._html_count_max, eviction["html_count"])
         if not eviction["has_been_full"]:
             return inf
-        return eviction["object_count"] * (1 + len(self._list_members()))
+        return self._html_count_max * (1 + len(self._list_members()))
 
     def _assign(self, *, has_gap: bool) -> Iterator[None]:
         """Start and stop the watchers. `has_gap` is true if any site's messages may be lost."""

@@ -116,7 +116,8 @@ class Slab:
         return {"disk_frozen": self.is_frozen}
 
     def eviction(self) -> dict[str, int]:
-        return {"has_been_full": self.is_full, "object_count": len(self.objects)}
+        count = len(self.objects)
+        return {"has_been_full": self.is_full, "object_count": count, "html_count": count}
 
 
 def _write_headers(response: Response) -> bytes:

@@ -84,6 +84,8 @@ pub const Eviction = struct {
     rejection_count: u64 = 0,
     /// The Vary markers among the objects of the policy.
     marker_count: u64 = 0,
+    /// The HTML responses among them.
+    html_count: u64 = 0,
     expiry_number: u32 = 0,
     expiry_slot: u32 = 0,
     /// Where `findIdle` continues in each head class.
@@ -137,6 +139,7 @@ pub const Eviction = struct {
 
     pub fn insert(self: *Eviction, slab: *Slab, object: *Object) void {
         if (object.isMarker()) self.marker_count += 1;
+        if (object.traits.kind.is_page) self.html_count += 1;
         self.policy.insert(Store{ .slab = slab }, slab.refOf(object));
     }
 
@@ -145,6 +148,7 @@ pub const Eviction = struct {
         const ref = slab.refOf(object);
         if (store.usage(ref).queue == listed) self.unlist(store, ref);
         if (object.isMarker()) self.marker_count -|= 1;
+        if (object.traits.kind.is_page) self.html_count -|= 1;
         self.policy.remove(store, ref, removal);
     }
 

@@ -15,6 +15,7 @@ const State = extern struct {
     rejection_count: u64,
     object_count: u64,
     marker_count: u64,
+    html_count: u64,
     used_bytes: u64,
     has_been_full: u64,
 };
@@ -49,6 +50,7 @@ export fn nc_slab_read_eviction(slab: *Slab, out: *State) void {
         .rejection_count = slab.eviction.rejection_count,
         .object_count = policy.object_count,
         .marker_count = slab.eviction.marker_count,
+        .html_count = slab.eviction.html_count,
         .used_bytes = policy.used_bytes,
         .has_been_full = @intFromBool(slab.eviction.has_been_full),
     };
@@ -80,6 +82,6 @@ export fn nc_object_read_usage(slab: *Slab, handle: u64, out: *ObjectUsage) Stat
 
 comptime {
     // test/abi_check.c asserts the same sizes.
-    std.debug.assert(@sizeOf(State) == 80);
+    std.debug.assert(@sizeOf(State) == 88);
     std.debug.assert(@sizeOf(ObjectUsage) == 16);
 }
