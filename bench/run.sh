@@ -13,10 +13,12 @@ throughput) # compare requests per second per core and p99 over TLS with nginx a
     $python -m bench.throughput.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;
 configs) # compare common site configurations with nginx, and count the requests that need Python (5 minutes)
-    $python -m bench.configs.run ${BENCH_ARGS:-}
+    make --no-print-directory program
+    $python -m bench.configs.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;
 comparison) # compare waiting time and costs with nginx and Varnish, with and without learning (55 minutes)
-    $python -m bench.comparison.run ${BENCH_ARGS:-}
+    make --no-print-directory program
+    $python -m bench.comparison.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;
 regions) # compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
     $python -m bench.regions.run --check ${BENCH_ARGS:-}
@@ -57,7 +59,8 @@ footprint) # measure an idle node's memory and CPU time (3 minutes); BENCH_ARGS=
     $python -m bench.footprint ${BENCH_ARGS:-idle} --program dist/neurocache
     ;;
 full-cache) # compare waiting times with a full cache with nginx and Varnish (18 minutes); BENCH_ARGS="--traces DIR"
-    $python -m bench.eviction.live ${BENCH_ARGS:-}
+    make --no-print-directory program
+    $python -m bench.eviction.live --program dist/neurocache ${BENCH_ARGS:-}
     ;;
 next-page) # measure the share of clicks that GPT-2, a fitted sum and the hand rule predict (3 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.next_page ${BENCH_ARGS:-}

@@ -201,10 +201,18 @@ def start(stack: contextlib.ExitStack, *together: Server) -> None:
 
 
 def enter_network_namespace() -> None:
-    """Restart this program with a private loopback device that has the MTU of Ethernet."""
+    """Restart this program with a private loopback device that has the MTU of Ethernet.
+
+    Its connections use CUBIC, which is Linux's default. On a host with BBR, a large response takes
+    so much more CPU time in every server that the differences between them are hidden.
+    """
     if b" mtu 1500 " not in subprocess.check_output(["ip", "link", "show", "lo"]):
         user = ["--map-current-user", "--keep-caps"] if os.geteuid() else []
-        script = 'ip link set lo up mtu 1500 && exec "$@"'
+        routes = (
+            f"ip route replace local {each} dev lo table local src 127.0.0.1 congctl cubic"
+            for each in ("127.0.0.0/8", "127.0.0.1")
+        )
+        script = " && ".join(["ip link set lo up mtu 1500", *routes, 'exec "$@"'])
         os.execvp("unshare", ["unshare", "--net", *user, "sh", "-c", script, "sh", *sys.orig_argv])
 
 

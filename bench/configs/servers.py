@@ -147,6 +147,9 @@ class Nginx(peers.Nginx):
     location ~ /(cart|account|big)/ {{ {gzip} {row.nginx} proxy_pass {upstream}; }}"""
             # A compressed page is so small that a copy is cheaper than `sendfile`.
             upstream, tuning = "http://gzip", "sendfile off;"
+        elif not row.nginx:  # That also holds for a plain page, but not for a large file.
+            locations = f"location ~ /big/ {{ proxy_pass {upstream}; }}"
+            tuning = "sendfile off;"
         if self.peer_port:
             more = f"upstream peer {{ server 127.0.0.1:{self.peer_port}; {KEEP_ALIVE} }}"
             locations = "location /peer/ { proxy_cache off; proxy_pass http://peer; }"

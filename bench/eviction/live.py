@@ -55,12 +55,14 @@ class Setup(NamedTuple):
         min_uses: The `proxy_cache_min_uses` with the least waiting in a simulation of nginx.
         uses_lock: Whether nginx has `proxy_cache_lock`. A request that waits for that lock checks
             it only every 500 ms, which is slower than a fast origin.
+        stores_large: Whether nginx stores responses of 1 MB and more.
         varnish_vcl: The admission rules that shorten Varnish's waiting time on this log.
     """
 
     mebibytes: int
     min_uses: int
     uses_lock: bool = True
+    stores_large: bool = True
     varnish_vcl: str = ""
 
 
@@ -69,7 +71,9 @@ _SKIP_FIRST_REQUEST: Final = "if (!bereq.is_hitmiss) { call skip; }"
 """Like `proxy_cache_min_uses 2`, for a second request within 10 s."""
 
 SETUPS: Final = {
-    "wordpress-2016": Setup(64, 3, varnish_vcl=_SKIP_1_MB + _SKIP_FIRST_REQUEST),
+    "wordpress-2016": Setup(
+        64, 3, stores_large=False, varnish_vcl=_SKIP_1_MB + _SKIP_FIRST_REQUEST
+    ),
     "scarab": Setup(128, 2),
     "youtube": Setup(64, 2, uses_lock=False, varnish_vcl=_SKIP_FIRST_REQUEST),
     "web07": Setup(64, 3),
@@ -83,10 +87,13 @@ class Nginx(peers.Nginx):
     """nginx as a plain proxy cache."""
 
     uses_lock = True
+    stores_large = True
 
     def sites(self) -> str:
         """Return the configuration."""
         return f"""{self.render_tuning()}
+  map $upstream_http_content_length $is_large {{ "~^[0-9]{{7}}" 1; }}
+  {"" if self.stores_large else "proxy_no_cache $is_large;"}
   upstream origin {{ server 127.0.0.1:{self.origin_port}; {peers.KEEP_ALIVE} }}
   server {{
     listen 127.0.0.1:{self.port} backlog=1024;
@@ -235,6 +242,7 @@ def run_cache(name: str, log: str, options: argparse.Namespace) -> Result:
         server = CACHES[name](Path(directory), 0, 0, disk_bytes=size, launcher=("env",))
         if isinstance(server, Nginx):
             server.min_uses, server.uses_lock = setup.min_uses, setup.uses_lock
+            server.stores_large = setup.stores_large
         if isinstance(server, Varnish):
             server.vcl = setup.varnish_vcl
         if isinstance(server, Node) and options.program:
@@ -333,7 +341,12 @@ def main(arguments: list[str] | None = None) -> int:
         write_page(runs)
     others = CACHES.keys() - {PRODUCT}
     percent = max(mean(list_percentages(runs, "waited_s", PRODUCT, peer)) for peer in others)
-    return int(percent > 100 * WAIT_SHARE_MAX)
+    is_missed = percent > 100 * WAIT_SHARE_MAX
+    if is_missed:
+        print(
+            f"Missed: visitors wait {percent:.0f}% as long, and the target is {WAIT_SHARE_MAX:.0%}."
+        )
+    return int(is_missed)
 
 
 if __name__ == "__main__":

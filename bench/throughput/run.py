@@ -152,12 +152,11 @@ def measure_all(program: Path, options: argparse.Namespace) -> Iterator[list[Run
 
 def describe_setup(options: argparse.Namespace) -> str:
     """Return the sentence above the tables, which must be true of all their cells."""
-    congestion_control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
     return (
         f"Means and ranges of {options.rounds} runs of {options.seconds:g} s, with nginx "
         f"{Nginx.read_version()} and Varnish {Varnish.read_version()}.\n"
         f"Cores per server: {options.cores}. Memory limit with the large cache: "
-        f"{options.memory_mib:,} MiB. TCP congestion control: `{congestion_control}`."
+        f"{options.memory_mib:,} MiB. TCP congestion control: CUBIC."
     )
 
 
