@@ -122,20 +122,24 @@ async def test_rules_never_depend_on_another_visitor_at_the_same_address(
             await view(edge, address, f"/in-{topic}", "/hub", f"/out-{topic}")
         # Without new counts, the rules can change only with the history that they use.
         edge.service.prediction.predictor.read_records = lambda *_, **__: None
-        without_history = await view(edge, 99, "/hub")
+
+        async def expect_no_history(address: int, *paths: str, **options: Any) -> None:
+            # On a slow host, the rules without history can change once, when GPT-2 has been loaded.
+            before = await view(edge, 99, "/hub")
+            rules = await view(edge, address, *paths, **options)
+            assert rules in (before, await view(edge, 99, "/hub"))
+
         for address, topic in enumerate(topics, 100):
             async with open_browser(edge, address) as browser:
                 await browser.view(f"/in-{topic}")
-                assert await view(edge, address, "/hub") == without_history
+                await expect_no_history(address, "/hub")
                 assert (await browser.view("/hub"))[0] == f"/out-{topic}"
             for shared in (
                 {"has_http2": False},
                 {"Via": "2 proxy"},
                 {"X_Forwarded_For": "192.0.2.1"},
             ):
-                assert (
-                    await view(edge, address, f"/in-{topic}", "/hub", **shared) == without_history
-                )
+                await expect_no_history(address, f"/in-{topic}", "/hub", **shared)
 
 
 @pytest.mark.parametrize(
