@@ -285,5 +285,6 @@ def test_pages_are_counted_until_they_leave_the_cache(slab: Slab) -> None:
 
     assert [store(b"image", 0), store(b"a", IS_PAGE), store(b"a", IS_PAGE)] == [0, 1, 1]
     assert [store(b"b", IS_PAGE), store(b"a", 0)] == [2, 1]
+    store_fetched(slab, b"marker", 0, kind=IS_PAGE, flags=VARIANTS)
     slab.delete(b"b")
     assert slab.eviction()["html_count"] == 0

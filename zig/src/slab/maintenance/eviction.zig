@@ -137,9 +137,14 @@ pub const Eviction = struct {
         });
     }
 
+    /// A Vary marker has the traits of its first variant.
+    fn isHtml(object: *const Object) bool {
+        return object.traits.kind.is_page and !object.isMarker();
+    }
+
     pub fn insert(self: *Eviction, slab: *Slab, object: *Object) void {
         if (object.isMarker()) self.marker_count += 1;
-        if (object.traits.kind.is_page) self.html_count += 1;
+        if (isHtml(object)) self.html_count += 1;
         self.policy.insert(Store{ .slab = slab }, slab.refOf(object));
     }
 
@@ -148,7 +153,7 @@ pub const Eviction = struct {
         const ref = slab.refOf(object);
         if (store.usage(ref).queue == listed) self.unlist(store, ref);
         if (object.isMarker()) self.marker_count -|= 1;
-        if (object.traits.kind.is_page) self.html_count -|= 1;
+        if (isHtml(object)) self.html_count -|= 1;
         self.policy.remove(store, ref, removal);
     }
 
