@@ -35,6 +35,8 @@ class Nginx(Cache, peers.Nginx):
     """nginx. It ignores `Vary`, because all requests have the same headers."""
 
     title = "nginx"
+    # The default of 32 threads per worker takes more CPU time, and reads no faster.
+    main_directives = "thread_pool default threads=4;"
 
     def sites(self) -> str:
         """Return the configuration."""
