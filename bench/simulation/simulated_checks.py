@@ -18,19 +18,20 @@ from bench.simulation.simulated_cache import Fetch, SimulatedCache
 from neuro.config.sites.checks import ChecksConfig
 from neuro.engine.cache.change_rates import PAGE, CachedCopy
 from neuro.engine.checked_pages import Decision
-from neuro.features.freshness.messages import Action, Fetched, Outcome, View
+from neuro.features.freshness.messages import Fetched, Outcome, View
 from neuro.features.freshness.rules.pages import PageAllowance, Pages
 from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
 from neuro.features.freshness.sending.queue import Reason, RequestQueue
 from neuro.features.freshness.sending.queue import Request as QueuedRequest
 from neuro.features.freshness.sitemaps.sitemap import SEARCH_INTERVAL_S, Sitemap
-from tests.features.freshness.engine_model import ExpiredCopy, Waiters, decide
+from tests.features.freshness.engine_model import Copy, Waiters, decide, is_outdated
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from bench.simulation.prediction_annotated_trace import Request, Traffic
     from bench.simulation.simulated_cache import Changes, Stored
+    from neuro.engine.checked_pages import CheckedList
     from neuro.features.freshness.rules.pages import Page
 
 ORIGIN_SHARE: Final = 0.05
@@ -109,7 +110,7 @@ class CheckedCache(SimulatedCache):
     def handle_request(self, request: Request) -> None:
         number, waits = request.object_index, self.counters.waits
         stored = self._stored.get(number)
-        is_expired = stored is not None and stored.cached.expires_s <= request.at_s
+        is_expired = stored is not None and not self._is_fresh(stored, request.at_s)
         super().handle_request(request)
         if not self._is_page(number) or request.has_session_cookie:
             return
@@ -144,10 +145,20 @@ class CheckedCache(SimulatedCache):
         return decision == Decision.SERVE
 
     def _decide(self, stored: Stored, at_s: float, *, is_for_crawler: bool) -> Decision:
-        key, age_s = self._keys[stored.number], at_s - stored.cached.born_s
+        key = self._keys[stored.number]
+        copy = Copy(key, stored.cached.born_s, is_for_crawler=is_for_crawler)
+        return decide(self._list_checked(key), copy, max(at_s, self._now_s))
+
+    def _is_fresh(self, stored: Stored, now_s: float) -> bool:
+        """Apply the cutoffs too. Only pages are measured, so files keep their TTL."""
+        is_fresh, key = super()._is_fresh(stored, now_s), self._keys[stored.number]
+        if not (is_fresh and self._is_page(stored.number)):
+            return is_fresh
+        return not is_outdated(self._list_checked(key), Copy(key, stored.cached.born_s), now_s)
+
+    def _list_checked(self, key: bytes) -> CheckedList:
         page = self.plan.pages.by_key.get(key)
-        checked = self.plan.list_checked([page] if page else [], allows_all_stale=True)
-        return decide(checked, ExpiredCopy(key, age_s, is_for_crawler=is_for_crawler), self._now_s)
+        return self.plan.list_checked([page] if page else [], allows_all_stale=True)
 
     def _is_page(self, number: int) -> bool:
         return self._objects[number].kind == PAGE
@@ -180,6 +191,7 @@ class CheckedCache(SimulatedCache):
         duration_s = self._get_latency_s(number)
         outcome = Outcome.CHANGED if is_changed else Outcome.UNCHANGED
         fetched = self._describe_copy(number, Outcome.STORED if old is None else outcome, old)
+        fetched = fetched._replace(is_edited=is_changed and not is_tick)
         if is_changed and is_tick:
             fetched = fetched._replace(is_recurring=number in self._ticked)
             self._ticked.add(number)
@@ -207,7 +219,6 @@ class CheckedCache(SimulatedCache):
 
     def _notify(self, now_s: float) -> None:
         """Let an idle watcher react to an event."""
-        self._expire_pages(now_s)
         if self._is_idle:
             self._resume_s = self._wake_s = now_s
 
@@ -224,7 +235,7 @@ class CheckedCache(SimulatedCache):
         """Send the plan's requests one at a time. Yields the time at which to continue."""
         while True:
             request = self.plan.pop_check(self._now_s)
-            self._expire_pages(self._now_s)
+            self.plan.orders.clear()  # They concern only the other nodes of a cluster.
             self._is_idle = request is None
             if request is None:
                 yield self.plan.find_due_s(self._now_s)
@@ -268,13 +279,3 @@ class CheckedCache(SimulatedCache):
         self.counters.page_fetches += 1
         yield self._now_s + duration_s
         self.origin_budget.charge(duration_s)
-
-    def _expire_pages(self, now_s: float) -> None:
-        """Execute the plan's orders. There is one node, and only pages are measured."""
-        while self.plan.orders:
-            order = self.plan.orders.pop()
-            if order.action != Action.EXPIRE_PAGE:
-                continue
-            stored = self._stored.get(self._numbers.get(order.key, -1))
-            if stored is not None and stored.cached.expires_s > now_s:
-                stored.cached = stored.cached._replace(expires_s=now_s)

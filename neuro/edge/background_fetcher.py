@@ -19,6 +19,7 @@ from neuro.edge.sites.compiler import Tag
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of, site_key, url_of
 from neuro.engine.cache.sensitive_urls import find_secret, is_excluded
+from neuro.engine.checked_pages import CheckedPages
 from neuro.engine.dry_run import Peek, peek
 from neuro.engine.http.caching import ENCODING
 from neuro.engine.http.headers import Headers
@@ -115,6 +116,10 @@ class BackgroundFetcher:
         expires_s = pinned.expires
         pinned.release()
         return expires_s if expires_s > now_s else now_s + STALE_HIT_S
+
+    def is_outdated(self, key: bytes) -> bool:
+        """Whether a cached response needs a fetch within its TTL, because its site has changed."""
+        return CheckedPages(self._engine).is_outdated(key)
 
     def find_public_site(self, key: bytes) -> Site | None:
         """Return a key's site if its rules allow prediction, and let any client use the cache."""

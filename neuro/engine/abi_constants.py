@@ -65,6 +65,7 @@ Control = IntEnum(
         "SET_PREFETCH_BUDGET",
         "COUNT_DEMAND_FETCHES",
         "SET_CHECKED_PAGES",
+        "IS_OUTDATED",
         "DECIDE_ON_EXPIRED",
         "COUNT_CHECKED_VIEWS",
         "SUM_CHECKED_FETCH_US",

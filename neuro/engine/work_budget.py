@@ -20,14 +20,14 @@ from typing import Final, Literal
 from neuro.util.token_bucket import TokenBucket
 
 Consumer = Literal[
-    "staleness", "top_lists", "page_views", "checked_pages", "checked_files", "popular_keys"
+    "staleness", "top_lists", "page_views", "checked_pages", "checked_feeds", "popular_keys"
 ]
 LIMITS: Final[dict[Consumer, tuple[int, int]]] = {
     "staleness": (48, 1_024),
     "top_lists": (96, 2_048),
     "page_views": (96, 2_048),
     "checked_pages": (32, 2_048),
-    "checked_files": (16, 2_048),
+    "checked_feeds": (16, 2_048),
     "popular_keys": (48, 2_048),
 }
 """Events per second, and burst."""

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
 def publish_list(edge: Edge, *paths: bytes, is_partial: bool = False) -> None:
     """Give the engine the pages that the site's background checks request."""
     flags = {"is_ttl_final": False, "is_stable": True, "is_swept": True, "is_queued": False}
-    pages = (encode_page(hash_key(SITE_KEY + path), outdated_ms=0, **flags) for path in paths)
-    checked = CheckedList(0, 0, 0, False, False, b"".join(pages), is_partial)
+    pages = (
+        encode_page(hash_key(SITE_KEY + path), cutoff_ms=0, variant=None, **flags) for path in paths
+    )
+    checked = CheckedList(pages=b"".join(pages), is_partial=is_partial)
     [title] = edge.service.sites.titles
     CheckedPages(edge.service.engine).set_list(edge.service.sites.find_id(title), checked, 0)

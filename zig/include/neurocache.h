@@ -1192,6 +1192,7 @@ enum {
     NC_CONTROL_COUNT_DEMAND_FETCHES, /* returns the origin fetches for the cache, except prefetches */
     /* Serving checked pages after their TTL (shared/checked_pages.zig). */
     NC_CONTROL_SET_CHECKED_PAGES,    /* number: a site's ID; key: its list, or empty to remove it */
+    NC_CONTROL_IS_OUTDATED,          /* key: a cache key; returns 1 if it predates its cutoff */
     NC_CONTROL_DECIDE_ON_EXPIRED,    /* number: a Unix time; key: a cache key; returns a Decision */
     NC_CONTROL_COUNT_CHECKED_VIEWS,  /* returns the responses that were served */
     NC_CONTROL_SUM_CHECKED_FETCH_US, /* returns the time that their fetches had taken */

@@ -69,7 +69,8 @@ def _describe_delay(checks: "SiteChecks") -> str:
 
 
 def _describe_changes(checks: "SiteChecks", now_s: float) -> Iterator[str]:
-    yield f"    changes found: {checks['change_count']:,}"
+    # The count starts again with each watcher, but the list does not.
+    yield f"    changes found: {max(checks['change_count'], len(checks['changes'])):,}"
     for change in checks["changes"][:_DETAILS_MAX]:
         age = _describe_age(now_s - change["found_at"])
         pages = _count(change["pages"], "page") if change["pages"] else "no changed page so far"

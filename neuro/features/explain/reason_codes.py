@@ -121,6 +121,12 @@ _REUSE: Final = (
         "a background check will replace it",
     ),
     Rule(
+        "site-changed",
+        "site.checks",
+        "the response was cached before the site's last save or change, so it is revalidated "
+        "within its TTL, and served if the origin fails",
+    ),
+    Rule(
         "range-past-end",
         "site.ttl",
         "the range is past the end of a file whose TTL is from a rule, so the node checks whether "

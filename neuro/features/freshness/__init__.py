@@ -10,18 +10,21 @@ is a request for a page for which no client waits. A site with `[site.checks]` f
 3. **Evidence** (`plan`). If a listed page, the sitemap or their `validators` differ, check the
    named pages and start a sweep. The comparison decides only whether to sweep. The bytes decide
    which copies are replaced.
-4. **Sweep** (`sweeps`). Check the listed pages in order of demand, and end the TTL of everything
-   else. Repeat that after 30 s. Each cause pays from its own of the `accounts`. Apart from that,
-   each of the `pages` is checked at its own interval.
-5. **Serve** (`plan`). While the last probe is recent, serve a checked page at once, also after its
-   TTL. The watcher publishes its pages to each node, and the engine decides by itself.
+4. **Sweep** (`sweeps`). Check the listed pages in order of demand, and make everything else
+   outdated by advancing the site's `cutoffs`. Repeat that after 30 s. If the checks show a
+   `site_wide` change, the listed pages are outdated too. Each cause pays from its own of the
+   `accounts`. Apart from that, each of the `pages` is checked at its own interval.
+5. **Serve** (`plan`). Revalidate a copy from before its cutoff, whatever its TTL. While the last
+   probe is recent, serve any other copy of a checked page at once, also after its TTL. The watcher
+   publishes its pages and cutoffs to each node, and the engine decides by itself.
 
 The parts are:
 
 - `rules` has the five rules, and `audience`, which chooses the host and variant. It does no I/O.
 - `watching` runs them. One node of each region has a site's `watcher`. The owner of a page's key
   executes its check in `checker`. `observer` turns each node's requests and fetches into
-  `messages`, and `relay` carries those, the watcher's orders and its list for `serving`.
+  `messages`, and `relay` carries those, the watcher's orders and its list for `serving`. Each node
+  keeps the `histories` of its sites, so that cutoffs survive a failover and a restart.
 - `sitemaps` reads the pages that a site lists.
 - `comparison` decides whether the content of a page has changed.
 - `sending` is the one path of all background requests, also those of prediction. They wait in their

@@ -6,7 +6,33 @@ Times are Unix seconds. Keys are primary cache keys.
 from __future__ import annotations
 
 from enum import IntEnum, auto
-from typing import NamedTuple
+from typing import Annotated, Final, Literal, NamedTuple
+
+from neuro.cluster.coordination.call_codec import NOT_NEGATIVE, at_most
+
+CHANGES_MAX: Final = 10
+Evidence = Literal["page", "assets", "sitemap"]
+Age = Annotated[float, NOT_NEGATIVE] | None
+"""The seconds since an event, or None if there was none."""
+
+
+class FoundChange(NamedTuple):
+    """A change of a site, as its status shows it."""
+
+    found_at: float
+    evidence: Evidence
+    key: bytes
+    page_count: int
+
+
+class History(NamedTuple):
+    """What a node knows about the past changes of a site."""
+
+    ages_s: tuple[Age, Age, Age, Age] = (None, None, None, None)
+    """The fields of its `Cutoffs`. Ages do not depend on the clocks of two nodes being equal."""
+    base: bytes = b""
+    """The scheme and authority of its checked pages."""
+    changes: Annotated[tuple[FoundChange, ...], at_most(CHANGES_MAX)] = ()
 
 
 class Hint(NamedTuple):
@@ -16,7 +42,8 @@ class Hint(NamedTuple):
 class Gap(NamedTuple):
     """A node has started, or its peers have changed, so hints and orders may have been lost."""
 
-    node: int
+    history: History
+    """What that node knows, which a watcher that was down has missed."""
 
 
 class Opened(NamedTuple):
@@ -81,9 +108,11 @@ class Fetched(NamedTuple):
     digest: int = 0
     """A checksum of the new copy's body, or 0 if that is unknown."""
     variant: int = 0
-    """A checksum of the request headers that select it, which include the content coding."""
+    """The `hash_variant` of its key. The content coding is part of a variant."""
     validators: int = 0
     """A checksum of its `ETag` and `Last-Modified`."""
+    is_edited: bool = False
+    """Whether a comparison has found other visible text, apart from a few numbers."""
     is_recurring: bool = False
     has_ignored_difference: bool = False
     needs_second_rendering: bool = False
@@ -115,8 +144,6 @@ class Check(NamedTuple):
     variant: bytes
     is_listed: bool
     only_if_missing: bool
-    is_outdated: bool = False
-    """Whether the page is known to have changed, if only in another variant."""
     step: Step = Step.FIRST
     digest: int = 0
     """If the new copy has another checksum than this, its other variants are removed."""
@@ -125,14 +152,8 @@ class Check(NamedTuple):
 class Action(IntEnum):
     """What an `Order` requires."""
 
-    EXPIRE_PAGE = auto()
-    """End the TTL of a page. The watcher may still allow serving it."""
-    EXPIRE_FILES = auto()
-    """Revalidate the site's stylesheets, scripts and media before they are served again."""
     REPLACE_PAGE = auto()
     """Remove the copies of a page, except on `exempt_node` and those with the checksum `digest`."""
-    REPORT_PAGES = auto()
-    """Report the pages that the node may have, because the watcher has started another plan."""
     REPORT_HINT = auto()
     """Pass a hint from another region to this region's watcher."""
 

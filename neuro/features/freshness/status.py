@@ -80,7 +80,9 @@ class SiteChecks(TypedDict):
     change_count: Annotated[
         int, "Changes of the site that its watcher has found", Counter("site_changes")
     ]
-    changes: Annotated[list[SiteChange], "The last 10 changes, newest first"]
+    changes: Annotated[
+        list[SiteChange], "The last 10 changes, newest first, including those of earlier watchers"
+    ]
     checks: Annotated[
         int, "Background requests that the watcher has paid for", Counter("site_checks")
     ]
@@ -174,7 +176,8 @@ def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
     total["delay_s"] = slower["delay_s"]
     total["delay_reason"] = slower["delay_reason"]
     total["probed_at"] = min(first["probed_at"] or 0, second["probed_at"] or 0) or None
-    total["changes"] = max(both, key=lambda each: each["change_count"])["changes"]
+    changes = (each["changes"] for each in both)
+    total["changes"] = max(changes, key=lambda each: each[0]["found_at"] if each else 0)
     total["change_count"] = max(first["change_count"], second["change_count"])
     total["watchers"] = first["watchers"] + second["watchers"]
     for count in ("due", "checks"):

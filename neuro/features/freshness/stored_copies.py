@@ -11,7 +11,8 @@ from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.change_rates import DATA, PAGE, classify, read_content_type
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
-from neuro.engine.cache.key import SITE_PREFIXES, primary_of, variant_key, with_implicit_vary
+from neuro.engine.cache.key import primary_of, variant_key, with_implicit_vary
+from neuro.engine.checked_pages import hash_variant
 from neuro.engine.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
 
     from neuro.native import Object, Slab
 
-_SECONDS_MAX: Final = 2**31 - 1
 _TEXT_TYPES: Final = (b"json", b"xml", b"text/")
 
 
@@ -28,6 +28,8 @@ class Copy(NamedTuple):
 
     key: bytes
     """The primary key."""
+    variant: int
+    """The `hash_variant` of its own key."""
     born_s: int
     ttl_s: int
     kind: int
@@ -68,18 +70,10 @@ def read_digest(slab: Slab, handle: int) -> int:
         pinned.release()
 
 
-def find_file_key(slab: Slab, handle: int) -> bytes:
-    """Return the key of a cached response that `expire_file` applies to, or else nothing."""
-    if not handle or (pinned := slab.pin(handle)) is None:
-        return b""
-    try:
-        is_part = pinned.status == HTTPStatus.PARTIAL_CONTENT
-        if is_part or pinned.flags & (NO_DIRECT_HIT | VARIANTS) or b"immutable" in pinned.headers:
-            return b""
-        # An object of the object API has no origin that could revalidate it.
-        return pinned.key if primary_of(pinned.key).startswith(SITE_PREFIXES) else b""
-    finally:
-        pinned.release()
+def is_document(content_type: bytes) -> bool:
+    """Whether a response is a page, a feed or other text, but not a stylesheet or a script."""
+    kind = classify(content_type)
+    return kind == PAGE or (kind == DATA and any(part in content_type for part in _TEXT_TYPES))
 
 
 def hash_tags(tags: Iterable[bytes]) -> list[bytes]:
@@ -111,32 +105,6 @@ def remove_other_copies(slab: Slab, primary: bytes, digest: int) -> None:
             slab.delete(key)
 
 
-def expire_file(slab: Slab, key: bytes) -> bool | None:
-    """Require a revalidation before a response is served again.
-
-    Returns:
-        Whether it still had a TTL, or None if it is not cached.
-    """
-    with _acquire(slab, key) as pinned:
-        if pinned is None:
-            return None
-        ttl_s = pinned.expires - pinned.born
-        if ttl_s <= 0 or pinned.state != "live" or pinned.flags & SOFT_PURGED:
-            return False
-        # A response without a TTL is not served stale, except in place of an error.
-        error_s = min(_SECONDS_MAX, ttl_s + pinned.stale_if_error_s)
-        pinned.refresh(pinned.born, pinned.born, 0, error_s)
-        return True
-
-
-def expire_copies(slab: Slab, primary: bytes, now_s: int) -> None:
-    """End the TTL of a page's variants. Unlike after a soft purge, they may be served stale."""
-    for key in [primary, *_list_variants(slab, primary)]:
-        with _acquire(slab, key) as pinned:
-            if pinned is not None and pinned.expires > now_s and _describe(pinned) is not None:
-                pinned.refresh(min(pinned.born, now_s - 1), now_s, 0, pinned.stale_if_error_s)
-
-
 def _compute_digest(pinned: Object) -> int:
     size_bytes = pinned.body_length
     if size_bytes is None or size_bytes > PAGE_BYTES_MAX or not is_resident(pinned, 0, size_bytes):
@@ -148,9 +116,7 @@ def _describe(pinned: Object) -> Copy | None:
     if pinned.status != HTTPStatus.OK or pinned.flags & (NO_DIRECT_HIT | SOFT_PURGED | VARIANTS):
         return None
     content_type = read_content_type(pinned.headers)
-    kind = classify(content_type)
-    is_text = kind == DATA and any(part in content_type for part in _TEXT_TYPES)
-    if pinned.expires <= pinned.born or not (kind == PAGE or is_text):
+    if pinned.expires <= pinned.born or not is_document(content_type):
         return None
     try:
         meta = EntryMeta.from_bytes(pinned.meta)
@@ -158,9 +124,10 @@ def _describe(pinned: Object) -> Copy | None:
         return None
     return Copy(
         key=primary_of(pinned.key),
+        variant=hash_variant(pinned.key),
         born_s=pinned.born,
         ttl_s=pinned.expires - pinned.born,
-        kind=kind,
+        kind=classify(content_type),
         meta=meta,
         validators=crc32(b"%d %b" % (pinned.last_modified or 0, pinned.etag or b"")),
         is_validated_by_date=bool(pinned.last_modified) and not pinned.etag,

@@ -44,4 +44,12 @@ def list_validators(stored: StoredResponse, now_s: int, policy: SharedCachePolic
 def _pack_stored(stored: StoredResponse) -> tuple[object, ...]:
     audience = (bool(stored.flags & AUTHORIZED_OK), bool(stored.flags & ANY_COOKIE))
     head = stored.fields.to_bytes()
-    return head, stored.meta.native, stored.freshness, audience, stored.needs_revalidation
+    is_outdated = False
+    return (
+        head,
+        stored.meta.native,
+        stored.freshness,
+        audience,
+        stored.needs_revalidation,
+        is_outdated,
+    )

@@ -1,9 +1,11 @@
-"""The engine serves checked pages after their TTL by the watcher's list, without a query."""
+"""The engine applies the watcher's list to expired and outdated copies, without a query."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
+from email.utils import formatdate
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -14,9 +16,17 @@ from neuro.config.sites.rules import TtlRule
 from neuro.edge.sites.stale_rules import StaleRules
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.engine.cache.purge_rule import parse_selector
-from neuro.engine.checked_pages import CheckedList, CheckedPages, Decision, encode_page
+from neuro.engine.checked_pages import (
+    CheckedList,
+    CheckedPages,
+    Decision,
+    encode_page,
+    hash_variant,
+    to_ms,
+)
+from neuro.features.freshness.messages import History
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
-from tests.features.freshness.engine_model import WAITING_MAX, ExpiredCopy, decide
+from tests.features.freshness.engine_model import WAITING_MAX, Copy, decide, is_outdated
 from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -27,8 +37,10 @@ if TYPE_CHECKING:
 
 EXPIRED = (*PAGE, b"Age: 700", b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
 PERSON, CRAWLER = b"User-Agent: Mozilla/5.0", b"User-Agent: Googlebot"
-NOW_MS = 10**9
+NOW_S = 10**6
 """The watcher's clock, which differs from the node's."""
+NOW_MS = to_ms(NOW_S)
+FILE = (b"Content-Type: text/css", b"Cache-Control: max-age=600", b'ETag: "1"')
 HOUR_MS = 3_600_000
 
 
@@ -46,11 +58,25 @@ def publish(edge: CheckedEdge, checked: CheckedList) -> None:
     CheckedPages(edge.service.engine).set_list(edge.service.sites.find_id(title), checked, NOW_MS)
 
 
-def list_pages(*paths: bytes, is_outdated: bool = False) -> CheckedList:
+async def wait_for_next_second() -> None:
+    """Let all stored copies become older than a cutoff that is set now, and new ones newer."""
+    second = int(time.time())
+    await wait_for(lambda: time.time() > second + 1)
+
+
+async def change_site(edge: CheckedEdge, checked: CheckedList) -> None:
+    """Make everything outdated that is cached now, except the checked pages."""
+    await wait_for_next_second()
+    publish(edge, checked._replace(pages_cutoff_ms=NOW_MS, files_cutoff_ms=NOW_MS))
+    await wait_for_next_second()
+
+
+def list_pages(*paths: bytes, is_outdated: bool = False, variant: int | None = None) -> CheckedList:
     pages = (
         encode_page(
             hash_key(BASE + path),
-            outdated_ms=NOW_MS if is_outdated else 0,
+            cutoff_ms=NOW_MS if is_outdated else 0,
+            variant=variant,
             is_ttl_final=False,
             is_stable=True,
             is_swept=True,
@@ -58,7 +84,7 @@ def list_pages(*paths: bytes, is_outdated: bool = False) -> CheckedList:
         )
         for path in paths
     )
-    return CheckedList(NOW_MS + HOUR_MS, 0, PAGE_AGE_S_MAX, False, True, b"".join(pages))
+    return CheckedList(NOW_MS + HOUR_MS, 0, 0, PAGE_AGE_S_MAX, False, True, b"".join(pages))
 
 
 @pytest.mark.parametrize(
@@ -100,6 +126,7 @@ async def test_only_two_clients_wait_for_outdated_pages(origin: ScriptedOrigin) 
                 await is_released.wait()
                 await request.respond(b"new", *PAGE)
 
+        await wait_for_next_second()
         publish(edge, list_pages(*paths, is_outdated=True))
         waiting = asyncio.gather(*(edge.get(path) for path in awaited))
         await wait_for(lambda: all(origin.counts[path] == 2 for path in awaited))
@@ -125,7 +152,7 @@ async def test_list_that_has_applied_other_rules_is_ignored(origin: ScriptedOrig
             (site.stale_rules.digest, True),
         ):
             checked = list_pages(b"/a")._replace(rules_digest=digest)
-            freshness.watchers.apply_list(title, checked, NOW_MS)
+            freshness.watchers.apply_list(title, checked, History(), NOW_MS)
             assert freshness.covers_now(BASE + b"/a") == is_served
 
 
@@ -161,14 +188,98 @@ async def test_page_that_is_gone_is_not_served_again(origin: ScriptedOrigin) -> 
         assert (await edge.get(b"/a")).status == 404
 
 
-def draw_list(random: Random, key: bytes, age_s: int) -> CheckedList:
-    """Return a list whose times are an hour from the present and from a copy's birth."""
+async def test_cutoff_makes_each_kind_of_response_revalidate_once(origin: ScriptedOrigin) -> None:
+    late_date = b"Date: " + formatdate(time.time() - 100, usegmt=True).encode()
+    responses = {
+        b"/tag/": PAGE,
+        b"/feed": (b"Content-Type: application/rss+xml", PAGE[1]),
+        b"/a.css": FILE,
+        b"/upstream-cache.css": (*FILE, b"Age: 100"),
+        b"/slow-clock.css": (*FILE, late_date),
+        b"/regenerated/": (PAGE[0], b"Cache-Control: max-age=0, stale-while-revalidate=600"),
+    }
+    async with run_site(origin) as edge:
+        for path, lines in responses.items():
+            origin.gives(path, b"old", *lines)
+            await edge.get(path)
+            origin.gives(path, b"new", *lines)
+        await change_site(edge, list_pages())
+        for path in responses:
+            reply = await edge.get(path, PERSON)
+            assert reply.body == b"new" and b"fwd=stale" in reply.cache_status, path
+        await wait_for_next_second()
+        for path in responses:
+            assert b"hit" in (await edge.get(path, PERSON)).cache_status, path
+
+
+@pytest.mark.parametrize("age", [b"Age: 0", b"Age: 100"])
+async def test_304_makes_an_outdated_file_current(origin: ScriptedOrigin, age: bytes) -> None:
+    origin.gives(b"/a.css", b"old", *FILE, age)
+    async with run_site(origin) as edge:
+        await edge.get(b"/a.css")
+        await change_site(edge, list_pages())
+        origin.gives(b"/a.css", b"", *FILE, age, status=b"304 Not Modified")
+        for _ in range(3):
+            assert (await edge.get(b"/a.css")).body == b"old"
+        assert origin.counts[b"/a.css"] == 2
+
+
+async def test_outdated_page_is_fetched_without_validators(origin: ScriptedOrigin) -> None:
+    lines = *PAGE, b'ETag: "1"', b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT"
+    origin.gives(b"/tag/", b"old", *lines)
+    async with run_site(origin) as edge:
+        await edge.get(b"/tag/")
+        await change_site(edge, list_pages())
+
+        @origin.on(b"/tag/")
+        async def respond(request: OriginRequest) -> None:
+            assert not any(name.lower().startswith(b"if-") for name, _ in request.lines)
+            await request.respond(b"new", *lines)
+
+        assert (await edge.get(b"/tag/")).body == b"new"
+
+
+async def test_cutoff_spares_only_the_checked_variant_and_immutable_files(
+    origin: ScriptedOrigin,
+) -> None:
+    english, german = b"Accept-Language: en", b"Accept-Language: de"
+    immutable = FILE[0], b"Cache-Control: max-age=600, immutable"
+    async with run_site(origin) as edge:
+        origin.gives(b"/a", b"old", *PAGE, b"Vary: Accept-Language")
+        origin.gives(b"/a.css", b"old", *immutable)
+        await edge.get(b"/a", english)
+        checked = edge.slab.pin((await edge.next_fetched()).report.handle)
+        assert checked is not None
+        variant = hash_variant(checked.key)
+        checked.release()
+        await edge.get(b"/a", german)
+        await edge.get(b"/a.css")
+        await change_site(edge, list_pages(b"/a", variant=variant))
+        origin.gives(b"/a", b"new", *PAGE, b"Vary: Accept-Language")
+        origin.gives(b"/a.css", b"new", *immutable)
+        assert (await edge.get(b"/a", english)).body == b"old"
+        assert (await edge.get(b"/a.css")).body == b"old"
+        assert (await edge.get(b"/a", german)).body == b"new"
+
+
+async def test_outdated_file_is_served_if_the_origin_fails(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a.css", b"old", *FILE)
+    async with run_site(origin) as edge:
+        await edge.get(b"/a.css")
+        await change_site(edge, list_pages())
+        origin.gives(b"/a.css", b"", status=b"503 Service Unavailable")
+        assert (await edge.get(b"/a.css")).body == b"old"
+        assert origin.counts[b"/a.css"] > 1
+
+
+def draw_list(random: Random, key: bytes) -> CheckedList:
+    """Return a list whose cutoffs are now, or long before any copy was fetched."""
 
     def draw_flag() -> bool:
         return random.random() < 0.7
 
-    def draw_time_ms() -> int:
-        return NOW_MS - 1_000 * age_s + random.choice((-HOUR_MS, HOUR_MS))
+    def draw_cutoff_ms() -> int:
+        return random.choice((NOW_MS, NOW_MS - 100 * HOUR_MS))
 
     keys = [b"%b/other/%d" % (BASE, number) for number in range(random.randrange(20))]
     if draw_flag():
@@ -176,7 +287,8 @@ def draw_list(random: Random, key: bytes, age_s: int) -> CheckedList:
     pages = (
         encode_page(
             hash_key(each),
-            outdated_ms=draw_time_ms(),
+            cutoff_ms=draw_cutoff_ms(),
+            variant=random.choice((None, 0, 0, 7)),
             is_ttl_final=random.choice((None, False, False, True)),
             is_stable=draw_flag(),
             is_swept=draw_flag(),
@@ -184,9 +296,34 @@ def draw_list(random: Random, key: bytes, age_s: int) -> CheckedList:
         )
         for each in keys
     )
-    until_ms = NOW_MS + (HOUR_MS if draw_flag() else -HOUR_MS)
     return CheckedList(
-        until_ms, draw_time_ms(), PAGE_AGE_S_MAX, not draw_flag(), draw_flag(), b"".join(pages)
+        checked_until_ms=NOW_MS + (HOUR_MS if draw_flag() else -HOUR_MS),
+        pages_cutoff_ms=draw_cutoff_ms(),
+        files_cutoff_ms=draw_cutoff_ms(),
+        age_s_max=PAGE_AGE_S_MAX,
+        is_ttl_mostly_final=not draw_flag(),
+        serves_crawlers=draw_flag(),
+        pages=b"".join(pages),
+    )
+
+
+async def store_copy(edge: CheckedEdge, origin: ScriptedOrigin, random: Random) -> Copy:
+    """Cache a response whose TTL of 600 s may have ended."""
+    path = b"/%b%d" % (random.choice((b"rule", b"origin")), len(origin.counts))
+    media_type = random.choice((b"text/html", b"application/rss+xml", b"text/css"))
+    age_s = random.choice((100, 100, 700, 700, PAGE_AGE_S_MAX + 700))
+    origin.gives(path, b"old", b"Content-Type: " + media_type, PAGE[1])
+    await edge.compare(path)
+    stored = edge.slab.acquire(BASE + path, touch=False)
+    assert stored is not None
+    stored.refresh(stored.born - age_s, stored.expires - age_s, 0, 0)
+    stored.release()
+    return Copy(
+        BASE + path,
+        fetched_s=NOW_S - age_s,
+        has_origin_ttl=path.startswith(b"/origin"),
+        is_for_crawler=random.random() < 0.5,
+        is_document=media_type != b"text/css",
     )
 
 
@@ -194,31 +331,24 @@ async def test_engine_decides_like_the_model_of_the_simulations(origin: Scripted
     random = Random(0)
     decisions = set()
     async with run_site(origin) as edge:
-        for number in range(150):
-            path = b"/%b%d" % (random.choice((b"rule", b"origin")), number)
-            media_type = random.choice((b"text/html", b"application/rss+xml", b"text/css"))
-            copy = ExpiredCopy(
-                BASE + path,
-                age_s=random.choice((700, 700, 700, PAGE_AGE_S_MAX + 700)),
-                has_origin_ttl=path.startswith(b"/origin"),
-                is_for_crawler=random.random() < 0.5,
-                is_document=media_type != b"text/css",
-            )
-            origin.gives(path, b"old", b"Content-Type: " + media_type, PAGE[1])
-            await edge.compare(path)
-            stored = edge.slab.acquire(copy.key, touch=False)
-            assert stored is not None
-            stored.refresh(stored.born - int(copy.age_s), stored.expires - int(copy.age_s), 0, 0)
-            stored.release()
-            checked = draw_list(random, copy.key, int(copy.age_s))
+        copies = [await store_copy(edge, origin, random) for _ in range(250)]
+        await wait_for_next_second()
+        for copy in copies:
+            checked = draw_list(random, copy.key)
             publish(edge, checked)
-
-            expected = decide(checked, copy._replace(is_for_crawler=False), NOW_MS / 1_000)
+            expected = decide(checked, copy._replace(is_for_crawler=False), NOW_S)
             now_s = edge.service.clock.wall_s()
             assert CheckedPages(edge.service.engine).decide(copy.key, now_s) == expected, copy
-            expected = decide(checked, copy, NOW_MS / 1_000)
-            reply = await edge.get(path, CRAWLER if copy.is_for_crawler else PERSON)
-            assert (b"stale-checked" in reply.cache_status) == (expected == Decision.SERVE), copy
+
+            path = copy.key.removeprefix(BASE)
+            status = (await edge.get(path, CRAWLER if copy.is_for_crawler else PERSON)).cache_status
+            if NOW_S - copy.fetched_s < 600 and not is_outdated(checked, copy, NOW_S):
+                assert b"hit" in status and b"detail" not in status.replace(
+                    b"detail=prefetched", b""
+                )
+                continue
+            expected = decide(checked, copy, NOW_S)
+            assert (b"stale-checked" in status) == (expected == Decision.SERVE), copy
             await edge.next_fetched()
             decisions.add(expected)
     assert decisions == set(Decision)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from math import inf
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy, ChangeRates
 from neuro.engine.checked_pages import Decision
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
+from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.rules.pages import (
     LISTED_MAX,
     SURPLUS_MAX,
@@ -19,10 +21,12 @@ from neuro.features.freshness.rules.pages import (
 )
 from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
+from neuro.features.freshness.rules.site_wide import SAMPLE_CHECKS
 from neuro.features.freshness.rules.sweeps import (
     CONSTANT_S,
     SAMPLED_MAX,
     SERIES_PAUSE_S,
+    SETTLE_S,
     SHORT_SWEEP_S,
     UNCHANGED_MAX,
 )
@@ -80,7 +84,7 @@ def pop_checks(plan: SitePlan, now_s: float, cost_s: float = 0.1) -> list[Reques
 
 def decide(plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = False) -> Decision:
     checked = plan.list_checked(plan.pages.by_key.values(), allows_all_stale=True)
-    copy = engine_model.ExpiredCopy(key, now_s - NOW_S, has_origin_ttl)
+    copy = engine_model.Copy(key, NOW_S, has_origin_ttl)
     return engine_model.decide(checked, copy, now_s)
 
 
@@ -143,6 +147,92 @@ def test_page_of_one_client_is_never_requested() -> None:
     plan.record_hint(NOW_S + 1)
     assert UNLISTED not in [each.key for each in pop_checks(plan, NOW_S + 1)]
     assert decide(plan, UNLISTED, NOW_S + 2) == Decision.WAIT
+
+
+def test_gap_makes_files_outdated_only_if_it_finds_a_change() -> None:
+    plan = make_warm_plan(keys := list_keys(5))
+    plan.record_gap(NOW_S + 1)
+    pop_checks(plan, NOW_S + 1)
+    assert plan.pages.cutoffs[:2] == (NOW_S + 1, -inf)
+    record(plan, Fetched(keys[1], Outcome.CHANGED), NOW_S + 2)
+    pop_checks(plan, NOW_S + 20)
+    assert plan.pages.cutoffs.files_s == NOW_S + 20
+
+
+@pytest.mark.parametrize(
+    ("files_s", "is_swept"), [(NOW_S - 100, True), (NOW_S - 100 + SETTLE_S, False)]
+)
+def test_next_watcher_finishes_a_change_that_may_have_taken_effect_late(
+    files_s: float, is_swept: bool
+) -> None:
+    plan = make_warm_plan(list_keys(5))
+    plan.adopt(Cutoffs(files_s=files_s, changed_s=NOW_S - 100), NOW_S + 1)
+    pop_checks(plan, NOW_S + 1)
+    assert plan.pages.cutoffs.files_s == (NOW_S + 1 if is_swept else files_s)
+
+
+EDITED = Fetched(b"", Outcome.CHANGED, is_edited=True)
+UNCHANGED = Fetched(b"", Outcome.UNCHANGED)
+
+
+@pytest.mark.parametrize(
+    ("respond", "decision", "count_max"),
+    [
+        (
+            lambda _, is_first: EDITED if is_first else UNCHANGED,
+            Decision.WAIT_IF_FEW,
+            SAMPLE_CHECKS,
+        ),
+        (
+            lambda number, is_first: EDITED if is_first and number % 2 else UNCHANGED,
+            Decision.SERVE,
+            5,
+        ),
+        (lambda *_: UNCHANGED, Decision.SERVE, 2),
+        (lambda *_: Fetched(b"", Outcome.CHANGED), Decision.SERVE, 2),
+        (lambda *_: EDITED, Decision.SERVE, 2),
+    ],
+    ids=["menu", "half of the pages", "no other page", "counter", "random text"],
+)
+def test_only_an_edit_of_nearly_all_pages_makes_them_outdated_even_without_a_sweep(
+    respond: Callable[[int, bool], Fetched], decision: Decision, count_max: int
+) -> None:
+    plan = make_warm_plan(keys := list_keys(1_000))
+    for cause in Cause:
+        plan.accounts.charge(cause, plan.accounts.find_level_s(cause) + 1_000)
+    for key in keys[:20]:  # An article changes the front page and the sections in any case.
+        record(plan, EDITED._replace(key=key), NOW_S + 5)
+    checked: list[bytes] = []
+    while (request := plan.pop_check(now_s := NOW_S + 6 + len(checked) / 8)) is not None:
+        if request.key != PROBE_KEY:
+            fetched = respond(keys.index(request.key), request.key not in checked)
+            record(plan, fetched._replace(key=request.key), now_s)
+            checked.append(request.key)
+    assert decide(plan, keys[-1], NOW_S + 10) == decision
+    assert 0 < len(checked) <= count_max
+
+
+def test_sitemap_whose_dates_all_change_again_without_an_edit_is_only_sampled() -> None:
+    plan = make_warm_plan(keys := list_keys(100))
+    redated = Sitemap("found", "", plan.pages.entries, modified=keys, has_changed=True)
+
+    def count_checks(now_s: float) -> int:
+        deque(plan.record_sitemap(redated, now_s), maxlen=0)
+        count = len(pop_checks(plan, now_s))
+        pop_checks(plan, now_s + SETTLE_S)
+        return count
+
+    assert [count_checks(NOW_S + 60 * minute) for minute in (1, 2)] == [len(keys), SAMPLED_MAX]
+    record(plan, Fetched(keys[1], Outcome.CHANGED), NOW_S + 170)
+    assert count_checks(NOW_S + 180) == len(keys)
+
+
+def test_page_in_a_long_sweep_is_due_when_the_sweep_reaches_it() -> None:
+    plan = make_warm_plan(keys := list_keys(200), cost_s=1)
+    plan.record_hint(NOW_S + 1)
+    plan.pop_check(NOW_S + 1)
+    due_s = plan.find_check_s(plan.pages.by_key[keys[-1]], NOW_S + 1)
+    assert due_s == pytest.approx(NOW_S + len(keys), abs=5)
 
 
 def test_expensive_sweep_goes_by_demand_and_stops_after_30_unchanged_pages() -> None:
@@ -255,7 +345,7 @@ def test_sweeps_leave_the_other_pages_of_a_site_that_is_too_large_to_the_budget(
     plan.record_client_fetch(Fetched(keys[-1], Outcome.STORED), NOW_S, NOW_S)
     plan.record_hint(NOW_S + 1)
     pop_checks(plan, NOW_S + 2)
-    assert plan.pages.expired_s > NOW_S
+    assert plan.pages.cutoffs.files_s > NOW_S
     assert keys[-1] not in {order.key for order in plan.orders}
     assert decide(plan, keys[-1], NOW_S + 3) == Decision.BUDGET
     record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 4)

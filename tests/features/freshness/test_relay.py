@@ -17,6 +17,7 @@ from neuro.features.freshness.messages import (
     Exchange,
     Fetched,
     Hint,
+    History,
     Opened,
     Order,
     Outcome,
@@ -57,7 +58,7 @@ class Node:
     message_count: int = 0
     events: list[Event] = field(default_factory=list)
     lists: list[CheckedList] = field(default_factory=list)
-    expired: list[bytes] = field(default_factory=list)
+    replaced: list[bytes] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.port = self.network.add(self.number)
@@ -82,14 +83,16 @@ class Node:
     def apply(self, _title: str, event: Event, /) -> None:
         self.events.append(event)
 
-    def apply_list(self, _title: str, checked: CheckedList, _now_ms: int, /) -> None:
+    def apply_list(
+        self, _title: str, checked: CheckedList, _history: History, _now_ms: int, /
+    ) -> None:
         self.lists.append(checked)
 
     def describe_as_watcher(self, _title: str, _key: bytes, /) -> None:
         return None
 
     def execute(self, _title: str, order: Order, /) -> Iterator[None]:
-        self.expired.append(order.key)
+        self.replaced.append(order.key)
         yield
 
     def may_check(self, _check: Check, /) -> bool:
@@ -161,10 +164,10 @@ async def test_flood_of_views_does_not_displace_a_hint(nodes: dict[int, Node]) -
 
 
 async def test_newest_list_is_repeated_until_it_arrives(nodes: dict[int, Node]) -> None:
-    first, second = (CheckedList(until_ms, 0, 0, False, True, b"") for until_ms in (1, 2))
+    first, second = (CheckedList(until_ms) for until_ms in (1, 2))
     nodes[2].port.is_closed = True
     for checked in (first, second):
-        nodes[1].relay.publish("site", checked)
+        nodes[1].relay.publish("site", checked, History())
         await asyncio.sleep(1)
     nodes[2].port.is_closed = False
     await asyncio.sleep(1)
@@ -172,7 +175,7 @@ async def test_newest_list_is_repeated_until_it_arrives(nodes: dict[int, Node]) 
 
 
 async def test_list_of_another_node_than_the_watcher_is_ignored(nodes: dict[int, Node]) -> None:
-    nodes[2].relay.publish("site", CheckedList(1, 0, 0, False, True, b""))
+    nodes[2].relay.publish("site", CheckedList(1), History())
     await asyncio.sleep(1)
     assert not nodes[1].lists + nodes[3].lists
 
@@ -193,22 +196,22 @@ async def test_only_the_rules_of_the_watcher_exclude_a_page(nodes: dict[int, Nod
 async def test_orders_are_repeated_until_they_arrive(nodes: dict[int, Node]) -> None:
     keys = [b"%b%d" % (KEY, number) for number in range(BATCH_ORDERS_MAX + 1)]
     nodes[2].port.is_closed = True
-    nodes[1].relay.order("site", [Order(Action.EXPIRE_PAGE, key) for key in keys])
+    nodes[1].relay.order("site", [Order(Action.REPLACE_PAGE, key) for key in keys])
     await asyncio.sleep(1)
-    assert [node.expired for node in nodes.values()] == [keys, [], keys]
+    assert [node.replaced for node in nodes.values()] == [keys, [], keys]
     nodes[2].port.is_closed = False
     await asyncio.sleep(1)
-    assert sorted(nodes[2].expired) == sorted(keys)
+    assert sorted(nodes[2].replaced) == sorted(keys)
 
 
 async def test_only_hints_pass_between_regions(nodes: dict[int, Node]) -> None:
     nodes[1].region = nodes[2].region = (1, 2)
     nodes[3].region = (3,)
     nodes[3].watcher = 3
-    nodes[1].relay.order("site", [Order(Action.EXPIRE_PAGE, KEY)])
+    nodes[1].relay.order("site", [Order(Action.REPLACE_PAGE, KEY)])
     nodes[2].relay.report_hint("site")
     await asyncio.sleep(1)
-    assert [node.expired for node in nodes.values()] == [[KEY], [KEY], []]
+    assert [node.replaced for node in nodes.values()] == [[KEY], [KEY], []]
     assert [node.events for node in nodes.values()] == [[Hint()], [], [Hint()]]
 
 
@@ -228,4 +231,4 @@ async def test_malformed_message_has_no_effect(
 ) -> None:
     with pytest.raises(CallFailed):
         await nodes[2].calls.call(1, procedure, message)
-    assert not nodes[1].events + nodes[1].expired
+    assert not nodes[1].events + nodes[1].replaced

@@ -227,7 +227,7 @@ def test_every_node_serves_checked_pages_after_their_ttl(tmp_path: Path, blog: B
 
 
 @pytest.mark.slow
-def test_page_that_the_editor_opens_is_checked_although_it_is_not_listed(
+def test_page_that_the_editor_opens_is_not_requested_unless_it_is_public(
     tmp_path: Path, blog: Blog
 ) -> None:
     blog.responses[b"/sitemap.xml"] = build_response(b"", status=b"404 Not Found")
@@ -235,16 +235,10 @@ def test_page_that_the_editor_opens_is_checked_although_it_is_not_listed(
         assert view(node, PATHS[0]) == "old"
         blog.texts[PATHS[0]] = "second"
         save(node)
-
-        def is_checked() -> bool:
-            assert view(node, PATHS[0], Cookie="session=1") == "second"
-            return any(
-                each.target == PATHS[0].encode() and each.get(b"neurocache-purpose")
-                for each in blog.requests
-            )
-
-        wait_until(is_checked, "the page is checked", poll_s=0.5)
+        assert view(node, PATHS[0], Cookie="session=1") == "second"
         wait_for_text([node], PATHS[0], "second")
+        own = [each.target.decode() for each in blog.requests if each.get(b"neurocache-purpose")]
+        assert PATHS[0] not in own
 
 
 @pytest.mark.slow
@@ -556,27 +550,79 @@ def test_warming_passes_a_firewall_that_requires_a_user_agent(tmp_path: Path, bl
     assert PATHS[0] in blog.checked
 
 
+UNLISTED_TYPES = {"/logo.png": b"image/png", "/style.css": b"text/css", "/unlisted/": b"text/html"}
+
+
+def publish_unlisted(blog: Blog, text: bytes, types: dict[str, bytes] = UNLISTED_TYPES) -> None:
+    for path, media_type in types.items():
+        lines = b"Content-Type: " + media_type, *blog.header_lines
+        blog.responses[path.encode()] = build_response(text, *lines)
+
+
+def wait_for_next_second() -> None:
+    """Let a cutoff from now on apply to all that is cached, because objects have whole seconds."""
+    second = int(time.time())
+    wait_until(lambda: time.time() > second + 1, "the next second has begun")
+
+
 @pytest.mark.slow
-def test_save_reaches_a_replaced_file_and_a_page_with_one_visitor(
+def test_save_reaches_the_files_and_unlisted_pages_from_before_a_restart(
     tmp_path: Path, blog: Blog
 ) -> None:
-    types = {"/logo.png": b"image/png", "/style.css": b"text/css", "/unlisted/": b"text/html"}
-
-    def publish(text: bytes) -> None:
-        for path, media_type in types.items():
-            lines = b"Content-Type: " + media_type, *blog.header_lines
-            blog.responses[path.encode()] = build_response(text, *lines)
-
-    publish(b"old")
+    publish_unlisted(blog, b"old")
     with run_nodes(tmp_path, blog) as [node]:
         wait_until_cached(node, len(PATHS))
-        assert {view(node, path) for path in types} == {"old"}
-        publish(b"new")
+        assert {view(node, path) for path in UNLISTED_TYPES} == {"old"}
+    wait_for_next_second()
+    blog.checked.clear()
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_checked(blog)
+        assert all(is_hit(node, path, {}) for path in ("/logo.png", "/style.css", *PATHS))
+        publish_unlisted(blog, b"new")
         blog.texts[PATHS[-1]] = "second"
         save(node)
         wait_for_change(node, 1)
-        assert {view(node, path) for path in types} == {"new"}
-        assert all(is_hit(node, path, {}) for path in types)
+        assert {view(node, path) for path in UNLISTED_TYPES} == {"new"}
+
+
+@pytest.mark.slow
+def test_cutoff_and_last_changes_survive_a_restart(tmp_path: Path, blog: Blog) -> None:
+    publish_unlisted(blog, b"old")
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+        assert {view(node, path) for path in UNLISTED_TYPES} == {"old"}
+        wait_for_next_second()
+        publish_unlisted(blog, b"new")
+        blog.texts[PATHS[-1]] = "second"
+        save(node)
+        wait_for_change(node, 1)
+        changes = read_checks(node)["changes"]
+        [file] = tmp_path.rglob("site-changes")
+        wait_until(lambda: PATHS[-1].encode() in file.read_bytes(), "the change is saved")
+    blog.responses[b"/sitemap.xml"] = lambda _: blog.hold()  # No sweep can start.
+    with run_nodes(tmp_path, blog) as [node]:
+        assert {view(node, path) for path in UNLISTED_TYPES} == {"new"}
+        wait_until(lambda: read_checks(node), "the site is watched")
+        assert read_checks(node)["changes"] == changes
+        blog.gate.set()
+
+
+@pytest.mark.slow
+def test_new_menu_reaches_the_pages_that_its_sweep_has_not(tmp_path: Path, blog: Blog) -> None:
+    blog.texts = dict.fromkeys((f"/post-{'x' * count}/" for count in range(1, 41)), "old")
+    *_, slow, last = blog.texts
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(blog.texts))
+        # An edit between the two renderings of the first page would be taken for a nonce.
+        wait_until(lambda: len(blog.checked) > len(blog.texts), "a page is rendered again")
+        wait_for_next_second()
+        blog.texts = dict.fromkeys(blog.texts, "menu")
+        blog.responses[slow.encode()] = lambda _: blog.hold()
+        blog.checked.clear()
+        save(node)
+        wait_for_change(node, len(blog.texts) - 2)
+        assert view(node, last) == "menu"
+        blog.gate.set()
 
 
 @pytest.mark.slow

@@ -1733,7 +1733,7 @@ export interface SiteChecks {
   probe_interval_s: number;
   /** Changes of the site that its watcher has found */
   change_count: number;
-  /** The last 10 changes, newest first */
+  /** The last 10 changes, newest first, including those of earlier watchers */
   changes: SiteChange[];
   /** Background requests that the watcher has paid for */
   checks: number;

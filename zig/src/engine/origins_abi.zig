@@ -237,6 +237,7 @@ pub export fn nc_engine_control(
         },
         .count_demand_fetches => return @intCast(learned.demand_fetches.load(.monotonic)),
         .set_checked_pages => checked.set(@truncate(number), text, now_ms) catch return -1,
+        .is_outdated => return @intFromBool(isOutdated(engine, text, now_ms)),
         .decide_on_expired => return @backingInt(decideOnExpired(engine, text, number, now_ms)),
         .count_checked_views => return @intCast(checked.served_count.load(.monotonic)),
         .sum_checked_fetch_us => return @intCast(checked.saved_us.load(.monotonic)),
@@ -317,6 +318,15 @@ fn startBackground(engine: *Engine, id: u64, encoded: []const u8) i64 {
     return 0;
 }
 
+fn isOutdated(engine: *Engine, key: []const u8, now_ms: u64) bool {
+    const object = object_registration.acquire(engine.slab, key, false) orelse return false;
+    defer engine.slab.unpin(object);
+    return engine.shared.checked_pages.isOutdated(
+        object,
+        .{ .monotonic_ms = now_ms, .wall_ms = sys.wallMicroseconds() / 1000 },
+    );
+}
+
 /// Return how a person's request for the response with this key would be decided, if it had expired
 /// at the Unix time `at_s`.
 fn decideOnExpired(
@@ -332,8 +342,10 @@ fn decideOnExpired(
     var buffer: [32 << 10]u8 = undefined;
     var scratch = Scratch.init(&buffer);
     if (!(staleness_budget.coversAsStored(&scratch, object) catch false)) return .wait;
-    const copy = staleness_budget.describeCopy(object, at_s, false) orelse return .budget;
-    return engine.shared.checked_pages.decide(copy, now_ms);
+    return engine.shared.checked_pages.decide(
+        staleness_budget.describeRequest(object, at_s, false),
+        .{ .monotonic_ms = now_ms, .wall_ms = sys.wallMicroseconds() / 1000 },
+    );
 }
 
 /// Return the handle of the fill in progress for `key`, or -1.

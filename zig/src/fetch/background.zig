@@ -173,14 +173,15 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     const object = found orelse return kind != .revalidation and kind != .refresh_ahead;
     if (object.state() != .live) return false;
     const expires_s: u64 = object.expires();
+    const is_unusable = loop.slab.needsRevalidation(object) or loop.isOutdated(object);
     return switch (kind) {
         .check, .confirming_check, .download => true,
         .refresh_ahead => loop.wall_s < expires_s and
             std.mem.eql(u8, object.key(), miss.background.key) and
             SliceLayout.of(object) == null,
-        .revalidation, .fill => loop.wall_s >= expires_s or loop.slab.needsRevalidation(object),
+        .revalidation, .fill => loop.wall_s >= expires_s or is_unusable,
         .prefetch, .peer_copy => loop.wall_s >= expires_s + object.staleWhileRevalidate() or
-            loop.slab.needsRevalidation(object),
+            is_unusable,
     };
 }
 

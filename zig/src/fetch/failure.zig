@@ -85,6 +85,9 @@ fn findFallback(
     {
         return .{ .serve = .{ .outcome = .STALE, .reason = .purge_lag } };
     }
+    if (is_usable and loop.isOutdated(stale)) {
+        return .{ .serve = .{ .outcome = .STALE, .reason = .site_changed } };
+    }
     const decision = reuse.decideOnFailure(
         lookup.freshnessOf(stale, &meta),
         status,

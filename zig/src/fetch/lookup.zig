@@ -247,8 +247,8 @@ fn serve(
     });
 }
 
-/// Whether the checks or the budget have allowed the expired response, which is then served, or
-/// Python is being queried.
+/// Serve an expired or outdated response if the checks or the budget allow it, or query Python.
+/// Returns false if the caller must revalidate it.
 fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const object = found.object.?;
     const action =
@@ -390,6 +390,7 @@ fn decide(
             .audience = audience_check.audienceOf(object),
             .needs_revalidation = input.from_peer.predatesRound(object, request_time_s) or
                 (!found.isFilling() and input.loop().slab.needsRevalidation(object)),
+            .is_outdated = !found.isFilling() and input.loop().isOutdated(object),
         } else null,
         .has_marker = found.marker != null,
         .rules_digest = snapshot.settings.rules_digest,

@@ -207,7 +207,6 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var validators = Headers{};
     if (miss.cache.stale) |stale| {
         const meta = try cache_entry.readMetadata(scratch, stale);
-        // A validator may not cover the whole page, so that a 304 would hide a changed menu.
         if (!miss.background.isCheck()) {
             validators = try listValidators(&miss.input, scratch, stale, &meta);
         }
@@ -228,6 +227,9 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
 }
 
 /// Return the preconditions that revalidate a stored response.
+///
+/// A page's validators often cover only its own text, so that a 304 would hide a changed menu. An
+/// outdated page is therefore fetched without them, as in a check.
 pub fn listValidators(
     input: *const Input,
     scratch: *Scratch,
@@ -235,6 +237,7 @@ pub fn listValidators(
     meta: *const Metadata,
 ) Scratch.Error!Headers {
     if (!request_plan.maySendValidators(meta, input.snapshot.settings.rules_digest)) return .{};
+    if (stale.traits.kind.is_page and input.loop().isOutdated(stale)) return .{};
     const stored = try Headers.parse(scratch, stale.headers());
     return validation.preconditions(scratch, stored, @intCast(input.loop().wall_s));
 }

@@ -5,6 +5,7 @@
 //! sockets, sessions, epoll or other exchanges.
 
 const std = @import("std");
+const checked_pages = @import("../shared/checked_pages.zig");
 const sys = @import("../sys.zig");
 const wall_clock_offset = @import("../wall_clock_offset.zig");
 const date = @import("../http/date.zig");
@@ -23,6 +24,7 @@ const ClusterView = @import("../shared/cluster.zig").View;
 const Link = @import("../net/transport_interface.zig").Link;
 const LocalAlias = @import("../net/local_alias.zig").Alias;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
+const Object = @import("../arena/object_layout.zig").Object;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
 const stall_meter = @import("../shared/load/stall_meter.zig");
@@ -145,6 +147,15 @@ pub const LoopContext = struct {
     /// Return the wall time of the latest clock read, in microseconds.
     pub fn wallUs(self: *const LoopContext) u64 {
         return self.wall_iteration_us + (self.now_us - self.iteration_us);
+    }
+
+    pub inline fn now(self: *const LoopContext) checked_pages.Now {
+        return .{ .monotonic_ms = self.now_ms, .wall_ms = self.wall_iteration_us / 1000 };
+    }
+
+    /// Whether a complete object predates a change of its site; see shared/checked_pages.zig.
+    pub inline fn isOutdated(self: *const LoopContext, object: *const Object) bool {
+        return self.shared.checked_pages.isOutdated(object, self.now());
     }
 
     pub fn dateText(self: *LoopContext) []const u8 {

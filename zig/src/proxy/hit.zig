@@ -181,6 +181,7 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
         return .undecided;
     }
     if (loop.slab.needsRevalidation(object) and !request.is_object_api) return .undecided;
+    if (loop.isOutdated(object)) return .undecided;
     if (request.method != .head and
         !corruption_check.isServable(loop.slab, object, loop.stats.requests))
     {

@@ -20,6 +20,8 @@ const Object = @import("../arena/object_layout.zig").Object;
 const Request = @import("../http/request_semantics.zig").Request;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 
+const flag_soft_purged = @import("../arena/object_layout.zig").flag_soft_purged;
+
 const base64 = std.base64.standard.Encoder;
 
 /// The status of a declined request, as for `only-if-cached` (RFC 9111 section 5.2.1.7).
@@ -259,7 +261,8 @@ fn writeEntryHeader(
         .expires_s = object.expires(),
         .stale_while_revalidate_s = object.staleWhileRevalidate(),
         .stale_if_error_s = object.staleIfError(),
-        .flags = object.flags(),
+        // The sender would otherwise take an outdated copy for a mistake, and discard it.
+        .flags = object.flags() | if (loop.isOutdated(object)) flag_soft_purged else 0,
         .checksum = if (has_checksum) object.body_crc32c else null,
         .metadata = "", // Encoded in place below.
     }, &words) catch unreachable;

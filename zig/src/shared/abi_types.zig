@@ -85,6 +85,7 @@ pub const ControlOperation = enum(u32) {
     set_prefetch_budget = c.NC_CONTROL_SET_PREFETCH_BUDGET,
     count_demand_fetches = c.NC_CONTROL_COUNT_DEMAND_FETCHES,
     set_checked_pages = c.NC_CONTROL_SET_CHECKED_PAGES,
+    is_outdated = c.NC_CONTROL_IS_OUTDATED,
     decide_on_expired = c.NC_CONTROL_DECIDE_ON_EXPIRED,
     count_checked_views = c.NC_CONTROL_COUNT_CHECKED_VIEWS,
     sum_checked_fetch_us = c.NC_CONTROL_SUM_CHECKED_FETCH_US,

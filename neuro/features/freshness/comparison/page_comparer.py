@@ -68,6 +68,8 @@ class PageTraits(NamedTuple):
     is_recurring: bool = False
     """Whether only hidden regions have changed, or numbers that have changed before."""
     has_ignored_difference: bool = False
+    is_edited: bool = False
+    """Whether more has changed than hidden regions and a few numbers."""
 
 
 OnCompared = Callable[[FetchReport, PageTraits], None]
@@ -238,10 +240,18 @@ class PageComparer(Service):
             each.has_varying_url and (each in ignored or each.region in site.url_regions)
             for each in comparison.differences
         )
-        is_recurring = _is_recurring(changes, comparison, last)
+        is_numeric = _is_numeric(changes, comparison)
+        is_recurring = is_numeric and all(
+            each.is_hidden or each.region in last.numeric_regions for each in changes
+        )
         has_ignored = not is_changed and bool(comparison.page_bytes)
         traits = PageTraits(
-            needs_second, has_new_assets, has_varying_urls, is_recurring, has_ignored
+            needs_second,
+            has_new_assets,
+            has_varying_urls,
+            is_recurring,
+            has_ignored,
+            is_edited=is_changed and not is_numeric,
         )
         fetch.on_compared(report, traits)
 
@@ -315,11 +325,10 @@ def _decode_difference(row: Any) -> Difference:
     raise ValueError("malformed result")
 
 
-def _is_recurring(changes: list[Difference], comparison: Comparison, last: _LastComparison) -> bool:
+def _is_numeric(changes: list[Difference], comparison: Comparison) -> bool:
     if not changes or comparison.is_restructured or not is_small(changes, comparison):
         return False
-    visible = [each for each in changes if not each.is_hidden]
-    return all(each.is_numeric and each.region in last.numeric_regions for each in visible)
+    return all(each.is_hidden or each.is_numeric for each in changes)
 
 
 def _has_new_asset(change: Difference, site: VolatileRegions, last: _LastComparison) -> bool:

@@ -8,7 +8,7 @@ documents count as pages. This module does no I/O and has no clock.
 from __future__ import annotations
 
 import heapq
-from collections import Counter, OrderedDict
+from collections import Counter
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf, sqrt
@@ -18,11 +18,12 @@ from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy
 from neuro.engine.checked_pages import HASH_BYTES, encode_page, to_ms
+from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.sending.budget import COST_S_MIN
 from neuro.features.freshness.sending.queue import Reason
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator, Mapping
 
     from neuro.engine.cache.change_rates import ChangeRates
 
@@ -33,8 +34,8 @@ UNLISTED_MAX: Final = 2_000
 """The pages of a site that are kept because several clients have requested them."""
 SURPLUS_MAX: Final = 2_000
 """The pages by which a partial table may exceed the number that fit into the caches."""
-SINGLE_VIEWS_MAX: Final = 2_000
-"""The pages of a site that are remembered although only one client has requested them."""
+FIRST_CLIENTS_MAX: Final = 2_000
+"""The unlisted pages of a site whose only client is remembered, in order to recognize a second."""
 CHECK_INTERVAL_S_MIN: Final = 600.0
 """The least time between routine checks of a page."""
 CHECK_INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
@@ -80,15 +81,15 @@ class Page:
     """The same for any request, including those of clients."""
     digest: int = 0
     """The checksum of its body at the last check, or 0."""
-    variant: int = 0
-    """The checksum of that check's variant."""
+    variant: int | None = None
+    """The checksum of the variant that is checked, or None if that is not known yet."""
     has_lost_copy: bool = False
     """Whether a client has since stored other bytes, without a comparison."""
     differed_s: float = -inf
     changed_s: float = -inf
     """When it has last differed by more than noise."""
     outdated_s: float = -inf
-    """Its copies from before this time may be outdated."""
+    """When something has shown that this page in particular has changed, such as its `lastmod`."""
     retry_s: float = -inf
     """The earliest time of a check, if it has no copy or its last check has failed."""
     due_s: float = inf
@@ -114,11 +115,6 @@ class Page:
         return self.changes_in_a_row < UNSTABLE_CHANGES
 
     @property
-    def is_outdated(self) -> bool:
-        """Whether its copy is known to differ from the origin's."""
-        return self.checked_s < self.outdated_s
-
-    @property
     def lacks_known_copy(self) -> bool:
         """Whether any copy in the cache would be good enough."""
         return self.state != State.CACHED and not self.retry_delay_s
@@ -135,19 +131,11 @@ class Page:
 
 
 @dataclass(slots=True)
-class _SingleView:
-    """A cached page that is not listed, and that only one client has requested."""
-
-    client: int = 0
-    is_expired: bool = False
-
-
-@dataclass(slots=True)
 class PageAllowance:
     """The number of pages that the sites of a node can still add."""
 
     free_count: int = NODE_PAGES_MAX
-    free_single_views: int = NODE_PAGES_MAX
+    free_first_clients: int = NODE_PAGES_MAX
     count_cached: Callable[[], float] = lambda: inf
     """Returns the number of pages that fit into the caches, or infinity until they are full."""
 
@@ -179,13 +167,12 @@ class Pages:
         """Whether the queue may have many requests for removed pages. The plan resets this."""
         self.is_unpublished = True
         """Whether the engines' list lacks a change. The watcher resets this."""
+        self.is_list_urgent = False
+        """Whether that change makes a copy outdated. The watcher resets this too."""
         self.front_key = front_key
         self.have_varying_bytes = False
         """Whether a page has differed only in a region that comparisons ignore."""
-        self.expired_s = -inf
-        """When the TTL of the pages with a single view was last ended."""
-        self.deployed_s = -inf
-        """When the scripts or stylesheets of the front page last changed."""
+        self.cutoffs = Cutoffs()
         self.cost_s = COST_S_MIN
         """The average origin time for a page that sweeps check."""
         self._cost_count = 0
@@ -197,7 +184,7 @@ class Pages:
         self._redirects: dict[bytes, bytes] = {}
         self._redirect_targets = Counter[bytes]()
         self._count_max = UNLISTED_MAX
-        self._single_views: OrderedDict[bytes, _SingleView] = OrderedDict()
+        self._first_clients: dict[int, int] = {}  # By hash of the key.
         self._varying_counts = Counter[bool | None]()
         self._schedule: list[tuple[float, bytes]] = []
         self._counted_since_s = now_s
@@ -225,14 +212,15 @@ class Pages:
         self._allowance.free_count -= 1
         if b"?" in key:
             self._query_count += 1
-        if key in self._single_views:
-            page.outdated_s = self.expired_s
-        elif self.is_partial:
-            page.outdated_s = self.deployed_s
-        self._remove_single_view(key)
         self.update_record(page)
         self.schedule(page, now_s)
         return page
+
+    def restore(self, demand: Mapping[bytes, float], now_s: float) -> None:
+        """Add the pages that the previous watcher has checked, with their demand."""
+        for key, each in demand.items():
+            if (page := self.open(key, now_s)) is not None:
+                page.demand = each
 
     def remove(self, page: Page) -> None:
         """Stop checking a page."""
@@ -249,8 +237,7 @@ class Pages:
         self._allowance.free_count += len(self.by_key)
         self.by_key.clear()
         self._query_count = 0
-        self._allowance.free_single_views += len(self._single_views)
-        self._single_views.clear()
+        self._forget_first_clients()
 
     def set_entries(self, entries: Collection[bytes], now_s: float) -> Iterator[None]:
         """Follow a new sitemap, in steps."""
@@ -259,6 +246,9 @@ class Pages:
         count_max = min(LISTED_MAX, len(self.by_key) + self._allowance.free_count // 2)
         self.is_partial = len(entries) > count_max
         self._count_max = min(count_max, len(entries)) + UNLISTED_MAX
+        for page in [*self.by_key.values()]:  # Its cutoff depends on whether it is listed.
+            self.update_record(page)
+            yield
         if not self.is_partial:
             for key in entries:
                 self.open(key, now_s)
@@ -299,37 +289,35 @@ class Pages:
         if now_s - self._counted_since_s > 2 * HALF_LIFE_S:
             self._halve_demand()
         if key not in self.by_key and not self.is_listed(key):
-            view = self._open_single_view(key)
-            view.is_expired = False  # The report of a new copy may have been lost.
-            if is_crawler or view.client in (0, client):
-                view.client = view.client if is_crawler else client
+            if is_crawler or not self._has_other_client(key, client):
                 return None
+            if (page := self.open(key, now_s)) is not None:
+                # No check has confirmed the copy that its first client may have left on a node.
+                page.outdated_s = self.cutoffs.pages_s
+                self.update_record(page)
         if (page := self.open(key, now_s)) is not None:
             page.demand += weight * CRAWLER_DEMAND if is_crawler else weight
         return page
 
-    def record_single_fetch(self, key: bytes) -> None:
-        """Record a new copy of a page that is not in the table. A listed one joins when viewed."""
-        if not self.is_listed(key):
-            self._open_single_view(key).is_expired = False
+    def _has_other_client(self, key: bytes, client: int) -> bool:
+        """Whether another client has viewed an unlisted page. If none has, remember this one."""
+        if (first := self._first_clients.get(hash(key))) is not None:
+            return first != client
+        if client:
+            self._first_clients[hash(key)] = client
+            self._allowance.free_first_clients -= 1
+        if len(self._first_clients) > FIRST_CLIENTS_MAX or self._allowance.free_first_clients < 0:
+            del self._first_clients[next(iter(self._first_clients))]
+            self._allowance.free_first_clients += 1
+        return False
 
-    def has_single_view(self, key: bytes) -> bool:
-        """Whether a page was cached for a client, although it may not be requested."""
-        return key in self._single_views
-
-    def expire_single_views(self, now_s: float) -> list[bytes]:
-        """Return the cached pages that may not be requested, each one once for each copy."""
-        self.expired_s = now_s
-        self.is_unpublished = True
-        keys = [key for key, view in self._single_views.items() if not view.is_expired]
-        for key in keys:
-            self._single_views[key].is_expired = True
-        return keys
+    def _forget_first_clients(self) -> None:
+        self._allowance.free_first_clients += len(self._first_clients)
+        self._first_clients.clear()
 
     def forget(self, prefixes: tuple[bytes, ...]) -> None:
         """Erase what clients' requests have shown about the keys with these prefixes."""
-        for key in [key for key in self._single_views if key.startswith(prefixes)]:
-            self._remove_single_view(key)
+        self._forget_first_clients()
         for page in [page for page in self.by_key.values() if page.key.startswith(prefixes)]:
             page.demand = 0
             if not self.is_listed(page.key):
@@ -353,20 +341,6 @@ class Pages:
         pages = [page for page in self.list_swept() if page.state != State.MISSING]
         return sorted(pages, key=lambda page: page.checked_s, reverse=True)
 
-    def _open_single_view(self, key: bytes) -> _SingleView:
-        if len(key) > URL_LENGTH_MAX:
-            return _SingleView()
-        if (view := self._single_views.get(key)) is None:
-            view = self._single_views[key] = _SingleView()
-            self._allowance.free_single_views -= 1
-            if len(self._single_views) > SINGLE_VIEWS_MAX or self._allowance.free_single_views < 0:
-                self._remove_single_view(next(iter(self._single_views)))
-        return view
-
-    def _remove_single_view(self, key: bytes) -> None:
-        if self._single_views.pop(key, None) is not None:
-            self._allowance.free_single_views += 1
-
     def _halve_demand(self) -> None:
         self._counted_since_s += HALF_LIFE_S
         for page in [*self.by_key.values()]:
@@ -374,6 +348,36 @@ class Pages:
             is_optional = self.is_partial or not self.is_listed(page.key)
             if is_optional and page.demand < CRAWLER_DEMAND:
                 self.remove(page)
+
+    # --------------------------------------------------------------- cutoffs
+
+    def advance(self, other: Cutoffs) -> None:
+        """Move each of the site's cutoffs forward to the one in `other`, if that is later."""
+        previous, self.cutoffs = self.cutoffs, self.cutoffs.merge(other)
+        self.is_unpublished |= self.cutoffs != previous
+        if self.cutoffs._replace(changed_s=previous.changed_s) == previous:
+            return
+        self.is_list_urgent = True
+        is_site_wide = self.cutoffs.site_wide_s > previous.site_wide_s
+        for page in self.by_key.values():
+            if is_site_wide or not self.is_evidence(page):
+                self.update_record(page)
+
+    def mark_outdated(self, page: Page, now_s: float) -> None:
+        """Record that the present copies of one page are outdated."""
+        page.outdated_s = now_s
+        self.is_list_urgent = True
+        self.update_record(page)
+
+    def find_cutoff_s(self, page: Page) -> float:
+        """Return the time before which the copies of a page's checked variant are outdated."""
+        if self.is_evidence(page):  # A sweep replaces it, so visitors need not wait.
+            return max(page.outdated_s, self.cutoffs.site_wide_s)
+        return max(page.outdated_s, self.cutoffs.pages_s, self.cutoffs.files_s)
+
+    def is_outdated(self, page: Page) -> bool:
+        """Whether no check has confirmed a page since its cutoff."""
+        return page.checked_s < self.find_cutoff_s(page)
 
     # ------------------------------------------------------------ properties
 
@@ -453,14 +457,20 @@ class Pages:
     def update_record(self, page: Page) -> None:
         """Encode a page for the engines' list, after its state has changed."""
         is_swept = self.is_evidence(page)
+        cutoff_s = self.find_cutoff_s(page)
+        # A page that was added after the change is in none of its sweeps.
+        is_queued = is_swept and page.checked_s < cutoff_s and page.added_s <= cutoff_s
+        if page.fetched_s >= cutoff_s:
+            # The engine knows only the second of a fetch, and takes the cutoff's own as too early.
+            cutoff_s -= 1
         record = encode_page(
             (page.record or hash_key(page.key))[:HASH_BYTES],
-            outdated_ms=to_ms(page.outdated_s),
+            cutoff_ms=to_ms(cutoff_s),
+            variant=page.variant,
             is_ttl_final=page.has_varying_urls if page.may_be_stale else True,
             is_stable=page.is_stable,
             is_swept=is_swept,
-            # A page that was added after the change is in none of its sweeps.
-            is_queued=is_swept and page.is_outdated and page.added_s <= page.outdated_s,
+            is_queued=is_queued,
         )
         if record != page.record:
             page.record = record

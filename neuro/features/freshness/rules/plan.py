@@ -13,12 +13,14 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.checked_pages import CheckedList, to_ms
-from neuro.features.freshness.messages import Action, Order, Outcome
+from neuro.features.freshness.messages import CHANGES_MAX, Action, Order, Outcome
+from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.rules.pages import CHECK_INTERVAL_S_MAX, State
 from neuro.features.freshness.rules.probes import Probes
+from neuro.features.freshness.rules.site_wide import SiteWideTest
 from neuro.features.freshness.rules.sweeps import SETTLE_S, SHORT_SWEEP_S, Sweeps
 from neuro.features.freshness.sending.accounts import Accounts, Cause
 from neuro.features.freshness.sending.budget import COST_S_MIN
@@ -34,7 +36,7 @@ from neuro.features.freshness.validators import ValidatorHistory
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-    from neuro.features.freshness.messages import Fetched, Opened, View
+    from neuro.features.freshness.messages import Evidence, Fetched, Opened, View
     from neuro.features.freshness.rules.pages import Page, Pages
     from neuro.features.freshness.rules.sweeps import Sweep
     from neuro.features.freshness.sending.queue import RequestQueue
@@ -53,7 +55,9 @@ NAMED_MAX: Final = 30
 and they are most of the site, a build has dated them all.
 """
 WARMED_UNLISTED_MAX: Final = 30
-"""The unlisted pages that are fetched again after a sweep has ended their TTL."""
+"""The unlisted pages that are fetched again after a sweep has made them outdated."""
+REGENERATION_GAP_S_MAX: Final = 600.0
+"""If all dates of a sitemap change again within this time, and no page has, a timer writes them."""
 SECOND_RENDERING_S: Final = 1.0
 """The wait before a page is rendered again, so that a time in seconds differs."""
 REPEATED_CHANGE_S: Final = 120.0
@@ -69,7 +73,6 @@ OBSTACLE_RETRY_S: Final = 80.0
 """The interval at which one uncacheable page is tried. With a short sweep, this makes 2 minutes."""
 CHANGE_PAUSE_S: Final = 15.0
 """The time without a difference after which the next one is reported as another change."""
-CHANGES_MAX: Final = 10
 DUE_BATCH_MAX: Final = 2_000
 """The pages that are queued in one step, which must not block the event loop."""
 PROBE_KEY: Final = b""
@@ -79,8 +82,6 @@ _BY_URGENCY: Final = sorted(CHECKS)
 _FOR_CLIENTS: Final = (Reason.OPENED, Reason.VIEWED)
 _CLIENTS_LAST: Final = sorted(_BY_URGENCY, key=lambda reason: reason in _FOR_CLIENTS)
 _LARGE_SITE_RESERVES: Final = RESERVES | {Reason.REQUIRED: LARGE_SITE_RESERVE}
-
-Evidence = Literal["page", "assets", "sitemap"]
 
 
 class Listing(Protocol):
@@ -110,6 +111,8 @@ class Change:
     """The first page that has shown it, if any."""
     page_count: int = 0
     updated_s: float = -inf
+    found_at: float = 0.0
+    """The Unix time of `found_s`, which the watcher adds."""
 
 
 class SitePlan:
@@ -132,8 +135,6 @@ class SitePlan:
         self.change_count = 0
         self.orders: list[Order] = []
         """What all nodes of the region must do with their copies. The caller empties this list."""
-        self.is_list_urgent = False
-        """Whether the engines' list lacks that a page is outdated. The caller resets this."""
         self.full_until_s = -inf
         """The time until which no page is added to the full cache."""
         self.needs_complete_sitemap = True
@@ -144,6 +145,8 @@ class SitePlan:
         self._obstacle_due_s = inf
         self._unconfirmed_sweep: Sweep | None = None
         self._validators = ValidatorHistory()
+        self._site_wide_test = SiteWideTest(pages)
+        self._redated_s = -inf  # When all dates have changed, unless a page has differed since.
         self._probed_digest = 0
         self._opened_counts = Counter[int]()
         self._delayed: list[tuple[float, Request]] = []
@@ -162,13 +165,23 @@ class SitePlan:
         """Record that hints may have been lost, or that a node may have missed its orders."""
         self._gap_ended_s = now_s
         self.pages.is_unpublished = True
-        self.sweeps.record_sign(Cause.PAGE, now_s)
+        self.sweeps.record_gap(now_s)
+
+    def adopt(self, cutoffs: Cutoffs, now_s: float) -> None:
+        """Continue from the cutoffs of an earlier watcher, and finish its last change."""
+        self.pages.advance(cutoffs)
+        if self._is_change_open:
+            self.sweeps.record_gap(now_s)
+
+    @property
+    def _is_change_open(self) -> bool:
+        """Whether a file may have changed after its cutoff, because a save can take effect late."""
+        return self.pages.cutoffs.files_s < self.pages.cutoffs.changed_s + SETTLE_S
 
     def record_opened(self, opened: Opened, now_s: float) -> None:
         """Check a page that a logged-in user has opened. Editors open what they have saved."""
         key = opened.key
-        is_public = self.pages.is_listed(key) or self.pages.has_single_view(key)
-        if not (is_public or key in self.pages.by_key):
+        if not (self.pages.is_listed(key) or key in self.pages.by_key):
             return
         if now_s - self.sweeps.get_sign_s(Cause.SAVE) > OPENED_S:
             return
@@ -186,8 +199,8 @@ class SitePlan:
         )
         if page is None or not self.pages.is_evidence(page):
             return
-        if view.is_stale and page.is_outdated:  # Too many other clients were waiting.
-            self._queue(page, Reason.NAMED, page.outdated_s)
+        if view.is_stale and self.pages.is_outdated(page):  # Too many other clients were waiting.
+            self._queue(page, Reason.NAMED, self.pages.find_cutoff_s(page))
         if page.state != State.CACHED or view.is_crawler or self.pages.sweep_s <= SHORT_SWEEP_S:
             return
         if page.fetched_s > now_s - VIEWED_INTERVAL_S:
@@ -206,11 +219,15 @@ class SitePlan:
             yield from self.pages.set_entries(listing.pages, now_s)
         if not (listing.has_changed or listing.is_rebuilt):
             return
-        is_site_wide = len(listing.modified) > max(NAMED_MAX, len(listing.pages) / 2)
-        self.sweeps.record_sign(Cause.SITEMAP, now_s, is_site_wide=is_site_wide)
-        keys = [*listing.removed, *listing.added]
-        if not is_site_wide:
-            keys += listing.modified
+        is_redated = len(listing.modified) > max(NAMED_MAX, len(listing.pages) / 2)
+        keys = [*listing.removed, *listing.added, *(() if is_redated else listing.modified)]
+        is_regenerated = is_redated and now_s - self._redated_s < REGENERATION_GAP_S_MAX
+        if is_redated:
+            self._redated_s = now_s
+        if is_regenerated and not keys:
+            self.sweeps.record_sign(Cause.RECURRING, now_s)
+            return
+        self.sweeps.record_sign(Cause.SITEMAP, now_s, is_site_wide=is_redated)
         if listing.has_changed:
             self._open_change("sitemap", keys[0] if keys else b"", now_s)
         named: list[Page] = []
@@ -221,7 +238,7 @@ class SitePlan:
             yield
         named.sort(key=lambda page: page.rank)
         for count, page in enumerate(named):
-            self._mark_outdated(page, now_s)
+            self.pages.mark_outdated(page, now_s)
             if count < NAMED_MAX:
                 self._queue(page, Reason.NAMED, now_s)
                 # A sitemap can show an edit before the page does.
@@ -250,18 +267,24 @@ class SitePlan:
         is_changed = False
         if fetched.outcome not in (Outcome.FAILED, Outcome.FOUND):
             self.pages.record_cost(page, cost_s)
-            is_changed = self._compare_check(page, fetched, now_s)
+            is_changed = self._compare_check(page, fetched, started_s, now_s)
             if request.key == PROBE_KEY:
                 self._compare_validators(fetched, now_s)
             # Only the same bytes show that the other nodes' copies are as good as before.
             is_proved = fetched.digest == page.digest and page.checked_s >= self._gap_ended_s
             if not (is_proved and fetched.digest) or fetched.outcome == Outcome.CHANGED:
                 self._replace(fetched)
-            page.digest, page.variant = fetched.digest, fetched.variant
+            page.digest = fetched.digest
             page.has_lost_copy = False
+        if fetched.outcome == Outcome.FOUND and page.variant not in (None, fetched.variant):
+            # No check has confirmed the copy in this variant.
+            page.outdated_s = max(page.outdated_s, self.pages.cutoffs.pages_s)
         if fetched.outcome != Outcome.FAILED:
+            page.variant = fetched.variant
             page.checked_s = max(page.checked_s, started_s)
         self._record_state(page, fetched, started_s, now_s)
+        if (cutoff_s := self._site_wide_test.record_check(page, fetched, started_s)) is not None:
+            self._record_site_wide_change(cutoff_s, now_s)
         return is_changed
 
     def record_client_fetch(self, fetched: Fetched, started_s: float, now_s: float) -> bool:
@@ -277,11 +300,11 @@ class SitePlan:
             case Outcome.FAILED:
                 return False
             case Outcome.UNUSABLE:  # A check must confirm that.
-                self._mark_outdated(page, now_s)
+                self.pages.mark_outdated(page, now_s)
                 self._queue(page, Reason.NAMED, now_s)
                 return False
             case Outcome.CHANGED:
-                is_changed = self._record_difference(page, fetched, now_s)
+                is_changed = self._record_difference(page, fetched, now_s, now_s)
                 self._replace(fetched)
             case Outcome.UNCHANGED:
                 page.changes_in_a_row = 0
@@ -301,8 +324,6 @@ class SitePlan:
     def _find_fetched_page(self, fetched: Fetched, started_s: float, now_s: float) -> Page | None:
         page = self.pages.by_key.get(fetched.key)
         if page is None:
-            if fetched.outcome != Outcome.FAILED:
-                self.pages.record_single_fetch(fetched.key)
             return None
         previous_age_s = fetched.born_s - fetched.previous_born_s
         # Birth times are whole seconds.
@@ -311,25 +332,27 @@ class SitePlan:
             self.record_gap(now_s)
         return page
 
-    def _compare_check(self, page: Page, fetched: Fetched, now_s: float) -> bool:
+    def _compare_check(self, page: Page, fetched: Fetched, started_s: float, now_s: float) -> bool:
         """Record what a check has shown, and return whether it proves a change."""
         has_other_bytes = page.digest not in (0, fetched.digest)
         match fetched.outcome:
             case Outcome.CHANGED:
-                return self._record_difference(page, fetched, now_s)
+                return self._record_difference(page, fetched, started_s, now_s)
             case Outcome.UNUSABLE if page.state == State.CACHED or fetched.previous_born_s:
-                return self._record_difference(page, fetched, now_s)
+                return self._record_difference(page, fetched, started_s, now_s)
             case Outcome.STORED if has_other_bytes:
-                self._record_lost_difference(page, fetched, now_s)
+                self._record_lost_difference(page, fetched, started_s, now_s)
             case Outcome.UNCHANGED if has_other_bytes and page.has_lost_copy:
-                self._record_lost_difference(page, fetched, now_s)
+                self._record_lost_difference(page, fetched, started_s, now_s)
             case Outcome.UNCHANGED:
                 page.changes_in_a_row = 0
                 if fetched.has_ignored_difference:
                     self.pages.have_varying_bytes = True
         return False
 
-    def _record_lost_difference(self, page: Page, fetched: Fetched, now_s: float) -> None:
+    def _record_lost_difference(
+        self, page: Page, fetched: Fetched, started_s: float, now_s: float
+    ) -> None:
         """Record other bytes than at the last check, whose copy was evicted or purged.
 
         They prove no change if they may be due to a nonce, or to another encoding or language.
@@ -339,7 +362,7 @@ class SitePlan:
             # The promise rests on this page, and a change may have passed unseen.
             self.sweeps.record_sign(Cause.PAGE, now_s)
         may_be_noise = self.pages.have_varying_bytes or is_other_variant
-        self._record_difference(page, fetched._replace(is_recurring=may_be_noise), now_s)
+        self._record_difference(page, fetched._replace(is_recurring=may_be_noise), started_s, now_s)
 
     def _compare_validators(self, fetched: Fetched, now_s: float) -> None:
         """Start a sweep if the probed page has the same bytes with other validators."""
@@ -349,8 +372,13 @@ class SitePlan:
         if self._validators.record(fetched.validators):
             self.sweeps.record_sign(Cause.SITEMAP, now_s)
 
-    def _record_difference(self, page: Page, fetched: Fetched, now_s: float) -> bool:
-        """Record that a page differs, and return whether that is more than noise."""
+    def _record_difference(
+        self, page: Page, fetched: Fetched, started_s: float, now_s: float
+    ) -> bool:
+        """Record that a page differs, and return whether that is more than noise.
+
+        `started_s` is a time at which the origin already had the new version.
+        """
         if page.checked_s > min(self.sweeps.change_sign_s, now_s - REPEATED_CHANGE_S):
             page.changes_in_a_row += 1
         else:  # A page that is rarely checked can have a real change at each check.
@@ -363,20 +391,24 @@ class SitePlan:
         if not self.pages.is_evidence(page):
             return is_change
         self.sweeps.record_difference(page, Cause.PAGE if is_change else Cause.RECURRING, now_s)
+        if fetched.is_edited or is_change:
+            self._site_wide_test.record_edit(page)
         if not is_change:
             return False
+        self._redated_s = -inf
         is_deployment = fetched.has_new_assets and page is self.pages.front
         evidence: Evidence = "assets" if is_deployment else "page"
         change = self._open_change(evidence, page.key, now_s, unchanged_s=page.checked_s)
         if previous_change_s < change.found_s:  # A client's fetch and a check may both show it.
             change.page_count += 1
         if is_deployment:
-            self.sweeps.record_sign(Cause.PAGE, now_s, is_site_wide=True)
-            self.pages.deployed_s = now_s
-            for other in self.pages.by_key.values():
-                if other is not page:
-                    self._mark_outdated(other, now_s)
+            self._record_site_wide_change(started_s, now_s)
         return True
+
+    def _record_site_wide_change(self, cutoff_s: float, now_s: float) -> None:
+        """Make all earlier copies outdated. A slow sweep then costs waits instead of old pages."""
+        self.sweeps.record_sign(Cause.PAGE, now_s, is_site_wide=True)
+        self.pages.advance(Cutoffs(pages_s=now_s, files_s=now_s, site_wide_s=cutoff_s))
 
     def _open_change(
         self, evidence: Evidence, key: bytes, now_s: float, *, unchanged_s: float = -inf
@@ -389,6 +421,7 @@ class SitePlan:
         if last is None or unchanged_s > last.found_s or now_s - last.updated_s > CHANGE_PAUSE_S:
             self.changes.append(Change(now_s, evidence, key))
             self.change_count += 1
+            self.pages.is_unpublished = True  # The list carries the changes to the other nodes.
             self._on_started(self.changes[-1])
         elif evidence == "assets":  # Another page can show a deployment before the front page.
             last.evidence, last.key = evidence, key
@@ -401,22 +434,18 @@ class SitePlan:
         exempt_node = 0 if fetched.outcome == Outcome.NOT_STORED else fetched.node
         self.orders.append(Order(Action.REPLACE_PAGE, fetched.key, exempt_node, fetched.digest))
 
-    def _mark_outdated(self, page: Page, now_s: float) -> None:
-        page.outdated_s = now_s
-        self.is_list_urgent = True
-        self.pages.update_record(page)
-        if page.state != State.CACHED or now_s < page.fetched_s + page.ttl_s:
-            self.orders.append(Order(Action.EXPIRE_PAGE, page.key))
-
-    def _expire_unswept(self, now_s: float) -> None:
-        """End the TTL of everything that sweeps do not check. Clients choose its cost."""
-        self.orders.append(Order(Action.EXPIRE_FILES))
-        for key in self.pages.expire_single_views(now_s):
-            self.orders.append(Order(Action.EXPIRE_PAGE, key))
-        for count, page in enumerate(self.pages.list_unswept()):
-            self._mark_outdated(page, now_s)
-            if count < WARMED_UNLISTED_MAX:
-                self._queue(page, Reason.UNLISTED, now_s)
+    def _advance_cutoffs(self, now_s: float) -> None:
+        """Make everything outdated that sweeps do not check, because clients choose its cost."""
+        self.pages.advance(
+            Cutoffs(
+                # Most other pages of a partial table are listed, and no sweep could reach them all.
+                pages_s=-inf if self.pages.is_partial else now_s,
+                # A restart alone is no reason to revalidate all files.
+                files_s=now_s if self._is_change_open else -inf,
+            )
+        )
+        for page in self.pages.list_unswept()[:WARMED_UNLISTED_MAX]:
+            self._queue(page, Reason.UNLISTED, now_s)
 
     def _record_state(self, page: Page, fetched: Fetched, started_s: float, now_s: float) -> None:
         if page.has_obstacle and fetched.ttl_s:
@@ -459,6 +488,8 @@ class SitePlan:
     def _record_copy(self, page: Page, fetched: Fetched, started_s: float, now_s: float) -> None:
         self.probes.record_copy()
         page.state = State.CACHED
+        if page.variant is None:  # A client's fetch can make the first check unnecessary.
+            page.variant = fetched.variant
         page.fetched_s = max(page.fetched_s, started_s)
         page.retry_s = -inf
         page.retry_delay_s = 0.0
@@ -489,10 +520,8 @@ class SitePlan:
         is_ttl_mostly_final = self.pages.have_mostly_varying_urls
         return CheckedList(
             checked_until_ms=to_ms(self.probes.recent_until_s),
-            # Most other pages of a partial table are listed, and no sweep could reach them all.
-            swept_ms=to_ms(
-                self.pages.deployed_s if self.pages.is_partial else self.pages.expired_s
-            ),
+            pages_cutoff_ms=to_ms(self.pages.cutoffs.pages_s),
+            files_cutoff_ms=to_ms(self.pages.cutoffs.files_s),
             age_s_max=int(self.pages.find_age_s_max()),
             is_ttl_mostly_final=is_ttl_mostly_final,
             serves_crawlers=allows_all_stale and not is_ttl_mostly_final,
@@ -527,7 +556,12 @@ class SitePlan:
         """Return when to call `pop_check` again after it has returned None, if nothing happens."""
         delayed_s = self._delayed[0][0] if self._delayed else inf
         due_s = min(
-            self._probe_due_s, self._sweep_due_s, self.pages.due_s, self._obstacle_due_s, delayed_s
+            self._probe_due_s,
+            self._sweep_due_s,
+            self._site_wide_test.due_s,
+            self.pages.due_s,
+            self._obstacle_due_s,
+            delayed_s,
         )
         if self.queue.count(Reason.PROBE):  # Other checks wait for the budget until the next probe.
             return min(due_s, now_s + self.probes.interval_s)
@@ -535,8 +569,10 @@ class SitePlan:
 
     def find_check_s(self, page: Page, now_s: float) -> float:
         """Return the time of a page's next check, unless a new sign comes first."""
-        if any(self.queue.has(reason, page.key) for reason in CHECKS) or self.sweeps.includes(page):
+        if any(self.queue.has(reason, page.key) for reason in CHECKS):
             return now_s
+        if (wait_s := self.sweeps.estimate_wait_s(page)) is not None:
+            return now_s + wait_s
         due_s = self.pages.find_due_s(page, now_s)
         if page is self.pages.choose_probed():
             due_s = min(due_s, self._probe_due_s)
@@ -561,6 +597,8 @@ class SitePlan:
             self.queue.retain(CHECKS, lambda key: key == PROBE_KEY or key in self.pages.by_key)
         if self._probe_due_s <= now_s:
             self._queue_probe(now_s)
+        if (sampled := self._site_wide_test.pop_page(now_s)) is not None:
+            self._queue(sampled, Reason.NAMED, now_s)
         while self._sweep_due_s <= now_s:
             self._start_sweep(now_s)
         if self._obstacle_due_s <= now_s:
@@ -589,7 +627,7 @@ class SitePlan:
         if sweep.cause == Cause.RECURRING:
             self._unconfirmed_sweep = sweep
             return
-        self._expire_unswept(now_s)
+        self._advance_cutoffs(now_s)
         if sweep.cause != Cause.SITEMAP and not sweep.is_repeat:
             self.needs_complete_sitemap = True
         if self._obstacle_due_s < inf:
@@ -601,7 +639,7 @@ class SitePlan:
             self._queue(page, Reason.SWEEP, sweep.since_s, sweep.cause)
         if self._unconfirmed_sweep is not None and self._unconfirmed_sweep.has_found:
             self._unconfirmed_sweep = None
-            self._expire_unswept(now_s)
+            self._advance_cutoffs(now_s)
 
     def _queue_obstacle(self, now_s: float) -> None:
         """Try one of the pages that the application keeps out of the cache."""

@@ -7,6 +7,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from neuro.features.freshness.rules.pages import State
+from neuro.features.freshness.rules.site_wide import SAMPLE_CHECKS
 from neuro.features.freshness.rules.sweeps import SHORT_SWEEP_S
 from neuro.features.freshness.sending.budget import SAVED_S
 from neuro.util.token_bucket import TokenBucket
@@ -124,8 +125,10 @@ class Probes:
         paying_s = min(self._costs_s) / self._budget.share  # The whole income pays for one in this.
         # After the longest useful interval, a probe and a short sweep still end within the minute.
         useful_s = PROBE_INTERVAL_S_MAX - self.duration_s
-        if (sweep_s := self._pages.sweep_s) < useful_s:
-            useful_s -= min(sweep_s, SHORT_SWEEP_S)  # More probes would delay a longer one.
+        sweep_s = self._pages.sweep_s
+        if sweep_s >= useful_s:  # Only the checks that show a change of all pages can end in time.
+            sweep_s = SAMPLE_CHECKS * self._pages.turn_s
+        useful_s -= min(sweep_s, SHORT_SWEEP_S)  # More probes would delay a longer one.
         least_s = max(PROBE_INTERVAL_S_MIN, min(self._costs_s) / TIME_SHARE_MAX)
         interval_s = max(least_s, min(useful_s, paying_s / USUAL_SHARE))
         return interval_s if self.has_savings else max(interval_s, paying_s / INCOME_SHARE_MAX)

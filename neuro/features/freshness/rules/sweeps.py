@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from math import inf
+from math import floor, inf
 from typing import TYPE_CHECKING, Final
 
+from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.rules.pages import State
 from neuro.features.freshness.sending.accounts import Cause
 
@@ -146,6 +147,7 @@ class Sweeps:
         self._signs = {cause: _Signs() for cause in Cause}
         self._running: list[Sweep] = []  # The oldest one is first.
         self._has_served_oldest = False
+        self._changed_s = -inf  # The last sign, apart from gaps and recurring differences.
 
     @property
     def remaining_count(self) -> int:
@@ -159,9 +161,17 @@ class Sweeps:
         """The time of the last sign, apart from recurring differences."""
         return max(each.last_s for cause, each in self._signs.items() if cause != Cause.RECURRING)
 
-    def includes(self, page: Page) -> bool:
-        """Whether a sweep in progress may still check a page."""
-        return any(page.checked_s < each.since_s and page in each.pages for each in self._running)
+    def estimate_wait_s(self, page: Page) -> float | None:
+        """Return about when a sweep in progress reaches a page, or None if none has it to check."""
+        positions = [
+            sweep.pages.index(page)
+            for sweep in self._running
+            if page.checked_s < sweep.since_s and page in sweep.pages
+        ]
+        if not positions:
+            return None
+        turns_per_page = min(2, len(self._running))  # See `pop_page`.
+        return (1 + min(positions)) * turns_per_page * self._pages.turn_s
 
     def get_sign_s(self, cause: Cause) -> float:
         """Return the time of a cause's last sign."""
@@ -178,6 +188,19 @@ class Sweeps:
         self, cause: Cause, now_s: float, *, key: bytes = b"", is_site_wide: bool = False
     ) -> None:
         """Request the sweeps for a possible change."""
+        if cause != Cause.RECURRING:
+            self._changed_s = now_s
+            # With whole seconds, a flood of hints does not cause a flood of lists.
+            self._pages.advance(Cutoffs(changed_s=floor(now_s)))
+        self._request(cause, now_s, key=key, is_site_wide=is_site_wide)
+
+    def record_gap(self, now_s: float) -> None:
+        """Request the sweeps for a time in which a change may have been missed."""
+        self._request(Cause.PAGE, now_s)
+
+    def _request(
+        self, cause: Cause, now_s: float, *, key: bytes = b"", is_site_wide: bool = False
+    ) -> None:
         signs = self._signs[cause]
         if now_s - signs.last_s > SERIES_PAUSE_S:
             signs.first_s = now_s
@@ -200,7 +223,9 @@ class Sweeps:
                 self._signs[each].gap_s = GAP_S_MIN
             self._schedule()
         causes = [cause] if cause == Cause.RECURRING else [Cause.SAVE, Cause.SITEMAP, Cause.PAGE]
-        if not any(self._explains(each, page, now_s) for each in causes):
+        # A gap explains nothing, because its sweeps leave the site's files alone.
+        has_sign = cause == Cause.RECURRING or self._changed_s > page.checked_s
+        if not (has_sign and any(self._explains(each, page, now_s) for each in causes)):
             self.record_sign(cause, now_s, key=page.key)
 
     def _explains(self, cause: Cause, page: Page, now_s: float) -> bool:

@@ -27,7 +27,7 @@ class Reason(IntEnum):
     PROBE = auto()
     """It shows whether the site has changed, or which regions of a page differ at random."""
     NAMED = auto()
-    """The page is known to be outdated, or its last check has failed."""
+    """The page is outdated or in a sample of `site_wide`, or its last check has failed."""
     OPENED = auto()
     """A logged-in user has opened the page after a hint."""
     VIEWED = auto()
@@ -36,7 +36,7 @@ class Reason(IntEnum):
     REQUIRED = auto()
     """The page has no copy, or one that will soon be too old to be served."""
     UNLISTED = auto()
-    """A sweep has ended the TTL of a page that the site does not list."""
+    """A sweep has made a page outdated that the site does not list."""
     ROUTINE = auto()
     """The page's own interval has passed."""
     WARM = auto()

@@ -9,7 +9,6 @@ from http import HTTPStatus
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
-from zlib import crc32
 
 from neuro.config.sites.recipe_detection import DRUPAL_SETTING, is_drupal
 from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
@@ -60,7 +59,7 @@ def describe_copy(copy: Copy, outcome: Outcome, node: int, previous_born_s: floa
         ttl_s=copy.ttl_s,
         previous_born_s=previous_born_s,
         kind=copy.kind,
-        variant=crc32(repr(copy.meta.vary_values).encode()),
+        variant=copy.variant,
         validators=copy.validators,
         tags=b"".join(hash_tags(copy.meta.tags)),
     )
@@ -71,6 +70,7 @@ def describe_fetch(copy: Copy, fetched: FetchedObject, node: int, digest: int) -
     message = describe_copy(copy, _OUTCOMES[fetched.finding], node, fetched.report.born_s)
     return message._replace(
         digest=digest,
+        is_edited=fetched.traits.is_edited,
         is_recurring=fetched.traits.is_recurring,
         has_ignored_difference=fetched.traits.has_ignored_difference,
         needs_second_rendering=fetched.traits.needs_second_rendering,
@@ -196,8 +196,8 @@ class Checker:
         if (copy := read_copy(self._slab, result.handle)) is None:
             return self._describe_unusable_copy(check, result, previous)
         digest = read_digest(self._slab, result.handle)
-        is_uncompared = previous is None and not check.only_if_missing
-        if check.is_outdated or is_uncompared or check.digest not in (0, digest):
+        # A difference that the comparison ignores starts no sweep, so no cutoff would advance.
+        if check.digest not in (0, digest):
             remove_other_variants(self._slab, result.handle)
         with contextlib.suppress(TimeoutError):
             fetched = await asyncio.wait_for(comparison, WAIT_S)

@@ -10,14 +10,12 @@ from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET, isolate_failure
 from neuro.engine.cache import Outcome as CacheOutcome
 from neuro.engine.cache.change_rates import DATA, PAGE, classify
-from neuro.engine.cache.key import primary_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
-from neuro.features.freshness.stored_copies import find_file_key, read_copy, read_digest
+from neuro.features.freshness.stored_copies import read_copy, read_digest
 from neuro.features.freshness.watching.checker import describe_fetch
-from neuro.features.freshness.watching.served_keys import ServedKeys
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.util.key_parts import split_key
 
@@ -31,10 +29,6 @@ if TYPE_CHECKING:
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.watching.relay import Relay
 
-FILES_MAX: Final = 2_000
-"""The files of one site whose TTL a sweep can end. Each costs a client a revalidation."""
-PAGES_MAX: Final = 2_000
-"""The pages of one site that a node remembers. That many fit into one message."""
 RELATED_SITES_MAX: Final = 4
 """Other sites that a hint reaches, because a headless CMS has its own host."""
 
@@ -56,13 +50,9 @@ class Observer:
         self._watched = watched
         self._relay = relay
         self._report = relay.report
-        self.files = ServedKeys(FILES_MAX)
-        """Stylesheets, scripts, media, redirects and errors. Sweeps end their TTL."""
-        self.pages = ServedKeys(PAGES_MAX)
-        """A new watcher gets these, because the sitemap may not list them, or no longer."""
         self._by_domain: dict[str, list[str]] = {}
         self._view_work = edge.access.add_budget(WorkBudget("checked_pages"))
-        self._file_work = edge.access.add_budget(WorkBudget("checked_files"))
+        self._feed_work = edge.access.add_budget(WorkBudget("checked_feeds"))
         edge.queries.register("hint", self._record_hint)
         edge.queries.register("opened", self._record_opened)
         edge.queries.register("first-view", self._record_first_view)
@@ -70,8 +60,6 @@ class Observer:
 
     def index_sites(self) -> None:
         """Follow a change of the watched sites."""
-        self.files.retain_sites(self._watched)
-        self.pages.retain_sites(self._watched)
         hosts = [
             (host, title) for title, site in self._watched.items() for host in site.rules.hosts
         ]
@@ -90,7 +78,7 @@ class Observer:
         others: list[int] = []
         for index, flags in enumerate(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
             (views if flags & PAGE_VIEW_FLAG else others).append(index * RECORD_BYTES)
-        for offsets, work in ((views, self._view_work), (others, self._file_work)):
+        for offsets, work in ((views, self._view_work), (others, self._feed_work)):
             sample = work.sample(len(offsets)) if offsets else range(0)
             for index in sample:
                 with isolate_failure:
@@ -100,16 +88,10 @@ class Observer:
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Report what the origin has sent for a client or a prefetch."""
         report = fetched.report
-        if not fetched.site.has_checks:
+        if not fetched.site.has_checks or report.is_check or report.is_from_peer:
             return
         title = fetched.site.rules.title
         copy = read_copy(self._slab, report.handle)
-        if copy is None:
-            self._record_file(report.handle)
-        elif len(copy.key) <= URL_LENGTH_MAX:
-            self.pages.add(title, copy.key)
-        if report.is_check or report.is_from_peer:
-            return
         if copy is not None:
             # Many applications validate by a post's own date, which a changed menu does not affect.
             if not (fetched.finding == Finding.UNCHANGED and copy.is_validated_by_date):
@@ -121,38 +103,26 @@ class Observer:
                 title, Fetched(fetched.key, Outcome.UNUSABLE if is_gone else Outcome.FAILED)
             )
 
-    def report_pages(self, title: str) -> None:
-        """Tell a site's new watcher which pages this node may have, without adding demand."""
-        for key in self.pages.list_keys(title):
-            self._report(title, View(key, client=0, weight=0, is_crawler=True))
+    def list_related(self, authority: bytes) -> set[str]:
+        """Return the watched sites that a save at this host may have changed."""
+        titles = {self._edge.sites.find_title(authority)}
+        for domain in _list_domains(authority.decode("latin-1").partition(":")[0]):
+            titles.update(self._by_domain.get(domain, ()))
+        return titles & self._watched.keys()
 
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:
         _, _, client, _, handle, _, _, outcome, flags, _ = RECORD.unpack_from(block, offset)
-        if (copy := read_copy(self._slab, handle)) is None:
-            self._record_file(handle)
-            return
-        if flags & COOKIE_FLAG:
+        if flags & COOKIE_FLAG or (copy := read_copy(self._slab, handle)) is None:
             return
         title = self._edge.sites.find_title(split_key(copy.key).authority)
         if title in self._watched and len(copy.key) <= URL_LENGTH_MAX:
-            self.pages.add(title, copy.key)
             is_crawler = not flags & OPEN_FLAG
             is_stale = outcome == CacheOutcome.STALE
             variant = _describe_variant(copy.meta) if copy.kind == PAGE else b""
             self._report(title, View(copy.key, client, weight, is_crawler, variant, is_stale))
 
-    def _record_file(self, handle: int) -> None:
-        if key := find_file_key(self._slab, handle):
-            title = self._edge.sites.find_title(split_key(primary_of(key)).authority)
-            if title in self._watched and len(key) <= URL_LENGTH_MAX:
-                self.files.add(title, key)
-
     def _record_hint(self, query: Query) -> None:
-        authority = query.request.authority
-        titles = {self._edge.sites.find_title(authority)}
-        for domain in _list_domains(authority.decode("latin-1").partition(":")[0]):
-            titles.update(self._by_domain.get(domain, ()))
-        for title in titles & self._watched.keys():
+        for title in self.list_related(query.request.authority):
             self._relay.report_hint(title)
 
     def _record_opened(self, query: Query) -> None:

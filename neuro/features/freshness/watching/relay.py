@@ -26,6 +26,7 @@ from neuro.features.freshness.messages import (
     Fetched,
     Gap,
     Hint,
+    History,
     Order,
     Outcome,
 )
@@ -47,7 +48,8 @@ EVENTS_MAX: Final = 2_048
 BATCH_ORDERS_MAX: Final = 2_048
 BATCH_LIST_BYTES: Final = 256 << 10
 """A message takes no further list once it has this many bytes of them."""
-LIST_OVERHEAD_BYTES: Final = 256
+LIST_OVERHEAD_BYTES: Final = 2_048
+"""The typical size of a list without its pages, which is mostly its history."""
 WAITING_ORDERS_MAX: Final = 200_000
 """Orders that may wait for one node. This is two for each page that a node can watch."""
 CHECK_TIMEOUT_S: Final = scale_deadline(30.0)
@@ -59,7 +61,7 @@ class Batch(NamedTuple):
     sender: int
     now_ms: int
     """The sender's monotonic time, to which the lists refer."""
-    lists: list[tuple[str, CheckedList]]
+    lists: list[tuple[str, CheckedList, History]]
     orders: list[tuple[str, Order]]
 
 
@@ -85,7 +87,9 @@ class Handler(Protocol):
         """Return the nodes among which this one chooses a site's watcher."""
 
     def apply(self, title: str, event: Event, /) -> None: ...
-    def apply_list(self, title: str, checked: CheckedList, now_ms: int, /) -> None: ...
+    def apply_list(
+        self, title: str, checked: CheckedList, history: History, now_ms: int, /
+    ) -> None: ...
     def describe_as_watcher(self, title: str, key: bytes, /) -> PageCheck | None: ...
     def execute(self, title: str, order: Order, /) -> Iterator[None]: ...
     def may_check(self, check: Check, /) -> bool: ...
@@ -97,7 +101,7 @@ class _Outbox:
     """What waits for one node. A site's new list replaces its previous one."""
 
     orders: dict[tuple[str, Order], None] = field(default_factory=dict)
-    lists: dict[str, CheckedList] = field(default_factory=dict)
+    lists: dict[str, tuple[CheckedList, History]] = field(default_factory=dict)
 
     def pop_batch(self, sender: int) -> Batch:
         batch = Batch(sender, to_ms(monotonic()), [], list(islice(self.orders, BATCH_ORDERS_MAX)))
@@ -106,15 +110,15 @@ class _Outbox:
         size_bytes = 0
         while self.lists and size_bytes < BATCH_LIST_BYTES:
             title = next(iter(self.lists))
-            checked = self.lists.pop(title)
-            batch.lists.append((title, checked))
+            checked, history = self.lists.pop(title)
+            batch.lists.append((title, checked, history))
             size_bytes += LIST_OVERHEAD_BYTES + len(checked.pages)
         return batch
 
     def put_back(self, batch: Batch) -> None:
         self.orders.update(dict.fromkeys(batch.orders))
-        for title, checked in batch.lists:
-            self.lists.setdefault(title, checked)
+        for title, checked, history in batch.lists:
+            self.lists.setdefault(title, (checked, history))
 
 
 class Relay(Service):
@@ -174,12 +178,12 @@ class Relay(Service):
         for node in [self._node, *(() if self._peers is None else self._peers.list_peers())]:
             self._add_orders(node, title, [each for each in orders if each.exempt_node != node])
 
-    def publish(self, title: str, checked: CheckedList) -> None:
+    def publish(self, title: str, checked: CheckedList, history: History) -> None:
         """Pass a watcher's list of checked pages to all nodes of the region."""
-        self._handler.apply_list(title, checked, to_ms(monotonic()))
+        self._handler.apply_list(title, checked, history, to_ms(monotonic()))
         for node in self._handler.list_region(title):
             if node != self._node:
-                self._open_outbox(node).lists[title] = checked
+                self._open_outbox(node).lists[title] = checked, history
 
     async def describe_check(self, title: str, key: bytes) -> PageCheck | None:
         """Return what a site's watcher knows about a page, or None if it does not respond."""
@@ -275,9 +279,9 @@ class Relay(Service):
     async def _receive_orders(self, batch: Batch) -> None:
         """Execute the orders of this region's watchers. Other regions have their own copies."""
         sender, now_ms, lists, orders = batch
-        for title, checked in lists:
+        for title, checked, history in lists:
             if sender == self._handler.find_watcher(title):
-                self._handler.apply_list(title, checked, now_ms)
+                self._handler.apply_list(title, checked, history, now_ms)
         titles = {title for title, _ in orders}
         followed = {title for title in titles if sender in self._handler.list_region(title)}
         for title, order in orders:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 FILE_NAME: Final = "checks"
-FORMAT: Final = "neurocache-checks-2"
+FORMAT: Final = "neurocache-checks-3"
 FILE_BYTES_MAX: Final = 128 << 20
 
 
@@ -30,7 +30,6 @@ class SavedSite(NamedTuple):
 
     fill: float = 1.0
     """The unspent fraction of the budget, so that a restart does not refill it."""
-    base: bytes = b""
     variant: bytes = b""
     demand: Mapping[bytes, float] = {}
     """By cache key, for the most viewed pages that are listed or that several clients have got."""
@@ -62,7 +61,7 @@ def save_sites(directory: Path, sites: dict[str, SavedSite]) -> None:
 def _validate(site: SavedSite) -> SavedSite:
     if not all(isfinite(number) and number >= 0 for number in (site.fill, *site.demand.values())):
         raise ValueError("a number is negative or not finite")
-    if site.fill > 1 or any(type(each) is not bytes for each in (site.base, site.variant)):
+    if site.fill > 1 or type(site.variant) is not bytes:
         raise ValueError("a field is invalid")
     if any(type(key) is not bytes for key in site.demand):
         raise ValueError("a cache key is invalid")

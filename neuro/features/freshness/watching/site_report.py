@@ -65,12 +65,12 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
         "change_count": plan.change_count,
         "changes": [
             {
-                "found_at": round(change.found_s + offset_s, 1),
+                "found_at": round(change.found_at, 1),
                 "evidence": change.evidence,
                 "url": _to_url(change.key),
                 "pages": change.page_count,
             }
-            for change in reversed(plan.changes)
+            for change in reversed(watcher.list_changes())
         ],
         "checks": budget.request_count,
         "origin_s": round(budget.spent_s, 3),
@@ -102,16 +102,23 @@ def _estimate_delay(watcher: SiteWatcher) -> tuple[float | None, str]:
     """Return the time in which a change would reach all pages, and why that exceeds a minute."""
     if obstacle := _find_obstacle(watcher):
         return None, obstacle
-    probes, sweeps, sweep_s = watcher.plan.probes, watcher.plan.sweeps, watcher.plan.pages.sweep_s
+    probes, sweeps, delays = watcher.plan.probes, watcher.plan.sweeps, watcher.find_delays()
+    sweep_s = watcher.plan.pages.sweep_s + delays.shared_s
     probe_s = probes.interval_s + probes.duration_s
     gap_s = max(map(sweeps.get_gap_s, _CHANGE_CAUSES))
     # A longer sweep may have to share its turns with the next one.
     shared_s = max(0.0, sweep_s - SHORT_SWEEP_S)
     delay_s = ceil(max(probe_s, gap_s, SETTLE_S) + sweep_s + shared_s + REPLACEMENT_S)
+    if delays.files_s:  # The first list after that time has the new cutoff.
+        files_s = ceil(delays.files_s + probe_s + REPLACEMENT_S)
+        if files_s > max(delay_s, PROMISED_S):
+            return files_s, "the site changes too often to revalidate all of its files each time"
     if delay_s <= PROMISED_S:
         return delay_s, ""
     if gap_s > max(probe_s, SETTLE_S):
         return delay_s, "sweeps are rarer amid constant writes that change nothing"
+    if sweep_s > SHORT_SWEEP_S and delays.shared_s:
+        return delay_s, f"a sweep of this and related sites on its server takes {sweep_s:,.0f} s"
     if sweep_s > SHORT_SWEEP_S:
         return delay_s, f"a sweep of all pages takes {sweep_s:,.0f} s"
     return delay_s, "the origin is too slow for more frequent probes"

@@ -14,21 +14,20 @@ from functools import partial
 from itertools import islice
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.key import url_of
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.features.freshness.messages import (
-    Action,
     Check,
     Exchange,
     Fetched,
+    FoundChange,
     Gap,
     Hint,
     Opened,
-    Order,
     Outcome,
     Step,
     View,
@@ -46,6 +45,7 @@ from neuro.features.freshness.sending.queue import Reason, Request
 from neuro.features.freshness.sending.sender import OVERDUE_S, find_gap_s
 from neuro.features.freshness.sitemaps.sitemap import SitemapReader
 from neuro.features.freshness.watching.checker import describe_exchange
+from neuro.features.freshness.watching.histories import SiteHistory, merge_changes
 from neuro.features.freshness.watching.saved_sites import SavedSite
 from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale
@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from neuro.features.freshness.rules.sweeps import Sweep
     from neuro.features.freshness.sending.sender import Sender
     from neuro.features.freshness.sitemaps.sitemap import Sitemap
+    from neuro.features.freshness.watching.histories import Histories
     from neuro.features.freshness.watching.relay import Relay
 
 _log = logging.getLogger("neuro.edge")
@@ -86,7 +87,7 @@ CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
 admit the control request, so that such a limit does not remove a page.
 """
 PUBLISHED_PAGES_PER_S: Final = 2_000
-"""Limits how often a site's list of checked pages is sent. This is 32 kB/s for each peer."""
+"""Limits how often a site's list of checked pages is sent. This is 48 kB/s for each peer."""
 URGENT_LISTS_S: Final = 30.0
 """The burst of that limit for lists with newly outdated pages. It allows 2 of the largest."""
 PROBED_PAGES_MAX: Final = 2
@@ -95,6 +96,15 @@ _WITHOUT_COMPARISON: Final = (Outcome.FAILED, Outcome.NOT_STORED, Outcome.CACHE_
 _TIMER_PRECISION_S: Final = 0.001
 _PROBE: Final = Request(Reason.PROBE, -inf, PROBE_KEY)
 _FIRST_DIRECTORY: Final = re.compile(rb"/[\w.-]+/")
+
+
+class Delays(NamedTuple):
+    """What delays the changes of a site, apart from its own plan."""
+
+    shared_s: float
+    """The time that a sweep after a save waits for the related sites on the same server."""
+    files_s: float
+    """The time until the cutoff for its files may advance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +120,8 @@ class WatcherParts:
     record_result: Callable[[Fetched, bool], None]
     """Receives each result, and whether all regions must purge the page."""
     allowance: PageAllowance
+    histories: Histories
+    find_delays: Callable[[SiteWatcher], Delays]
     active_probes: TokenBucket = field(default_factory=lambda: TokenBucket(ACTIVE_PROBES_PER_S))
     idle_probes: TokenBucket = field(default_factory=lambda: TokenBucket(IDLE_PROBES_PER_S))
 
@@ -123,7 +135,7 @@ class SiteWatcher:
         self.host = parts.sender.open_host(site)
         self.sitemap: Sitemap | None = None
         self._parts = parts
-        self._base = BaseUrl(self._find_configured_base(), saved.base, [parts.edge.port])
+        self._base = BaseUrl(self._find_configured_base(), self._history.base, [parts.edge.port])
         self._variant = Majority(saved.variant)
         self._directory = Majority()
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -141,15 +153,35 @@ class SiteWatcher:
         budget.set_share(site.rules.config.checks.origin_percent / 100)
         budget.level_s = saved.fill * budget.capacity_s
         self._start_plan()
-        for key, demand in saved.demand.items():
-            if (page := self.plan.pages.open(key, monotonic())) is not None:
-                page.demand = demand
+        self.plan.pages.restore(saved.demand, monotonic())
         self.wake()
 
     @property
     def is_limited(self) -> bool:
         """Whether the node's limits on background requests hold back the checks."""
         return self._parts.sender.is_limited
+
+    @property
+    def _history(self) -> SiteHistory:
+        return self._parts.histories.get(self.site.rules.title)
+
+    def find_delays(self) -> Delays:
+        """Return what delays this site's changes, apart from its own plan."""
+        return self._parts.find_delays(self)
+
+    def list_changes(self) -> tuple[FoundChange, ...]:
+        """Return the last changes, oldest first, including those that earlier watchers found."""
+        own = (
+            FoundChange(each.found_at, each.evidence, each.key, each.page_count)
+            for each in self.plan.changes
+        )
+        return merge_changes(self._history.changes, own)
+
+    def forget(self, prefixes: tuple[bytes, ...]) -> None:
+        """Erase what is known about the keys with these prefixes."""
+        self.plan.pages.forget(prefixes)
+        for change in [each for each in self.plan.changes if each.key.startswith(prefixes)]:
+            self.plan.changes.remove(change)
 
     def close(self) -> list[asyncio.Task[None]]:
         """Stop watching, and return the canceled tasks. A request in flight continues."""
@@ -162,7 +194,7 @@ class SiteWatcher:
         pages = heapq.nlargest(SAVED_PAGES_MAX, cached, key=lambda page: page.demand)
         demand = {page.key: page.demand for page in pages}
         fill = max(0.0, self.queue.budget.fill)
-        return SavedSite(fill, self._base.value, self._variant.value, demand)
+        return SavedSite(fill, self._variant.value, demand)
 
     # ---------------------------------------------------------------- events
 
@@ -178,7 +210,7 @@ class SiteWatcher:
             case View():
                 self._record_view(event, now_s)
             case Gap():
-                self.plan.record_gap(now_s)
+                self._record_gap(now_s)
             case Fetched() if not self._planned_base:
                 # The first view of a page has no event if the page is stored only after it.
                 self._record_view(View(event.key, client=0), now_s)
@@ -192,12 +224,21 @@ class SiteWatcher:
         self._activity.notify()
         self.wake()
 
+    def _record_gap(self, now_s: float) -> None:
+        """Follow a gap, whose history `Watchers` has already merged into this node's."""
+        if not self._planned_base and (base := self._history.base):
+            # A site with only wildcard hosts need not wait for a visitor after a failover.
+            self._base.record_visit(base, 0, now_s)
+            self._replace_plan()
+        self.plan.adopt(self._history.cutoffs, now_s)
+        self.plan.record_gap(now_s)
+
     def _record_view(self, view: View, now_s: float) -> None:
         if not self._may_request(view.key):
             return
         if view.is_cached:
             self.plan.record_view(view, now_s)
-        if view.is_crawler and self._planned_base:  # After a failover, any cached page will do.
+        if view.is_crawler and self._planned_base:
             return
         self._base.record_visit(split_key(view.key).base, view.client, now_s)
         self._record_directory(view.key, view.client, now_s)
@@ -224,9 +265,10 @@ class SiteWatcher:
             return True
         return not find_secret(key, self._parts.edge.settings.excluded_urls)
 
-    def _log_start(self, started: Change | Sweep) -> None:
+    def _record_start(self, started: Change | Sweep) -> None:
         title = self.site.rules.title
         if isinstance(started, Change):
+            started.found_at = self._parts.edge.clock.wall_ms() / 1_000
             url = url_of(started.key).decode("latin-1")
             _log.info(
                 "site change found", extra={"site": title, "evidence": started.evidence, "url": url}
@@ -268,16 +310,17 @@ class SiteWatcher:
         self._reader = SitemapReader(self.site, base, parts.parser, self._download)
         gap_s, allows_stale = find_gap_s(self.site), self.site.stale_rules.allows
         pages = Pages(base + b"/", parts.rates, parts.allowance, gap_s, now_s, allows_stale)
-        self.plan = SitePlan(pages, self.queue, now_s, self._log_start)
+        self.plan = SitePlan(pages, self.queue, now_s, self._record_start)
+        self.plan.adopt(self._history.cutoffs, now_s)
         self.sitemap = None
 
     def _replace_plan(self) -> None:
-        """Follow another base URL. Nodes may have pages that its sitemap no longer lists."""
+        """Follow another base URL."""
         self._stop_plan()
         self._start_plan()
-        self.plan.orders.append(Order(Action.REPORT_PAGES))
 
     def _stop_plan(self) -> list[asyncio.Task[None]]:
+        self._parts.histories.merge(self.site.rules.title, self._export_history())
         for timer in filter(None, (self._timer, self._list_timer)):
             timer.cancel()
         self._list_timer = None
@@ -287,6 +330,9 @@ class SiteWatcher:
         self.plan.pages.close()
         self.queue.retain(CHECKS, lambda _: False)
         return tasks
+
+    def _export_history(self) -> SiteHistory:
+        return SiteHistory(self.plan.pages.cutoffs, self._base.value, self.list_changes())
 
     def wake(self) -> None:
         """Start the work that is due."""
@@ -305,10 +351,8 @@ class SiteWatcher:
             self._tasks[name] = keep_running(work, f"site watcher: {name}")
 
     def _send_orders(self) -> None:
-        # The list goes first, because an order may end the TTL of a page that it would still allow.
-        if self.plan.pages.is_unpublished and (
-            self._list_timer is None or self.plan.is_list_urgent
-        ):
+        pages = self.plan.pages
+        if pages.is_unpublished and (self._list_timer is None or pages.is_list_urgent):
             self._publish_when_due()
         if orders := self.plan.orders:
             self.plan.orders = []
@@ -320,18 +364,19 @@ class SiteWatcher:
             self._list_timer = None
         plan, rules = self.plan, self.site.stale_rules
         delay_s = self._list_limit.compute_debt_s(monotonic())
-        if plan.is_list_urgent:
+        if plan.pages.is_list_urgent:
             delay_s -= URGENT_LISTS_S
         if delay_s > _TIMER_PRECISION_S:
             self._list_timer = asyncio.get_running_loop().call_later(
                 delay_s, self._publish_when_due
             )
             return
-        plan.pages.is_unpublished = plan.is_list_urgent = False
+        plan.pages.is_unpublished = plan.pages.is_list_urgent = False
         self._list_limit.charge(len(plan.pages.by_key), monotonic())
         checked = plan.list_checked(plan.pages.by_key.values(), allows_all_stale=rules.allows_all)
+        history = self._export_history().to_message(monotonic())
         self._parts.relay.publish(
-            self.site.rules.title, checked._replace(rules_digest=rules.digest)
+            self.site.rules.title, checked._replace(rules_digest=rules.digest), history
         )
 
     # ---------------------------------------------------------------- checks
@@ -419,7 +464,6 @@ class SiteWatcher:
                 variant=self._variant.value,
                 is_listed=self.plan.pages.is_listed(page.key),
                 only_if_missing=reason == Reason.REQUIRED and page.lacks_known_copy,
-                is_outdated=page.is_outdated and self.plan.pages.is_evidence(page),
                 step=step,
                 digest=page.digest,
             )

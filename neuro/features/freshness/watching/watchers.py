@@ -18,24 +18,19 @@ from neuro.engine.cache.change_rates import CachedCopy
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_exempt_node
 from neuro.features.freshness.messages import Action, Gap, Hint, Outcome
 from neuro.features.freshness.rules.pages import PageAllowance
-from neuro.features.freshness.stored_copies import (
-    expire_copies,
-    expire_file,
-    hash_tags,
-    remove_other_copies,
-)
+from neuro.features.freshness.stored_copies import hash_tags, is_document, remove_other_copies
 from neuro.features.freshness.watching.checker import Checker
-from neuro.features.freshness.watching.observer import FILES_MAX, Observer
+from neuro.features.freshness.watching.histories import Histories, SiteHistory
+from neuro.features.freshness.watching.observer import Observer
 from neuro.features.freshness.watching.relay import Relay
 from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
 from neuro.features.freshness.watching.serving import Lists
 from neuro.features.freshness.watching.site_report import describe_check
-from neuro.features.freshness.watching.watcher import SiteWatcher, WatcherParts
+from neuro.features.freshness.watching.watcher import Delays, SiteWatcher, WatcherParts
 from neuro.util.deadlines import scale_deadline
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import finish_in_thread, run_in_slices, wait_until
-from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -54,16 +49,13 @@ if TYPE_CHECKING:
         Event,
         Exchange,
         Fetched,
+        History,
         Order,
     )
     from neuro.features.freshness.sending.sender import Sender
     from neuro.telemetry.schemas.page_checks import PageCheck
 
 SAVE_S: Final = 300.0
-EXPIRED_FILES_PER_S: Final = 4
-"""The files of a site whose TTL sweeps may end in the long run, after a burst of `FILES_MAX`. On a
-site that changes all the time, most requests for files would otherwise wait for the origin.
-"""
 PEERS_WAIT_S: Final = scale_deadline(10.0)
 """How long a node that has started waits for its peers before it watches all sites itself."""
 
@@ -109,11 +101,21 @@ class Watchers(Service):
         self._node = node
         self._purges = purges
         self._comparer = comparer
-        self._lists = Lists(checked, edge.get_sites)
+        self.histories = Histories(edge.data_dir, edge.clock)
+        self._lists = Lists(checked, edge.get_sites, self.histories)
         self._checker = Checker(edge, fetcher, node)
         allowance = PageAllowance(count_cached=self._count_cached)
         self._parts = WatcherParts(
-            edge, fetcher, parser, sender, self.relay, rates, self._record_result, allowance
+            edge,
+            fetcher,
+            parser,
+            sender,
+            self.relay,
+            rates,
+            self._record_result,
+            allowance,
+            self.histories,
+            self._find_delays,
         )
         self._nodes: dict[str, int | None] = {}  # The watcher of each site; None is this node.
         self._saved = load_sites(edge.data_dir) if edge.data_dir else {}
@@ -121,37 +123,42 @@ class Watchers(Service):
         self._tasks = BackgroundTasks()
         self._purged: list[Selector] = []
         self._html_count_max = 0
-        self._file_limits: dict[str, TokenBucket] = {}
         self.request_count = 0
         """The checks that this node has executed."""
         purges.add_listener(self)
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        async with self.relay, self._tasks, run_tasks(self._follow_peers, self._save_periodically):
-            yield
-        tasks = [task for title in [*self.by_site] for task in self._stop(title)]
-        await cancel_tasks(*tasks)
+        async with self.histories:
+            async with (
+                self.relay,
+                self._tasks,
+                run_tasks(self._follow_peers, self._save_periodically),
+            ):
+                yield
+            tasks = [task for title in [*self.by_site] for task in self._stop(title)]
+            await cancel_tasks(*tasks)
         await self.save()
 
     # ------------------------------------------------------------ assignment
 
     def set_sites(self, sites: Sequence[Site]) -> None:
         """Follow the configuration. `sites` are the open ones, and the others are opened soon."""
-        self._index_sites(sites)
+        by_title = {site.rules.title: site for site in sites}
         for title, watcher in [*self.by_site.items()]:
-            if watcher.site is not self.sites.get(title):
+            if watcher.site is not by_title.get(title):
                 self._stop(title)
+        self._index_sites(sites)
         titles = self._edge.sites.titles
         self._saved = {title: each for title, each in self._saved.items() if title in titles}
         self._nodes = {title: node for title, node in self._nodes.items() if title in self.sites}
-        for title in self._file_limits.keys() - titles:
-            del self._file_limits[title]
         self._needs_assignment.set()
 
     def _index_sites(self, sites: Sequence[Site]) -> None:
         self.sites.clear()
         self.sites.update({site.rules.title: site for site in sites if site.has_checks})
         self.observer.index_sites()
+        if not self._edge.settings.lacks_revision:  # Otherwise, the sites are not known yet.
+            self.histories.retain_sites(self._edge.sites.titles)
         self._lists.retain_sites(self.sites)
 
     def _open_sites(self) -> Iterator[None]:
@@ -212,10 +219,8 @@ class Watchers(Service):
             if node is None and title not in self.by_site:
                 saved = self._saved.pop(title, SavedSite())
                 self.by_site[title] = SiteWatcher(site, self._parts, saved)
-            if has_moved:
-                self.observer.report_pages(title)
             if has_gap or has_moved:
-                self.relay.report(title, Gap(self._node))
+                self.relay.report(title, Gap(self.histories.get(title).to_message(monotonic())))
             yield
 
     def list_region(self, title: str) -> Sequence[int]:
@@ -246,12 +251,16 @@ class Watchers(Service):
         """Pass an event to a watcher on this node."""
         if isinstance(event, Hint):
             self._comparer.record_purge()
+        if isinstance(event, Gap) and title in self.sites:
+            self.histories.merge(title, SiteHistory.from_message(event.history, monotonic()))
+            self._lists.update(title)
         if (watcher := self.by_site.get(title)) is not None:
             watcher.apply(event)
 
-    def apply_list(self, title: str, checked: CheckedList, now_ms: int) -> None:
-        """Let this node's engine serve the checked pages of a site after their TTL."""
+    def apply_list(self, title: str, checked: CheckedList, history: History, now_ms: int) -> None:
+        """Give this node's engine the cutoffs and the checked pages of a site."""
         if (site := self.sites.get(title)) is not None:
+            self.histories.merge(title, SiteHistory.from_message(history, monotonic()))
             self._lists.apply(site, checked, now_ms)
 
     def describe_as_watcher(self, title: str, key: bytes) -> PageCheck | None:
@@ -260,33 +269,11 @@ class Watchers(Service):
             return None
         return describe_check(watcher, key, self._node, self._edge.clock.wall_ms() / 1_000)
 
-    def execute(self, title: str, order: Order) -> Iterator[None]:
+    def execute(self, _title: str, order: Order) -> Iterator[None]:
         """Apply an order to this node's copies, in steps."""
-        slab = self._edge.store.slab
-        match order.action:
-            case Action.EXPIRE_PAGE:
-                expire_copies(slab, order.key, self._edge.clock.wall_s())
-            case Action.EXPIRE_FILES:
-                yield from self._expire_files(title)
-            case Action.REPLACE_PAGE:
-                remove_other_copies(slab, order.key, order.digest)
-            case Action.REPORT_PAGES:
-                self.observer.report_pages(title)
+        if order.action == Action.REPLACE_PAGE:
+            remove_other_copies(self._edge.store.slab, order.key, order.digest)
         yield
-
-    def _expire_files(self, title: str) -> Iterator[None]:
-        """End the TTL of a site's files in steps, the last served first, up to its limit."""
-        files = self.observer.files
-        limit = self._file_limits.setdefault(title, TokenBucket(EXPIRED_FILES_PER_S))
-        for key in reversed(files.list_keys(title)):
-            if limit.compute_debt_s(monotonic()) * EXPIRED_FILES_PER_S >= FILES_MAX:
-                return
-            had_ttl = expire_file(self._edge.store.slab, key)
-            if had_ttl is None:
-                files.remove(title, key)
-            elif had_ttl:
-                limit.charge(1, monotonic())
-            yield
 
     def may_check(self, check: Check) -> bool:
         """Whether this node's rules allow a check."""
@@ -305,6 +292,21 @@ class Watchers(Service):
         """Learn from any fetch of this node."""
         self._checker.record_fetch(fetched)
         self.observer.record_fetch(fetched)
+        report = fetched.report
+        has_ttl_left = report.expires_s > fetched.ended_s
+        if has_ttl_left and not report.is_background and not is_document(report.content_type):
+            age_s = fetched.ended_s - report.born_s
+            self._lists.record_revalidations(fetched.site.rules.title, report.weight, age_s)
+
+    def _find_delays(self, watcher: SiteWatcher) -> Delays:
+        site, pages = watcher.site, watcher.plan.pages
+        related = self.observer.list_related(split_key(pages.front_key).authority)
+        shared_s = sum(
+            min(pages.sweep_s, other.plan.pages.sweep_s)  # The sites take turns.
+            for other in filter(None, map(self.by_site.get, related))
+            if other is not watcher and other.site.origins.own.url == site.origins.own.url
+        )
+        return Delays(shared_s, self._lists.find_files_delay_s(site.rules.title))
 
     def _record_result(self, fetched: Fetched, is_changed: bool) -> None:
         if is_changed:
@@ -370,10 +372,9 @@ class Watchers(Service):
 
     async def forget(self, prefixes: tuple[bytes, ...]) -> None:
         """Erase what clients' requests have shown about some URLs, also on the disk."""
-        self.observer.files.forget(prefixes)
-        self.observer.pages.forget(prefixes)
         for watcher in self.by_site.values():
-            watcher.plan.pages.forget(prefixes)
+            watcher.forget(prefixes)
+        await self.histories.forget(prefixes)
         for title, saved in self._saved.items():
             kept = {key: each for key, each in saved.demand.items() if not key.startswith(prefixes)}
             self._saved[title] = saved._replace(demand=kept)

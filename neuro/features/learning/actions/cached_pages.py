@@ -147,7 +147,7 @@ class CachedPages:
         if (stored := self._slab.acquire(page.stored_key, touch=False)) is None:
             return None
         try:
-            if stored.needs_revalidation:
+            if stored.needs_revalidation or self._fetcher.is_outdated(page.stored_key):
                 return None
             if stored.handle != page.handle:  # A revalidation has replaced the variant.
                 if stored.flags & NO_DIRECT_HIT:

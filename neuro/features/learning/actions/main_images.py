@@ -252,7 +252,7 @@ class MainImages:
                 continue
             if found.is_hit:
                 entries[url] = found.entry
-            else:  # Any edit of a site ends the TTL of its files, and few visitors may follow.
+            else:  # Any edit of a site makes its files outdated, and few visitors may follow.
                 self._scheduler.consider_subresource(found.key, selecting)
                 self._reviews.pop(view.handle, None)
         value = format_link(image, entries)

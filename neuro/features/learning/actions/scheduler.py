@@ -239,7 +239,7 @@ class PrefetchScheduler(Service):
         if (stored := self._slab.acquire(offer.key, touch=False)) is not None:
             expires_s = 0 if stored.flags & native.VARIANTS else stored.expires
             stored.release()
-            if expires_s > now_s:
+            if expires_s > now_s and not self.fetcher.is_outdated(offer.key):
                 return expires_s
         return self.fetcher.find_covered_s(offer.key, offer.headers, is_listed=offer.is_listed)
 

@@ -35,9 +35,9 @@ _CHANGES: Final = {
 }
 
 
-def simulate(seed: int) -> World:
+def simulate(seed: int, **choices: Any) -> World:
     """Run a seed. Its violations are in `checkers.violations` of the result."""
-    world = World(seed)
+    world = World(seed, **choices)
     world.run(_run(world))
     return world
 
@@ -62,6 +62,8 @@ async def _run(world: World) -> None:
     world.checkers.check_quiet_site()
     if scenario.has_obstacle:
         await editor.remove_obstacle()
+    if scenario.has_reloads:
+        world.spawn(_reload(world))
     faults = world.spawn(_inject_faults(world))
     await asyncio.sleep(random.uniform(0, 15))
     for remaining in reversed(range(scenario.change_count)):
@@ -114,6 +116,8 @@ class Editor:
                 self._world.note(f"save through node {node.number}, which takes effect late")
                 await asyncio.sleep(self._random.uniform(1, LATE_S_MAX))
         edits, entries = self._plan(kind, change.revision)
+        texts = [each.get("menu") or each.get("stylesheet") or "" for each in edits.values()]
+        change.is_site_wide = kind in ("menu", "deployment") and texts[0][-1].isalpha()
         self._world.checkers.begin_change(change, [*edits])
         servers = self._random.sample(self._origin.servers, len(self._origin.servers))
         for server in servers:
@@ -149,7 +153,8 @@ class Editor:
             case "rebuild":
                 edits, entries = {page: {"text": word}}, {}
             case _:
-                menu = f"Menu {revision if kind != 'slow deployment' else word}"
+                is_numeric = self._world.scenario.has_numeric_menu and kind != "slow deployment"
+                menu = f"Menu {revision if is_numeric else word}"
                 fields = random.choice([{"menu": menu}, {"stylesheet": word}])
                 has_front = kind != "menu" or random.random() < 0.7
                 edits = dict.fromkeys(pages if has_front else pages[1:], fields)
@@ -203,6 +208,14 @@ class Editor:
 
 
 # -------------------------------------------------------------------- faults
+
+
+async def _reload(world: World) -> None:
+    await asyncio.sleep(world.random.uniform(0, 60))
+    with world.checkers.record_fault("reload", 0, ""):
+        for node in world.nodes.values():
+            if node.is_running:
+                node.reload()
 
 
 async def _inject_faults(world: World) -> None:

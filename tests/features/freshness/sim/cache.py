@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache import EntryMeta, Outcome
-from neuro.engine.checked_pages import Decision
+from neuro.engine.checked_pages import CheckedList, Decision
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.telemetry.access_records import OPEN_FLAG
 from neuro.util.key_parts import split_key
-from tests.features.freshness.engine_model import ExpiredCopy, Waiters, decide
-from tests.features.freshness.sim.origin import Response
+from tests.features.freshness.engine_model import Copy, Waiters, decide, is_outdated
+from tests.features.freshness.sim.origin import FILES, Response
+from tests.support.virtual_loop import START_S
 
 if TYPE_CHECKING:
-    from neuro.engine.checked_pages import CheckedList
     from neuro.engine.http.headers import Headers
     from tests.features.freshness.sim.node import Node
 
@@ -64,10 +64,6 @@ class Stored:
 
     def load(self, *_: int, may_wait: bool) -> None:
         pass
-
-    def refresh(self, born: int, expires: int, *_: int) -> None:
-        self.born = born
-        self.expires = expires
 
     def release(self) -> None:
         pass
@@ -138,14 +134,14 @@ class Engine:
         self._slab = node.slab
         self._fetches: dict[bytes, asyncio.Future[Any]] = {}
         self._purged_fetches: set[bytes] = set()
-        self._checked: CheckedList | None = None
+        self._checked = CheckedList()
         self._waiters = Waiters()
 
     def set_list(self, _site_id: int, checked: CheckedList, _now_ms: int) -> None:
         self._checked = checked  # All nodes have the same clock.
 
     def remove_list(self, _site_id: int = 0) -> None:
-        self._checked = None
+        self._checked = CheckedList()
 
     def purge(self, key: bytes) -> None:
         self._slab.delete(key)
@@ -158,7 +154,7 @@ class Engine:
         """Respond to an anonymous client, and pass on the access record."""
         stored = self._slab.objects.get(key)
         outcome = Outcome.HIT
-        if stored is not None and self._world.wall_s() < stored.expires:
+        if stored is not None and self._find_fresh(key) is stored:
             response = stored.response
         elif stored is not None and self._allow_expired(stored, is_crawler=is_crawler):
             response = stored.response
@@ -174,19 +170,15 @@ class Engine:
         return response
 
     def _allow_expired(self, stored: Stored, *, is_crawler: bool) -> bool:
-        """Return whether an expired response is served, and start its revalidation if so."""
-        if stored.status != 200 or stored.expires <= stored.born:
+        """Return whether an expired or outdated response is served, and revalidate it if so."""
+        if stored.status != 200:
             return False
         now_s = self._world.loop.time()
-        decision = Decision.BUDGET
-        if self._checked is not None:
-            copy = ExpiredCopy(
-                stored.key,
-                self._world.wall_s() - stored.born,
-                is_for_crawler=is_crawler,
-                is_document=stored.response.content_type == "text/html",
-            )
-            decision = decide(self._checked, copy, now_s)
+        copy = self._describe_copy(stored)._replace(is_for_crawler=is_crawler)
+        decision = decide(self._checked, copy, now_s)
+        stale_until_s = stored.expires + self._world.scenario.stale_while_revalidate_s
+        if self._world.wall_s() < stale_until_s and not self._is_outdated(stored):
+            decision = Decision.SERVE
         if decision == Decision.WAIT_IF_FEW:
             return not self._waiters.try_begin(stored.key, now_s)
         # The worst case of a staleness budget serves every expired response.
@@ -195,6 +187,13 @@ class Engine:
         if is_served:
             self._node.spawn(self._fetch_once(stored.key))
         return is_served
+
+    def _describe_copy(self, stored: Stored) -> Copy:
+        fetched_s = stored.born - self._world.epoch_s + START_S
+        return Copy(stored.key, fetched_s, is_document=stored.response.content_type == "text/html")
+
+    def _is_outdated(self, stored: Stored) -> bool:
+        return is_outdated(self._checked, self._describe_copy(stored), self._world.loop.time())
 
     async def _fetch_once(self, key: bytes) -> Response:
         """Fetch an object for a client, unless a fetch in progress stores it."""
@@ -214,14 +213,20 @@ class Engine:
 
     def _find_fresh(self, key: bytes) -> Stored | None:
         stored = self._slab.objects.get(key)
-        return stored if stored is not None and self._world.wall_s() < stored.expires else None
+        if stored is None or self._world.wall_s() >= stored.expires or self._is_outdated(stored):
+            return None
+        return stored
 
     async def _fetch_for_client(self, key: bytes) -> Response:
         owner = self._node.find_site_owner(key)
         if owner is not None and self._world.can_reach(self._node.number, owner):
-            return await self._fetch_from_peer(key, self._world.nodes[owner].engine)
+            from_peer = await self._fetch_from_peer(key, self._world.nodes[owner].engine)
+            if from_peer is not None:
+                return from_peer
         previous = self._slab.objects.get(key)
         etag = b"" if previous is None else previous.etag
+        if previous is not None and self._is_outdated(previous) and _find_path(key) not in FILES:
+            etag = b""
         started_s = self._world.loop.time()
         response = await self._world.origin.request(
             _find_path(key), self._node.number, is_check=False, etag=etag
@@ -231,31 +236,37 @@ class Engine:
         is_cacheable = response.status in (200, 302, 304) and not response.is_private
         if not is_cacheable:
             self._slab.delete(key)
-        stored = self._store(key, response, previous) if is_cacheable else None
+        stored = self._store(key, response, previous, started_s) if is_cacheable else None
         self._report(key, response, previous, stored, started_s, is_check=False)
         return previous.response if previous is not None and response.status == 304 else response
 
-    async def _fetch_from_peer(self, key: bytes, owner: Engine) -> Response:
+    async def _fetch_from_peer(self, key: bytes, owner: Engine) -> Response | None:
+        """Return the owner's response, or None if that is outdated for this node."""
+        started_s = self._world.loop.time()
         await asyncio.sleep(PEER_S)
         fresh = owner._find_fresh(key)
         response = await owner._fetch_once(key) if fresh is None else fresh.response
         original = owner._slab.objects.get(key)
+        if original is not None and self._is_outdated(original):
+            return None
         self._slab.delete(key)
         if key in self._purged_fetches or self._slab.is_frozen:
             return response
         if original is not None:
             self._slab.store(key, original.response, original.born, original.expires)
         elif response.status == 200 and not response.is_private:
-            self._store(key, response, None)
+            self._store(key, response, None, started_s)
         return response
 
-    def _store(self, key: bytes, response: Response, previous: Stored | None) -> Stored | None:
+    def _store(
+        self, key: bytes, response: Response, previous: Stored | None, started_s: float
+    ) -> Stored | None:
         if key in self._purged_fetches or self._slab.is_frozen:
             return None
         if previous is not None and response.status == 304:
             response = previous.response
-        now_s = self._world.wall_s()
-        return self._slab.store(key, response, now_s, now_s + self._world.scenario.ttl_s)
+        born_s = int(started_s - START_S + self._world.epoch_s)
+        return self._slab.store(key, response, born_s, born_s + self._world.scenario.ttl_s)
 
     def _report(
         self,
@@ -349,7 +360,7 @@ class Engine:
         stored = None
         if response.status == 200 and not response.is_private:
             if previous is not None or not self._slab.is_full:
-                stored = self._store(key, response, previous)
+                stored = self._store(key, response, previous, started_s)
         elif response.status in _WITHDRAWALS or (response.status == 403 and is_confirming):
             self._slab.delete(key)
             location = b"/" if response.status == 302 else b""

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from bisect import bisect
-from collections import Counter, defaultdict
+from collections import Counter
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -36,6 +36,8 @@ SMALL_SWEEP_S: Final = 20.0
 """A site whose sweep takes longer gets twice the excess in addition to the minute."""
 COMPLETE_SWEEP_S: Final = 100.0
 """Beyond this origin time, a sweep may end early."""
+SITE_WIDE_PAGES: Final = 12
+"""The pages that a site needs for a change of all pages to be recognized."""
 CONSTANT_WRITES_S: Final = 300.0
 WRITE_PAUSE_S: Final = 120.0
 CONSTANT_WRITES_DELAY_S: Final = 600.0
@@ -59,6 +61,15 @@ class Violation(NamedTuple):
     text: str
 
 
+class Visit(NamedTuple):
+    node: int
+    path: str
+    started_s: float
+    is_crawler: bool = False
+    is_alone: bool = True
+    """Whether fewer than two other clients were waiting on its node."""
+
+
 @dataclass
 class Change:
     """One change of the site at its origin."""
@@ -70,6 +81,8 @@ class Change:
     """When it was complete on all servers."""
     is_saved: bool = False
     is_rolling: bool = False
+    is_site_wide: bool = False
+    """Whether it changes all pages at once, and by more than a number."""
     paths: set[str] = field(default_factory=set)
     named: dict[str, tuple[str | None, str | None]] = field(default_factory=dict)
     """The pages whose entries in the sitemap or the feed differ, with the old and the new one."""
@@ -105,7 +118,6 @@ class Checkers:
         self._log_entries_s: list[float] = []
         self._audits: list[asyncio.Task[None]] = []
         self._first_late_views_s: dict[tuple[int, str, int], float] = {}
-        self._views_s: defaultdict[tuple[int, str], list[float]] = defaultdict(list)
 
     @property
     def _now_s(self) -> float:
@@ -156,7 +168,7 @@ class Checkers:
         self._world.note(f"end of the fault: {kind}")
 
     def record_failover(self) -> None:
-        self._faults[-1].noticed_s = self._now_s
+        self._list_faults(_NODE_FAILURES)[-1].noticed_s = self._now_s
 
     def record_write(self) -> None:
         self._writes_s.append(self._now_s)
@@ -166,14 +178,19 @@ class Checkers:
 
     # ------------------------------------------------------------- the bound
 
-    def _find_deadline_s(self, change: Change, path: str, node: int) -> float:
+    def _find_deadline_s(
+        self, change: Change, path: str, node: int, *, is_alone: bool = True
+    ) -> float:
         """Return the time after which a node must not serve the old page, or else infinity."""
-        if not self._is_covered(change, path, node):
+        if change.is_rolling and not self._is_listed(path, change):
             return inf
         sweep_s = self._scenario.turn_s * self._count_pages()
         delay_s = MINUTE_S + 2 * max(0.0, sweep_s - SMALL_SWEEP_S)
-        if self._count_pages() * self._scenario.render_s > COMPLETE_SWEEP_S:
-            if path not in change.named or len(change.named) > 1:
+        if is_alone and self._is_site_wide(change):
+            delay_s = MINUTE_S
+        elif self._count_pages() * self._scenario.render_s > COMPLETE_SWEEP_S:
+            may_be_checked = self._is_listed(path, change) or not self._scenario.has_sitemap
+            if may_be_checked and (path not in change.named or len(change.named) > 1):
                 return inf
             delay_s = MINUTE_S
         deadlines_s = []
@@ -190,16 +207,16 @@ class Checkers:
         origin = self._world.origin
         return len(origin.pages) + (0 if self._scenario.has_sitemap else len(origin.unlisted))
 
-    def _is_covered(self, change: Change, path: str, node: int) -> bool:
-        """Whether the promise includes a URL. For an unlisted one, the guide has two exceptions."""
-        is_listed = path in self._world.origin.servers[0].entries or path in change.named
-        if self._scenario.has_sitemap and is_listed:
-            return True
-        if change.is_rolling:
-            return False
-        failures_s = [each.ended_s for each in self._faults if each.kind in _NODE_FAILURES]
-        views_s = self._views_s[self._scenario.find_region(node), path]
-        return not failures_s or any(max(failures_s) < each < change.started_s for each in views_s)
+    def _is_listed(self, path: str, change: Change) -> bool:
+        is_named = path in self._world.origin.servers[0].entries or path in change.named
+        return is_named and self._scenario.has_sitemap
+
+    def _is_site_wide(self, change: Change) -> bool:
+        """Whether the minute applies to a change at any size."""
+        scenario = self._scenario
+        is_comparable = scenario.has_sitemap and scenario.noise != "large teasers"
+        is_large = scenario.page_count >= SITE_WIDE_PAGES
+        return change.is_site_wide and not change.is_rolling and is_comparable and is_large
 
     def _shows_in_probes(self, change: Change) -> bool:
         scenario = self._scenario
@@ -250,7 +267,9 @@ class Checkers:
         for fault in self._faults:
             if fault.started_s > since_s + delay_s:
                 break
-            if fault.kind in _NODE_FAILURES:
+            if fault.kind == "reload":
+                since_s = max(since_s, fault.ended_s)
+            elif fault.kind in _NODE_FAILURES:
                 is_own = fault.node == node or (change.is_saved and fault.kind == "partition")
                 resumed_s = fault.ended_s if is_own else min(fault.noticed_s, fault.ended_s)
                 since_s = max(since_s, resumed_s)
@@ -306,22 +325,18 @@ class Checkers:
             and stored.response.revision < change.revision
         ]
 
-    def check_view(
-        self, node: Node, path: str, started_s: float, response: Response, *, is_crawler: bool
-    ) -> None:
+    def check_view(self, visit: Visit, response: Response) -> None:
         """Check what a client has got."""
         self.counts["views"] += 1
         if response.status == 403:
-            self.fail("origin", f"a visitor of {path} is refused because of the checks")
-        if response.status not in (200, 302, 404):
+            self.fail("origin", f"a visitor of {visit.path} is refused because of the checks")
+        if response.status not in (200, 302, 404) or not self._world.nodes[visit.node].is_running:
             return
-        if response.status == 200:
-            self._views_s[self._scenario.find_region(node.number), path].append(started_s)
-        if not node.is_running or self._is_origin_failing(path, started_s):
+        if self._is_origin_failing(visit.path, visit.started_s):
             return
         for change in self._changes:
-            if change.revision > response.revision and path in change.paths:
-                self._check_old_copy(change, node.number, path, started_s, is_crawler=is_crawler)
+            if change.revision > response.revision and visit.path in change.paths:
+                self._check_old_copy(change, visit)
 
     def _is_origin_failing(self, path: str, since_s: float) -> bool:
         """Whether a client gets an old copy instead of an error."""
@@ -331,17 +346,14 @@ class Checkers:
             for fault in self._faults
         )
 
-    def _check_old_copy(
-        self, change: Change, node: int, path: str, at_s: float, *, is_crawler: bool
-    ) -> None:
-        scenario = self._scenario
+    def _check_old_copy(self, change: Change, visit: Visit) -> None:
+        scenario, (node, path, at_s, is_crawler, is_alone) = self._scenario, visit
         text = f"node {node} serves {path} without change {change.revision} after "
         text += f"{at_s - change.ended_s:.1f} s"
         is_listed = scenario.has_sitemap and path in self._world.origin.servers[0].entries
         has_true_validators = scenario.validators != "constant" or path in FILES
-        # An unlisted page is only revalidated, and a crawler does not wait for that.
-        if is_listed or (has_true_validators and not is_crawler):
-            deadline_s = self._find_deadline_s(change, path, node)
+        if is_listed or not is_crawler:  # A crawler gets an unlisted page once more.
+            deadline_s = self._find_deadline_s(change, path, node, is_alone=is_alone)
             if at_s > deadline_s:
                 is_noisy = scenario.noise or scenario.disruptions
                 self.fail("noise" if is_noisy else "deadline", text)

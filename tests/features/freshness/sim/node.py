@@ -91,6 +91,8 @@ class Node:
         self._purge_listeners: list[Any] = []
         self._outbox: dict[tuple[bytes, int], None] = {}
         self._saved: dict[str, Any] = {}
+        self._histories: dict[str, Any] = {}
+        self._site = _make_site(world.scenario)
         self._log_position = 0
         self._is_committing = False
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -118,14 +120,16 @@ class Node:
             checked=untyped.engine,
         )
         self.watchers._saved = self._saved
+        self.watchers.histories.by_site = self._histories
         FetchResults(edge, comparer).listeners += [self._learn, self.watchers.record_fetch]
         for service in (comparer, sender, self.watchers):
             await self._services.enter_async_context(service)
+        self.watchers.set_sites([self._site])
         self.is_running = True
         self.apply_log()
 
     async def stop(self) -> None:
-        """End the process. The cache, the saved sites and the pending purges are kept."""
+        """End the process. The cache, the saved files and the pending purges are kept."""
         self.is_running = False
         await self._services.aclose()
         self.engine.remove_list()
@@ -135,17 +139,22 @@ class Node:
         self._purge_listeners.clear()
         self.route_listeners.clear()
 
+    def reload(self) -> None:
+        """Apply new settings of the site, which replaces its watcher."""
+        self._site = _make_site(self.world.scenario)
+        self.watchers.set_sites([self._site])
+
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         task = self.world.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def _make_edge(self) -> Any:
-        site = _make_site(self.world.scenario)
         is_wildcard = self.world.scenario.has_wildcard_host
 
         def find(authority: bytes) -> Any:
-            return site if is_wildcard or authority.partition(b":")[0] == HOST.encode() else None
+            is_own = is_wildcard or authority.partition(b":")[0] == HOST.encode()
+            return self._site if is_own else None
 
         sites = SimpleNamespace(
             titles=[HOST],
@@ -153,7 +162,7 @@ class Node:
             find_title=lambda authority: HOST if find(authority) else "",
             find_id=lambda _: 1,
             open_checked=tuple,
-            list_open=lambda: [site],
+            list_open=lambda: [self._site],
         )
         is_serving = asyncio.Event()
         is_serving.set()
@@ -163,7 +172,7 @@ class Node:
             is_serving=is_serving,
             clock=self.world,
             peers=self if self.world.scenario.node_count > 1 else None,
-            settings=SimpleNamespace(excluded_urls=()),
+            settings=SimpleNamespace(excluded_urls=(), lacks_revision=False),
             queries=SimpleNamespace(register=self._handlers.__setitem__),
             store=SimpleNamespace(
                 slab=self.slab, restore_status=lambda: SimpleNamespace(is_scanning=False)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from random import Random
+from random import Random
+from typing import Final
 
 REQUESTS_PER_S: Final = 8
 ORIGIN_PERCENT: Final = 5
@@ -48,6 +46,10 @@ class Scenario:
     quiet_s: float
     """The time before the first change."""
     change_count: int
+    has_numeric_menu: bool
+    """Whether two menus differ only in a number, as a counter does."""
+    stale_while_revalidate_s: int
+    has_reloads: bool
 
     @property
     def turn_s(self) -> float:
@@ -77,6 +79,8 @@ def draw_scenario(seed: int, random: Random) -> Scenario:
     sitemap = random.choices(("file", "index", "feed", "none"), (6, 2, 1, 1))[0]
     node_count = random.choices((1, 2, 3, 4, 6), (50, 14, 28, 4, 4))[0]
     faults = ORIGIN_FAULTS + (NODE_FAULTS if node_count > 1 else ("restart",))
+    # Drawing these from `random` would renumber the seeds of the special cases.
+    later = Random(f"later {seed}")
     return Scenario(
         page_count=page_count,
         render_s=render_s,
@@ -102,4 +106,7 @@ def draw_scenario(seed: int, random: Random) -> Scenario:
         faults=tuple(random.choices(faults, k=random.randint(1, 2))) if draw(0.35) else (),
         quiet_s=DAY_S if is_day else random.uniform(*random.choice([(5, 80)] * 11 + [(80, 700)])),
         change_count=random.choice((1, 1, 2, 2, 3, 5)),
+        has_numeric_menu=later.random() < 0.5,
+        stale_while_revalidate_s=DAY_S if later.random() < 0.15 else 0,
+        has_reloads=later.random() < 0.15,
     )

@@ -10,6 +10,7 @@ import pytest
 from neuro.features.freshness.rules import sweeps
 from neuro.features.freshness.rules.plan import SitePlan
 from neuro.features.freshness.sending.pace import Pace
+from neuro.features.freshness.watching.histories import Histories
 from neuro.features.freshness.watching.relay import Relay
 from tests.features.freshness.sim.actors import simulate
 from tests.features.freshness.sim.report import describe_run
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.real_deadlines
 
 SEEDS_PER_TEST = 50
+LARGE_SITE = {"page_count": 2_000, "render_s": 0.3, "has_numeric_menu": False}
 SPECIAL_CASES = {
     62: "a cached redirect at an unlisted URL",
     110: "a new stylesheet in a region whose version is the time",
@@ -49,9 +51,9 @@ SPECIAL_CASES = {
 """The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
 
 
-def expect_promise(seeds: Iterable[int]) -> None:
+def expect_promise(seeds: Iterable[int], **choices: object) -> None:
     for seed in seeds:
-        world = simulate(seed)
+        world = simulate(seed, **choices)
         assert not world.checkers.violations, describe_run(world)
 
 
@@ -73,6 +75,17 @@ def test_promise_holds_in_a_special_case(seed: int) -> None:
 
 
 @pytest.mark.slow
+def test_promise_holds_for_thousands_of_pages() -> None:
+    expect_promise(range(6), **LARGE_SITE)
+
+
+@pytest.mark.slow
+def test_checkers_notice_an_old_menu_on_a_large_site(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SitePlan, "_record_site_wide_change", _do_nothing)
+    assert any(simulate(seed, **LARGE_SITE).checkers.violations for seed in range(6))
+
+
+@pytest.mark.slow
 def test_promise_holds_after_a_day() -> None:
     expect_promise([DAY_SEEDS - 1])
 
@@ -90,7 +103,8 @@ def _do_nothing(*_: object) -> None:
 MUTANTS = {
     "differences are no sign": (sweeps.Sweeps, "record_difference", _do_nothing),
     "hints are lost": (Relay, "report_hint", _do_nothing),
-    "unlisted pages keep their TTL": (SitePlan, "_expire_unswept", _do_nothing),
+    "the cutoffs do not advance": (SitePlan, "_advance_cutoffs", _do_nothing),
+    "nodes forget the cutoffs": (Histories, "merge", _do_nothing),
     "the sitemap is ignored": (SitePlan, "record_sitemap", lambda *_: iter(())),
     "no pace": (Pace, "find_start_s", lambda *_: -inf),
 }

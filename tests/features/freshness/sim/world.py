@@ -7,10 +7,12 @@ import contextlib
 import logging
 import sys
 import time
+from collections import Counter
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from tests.features.freshness.sim.checkers import Checkers
+from tests.features.freshness.sim.checkers import Checkers, Visit
 from tests.features.freshness.sim.loop import Loop
 from tests.features.freshness.sim.node import Node
 from tests.features.freshness.sim.origin import BASE, Origin
@@ -42,10 +44,14 @@ _RECORD_FIELDS: Final = frozenset({*vars(logging.makeLogRecord({})), "site", "me
 class World:
     """Everything that one seed creates. The object is also the nodes' wall clock."""
 
-    def __init__(self, seed: int) -> None:
+    epoch_s = EPOCH_S
+    """The Unix time at the start of a run."""
+
+    def __init__(self, seed: int, **choices: Any) -> None:
+        """Create the world of a seed. `choices` replace fields of its scenario."""
         self.seed = seed
         self.random = Random(seed)
-        self.scenario = draw_scenario(seed, self.random)
+        self.scenario = replace(draw_scenario(seed, self.random), **choices)
         self.loop = Loop()
         self.origin = Origin(self.scenario, Random(seed), self.wall_s)
         self.nodes = {n: Node(self, n) for n in range(1, self.scenario.node_count + 1)}
@@ -53,6 +59,7 @@ class World:
         """The committed batches of purges, each with the node that keeps its copy."""
         self.events: list[str] = []
         self.checkers = Checkers(self)
+        self._viewers = Counter[int]()
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def wall_s(self) -> int:
@@ -150,8 +157,13 @@ class World:
         """Request a URL of the site, and let the checkers evaluate the response."""
         started_s = self.loop.time()
         key = (BASE + path).encode()
+        # The guide lets a third visitor have an old page while two others wait on the same node.
+        is_alone = self._viewers[node.number] < 2
+        self._viewers[node.number] += 1
         response = await node.engine.view(key, client, is_crawler=is_crawler)
-        self.checkers.check_view(node, path, started_s, response, is_crawler=is_crawler)
+        self._viewers[node.number] -= 1
+        visit = Visit(node.number, path, started_s, is_crawler, is_alone)
+        self.checkers.check_view(visit, response)
 
     def write(self, node: Node) -> None:
         """Send a write request with a session, which the origin accepts."""

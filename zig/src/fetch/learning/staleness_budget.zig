@@ -16,7 +16,6 @@
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const checked_pages = @import("../../shared/checked_pages.zig");
-const purge = @import("../../slab/purge/purge.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const object_layout = @import("../../arena/object_layout.zig");
@@ -215,13 +214,13 @@ fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action 
     const loop = input.loop();
     const checked = &loop.shared.checked_pages;
     const is_for_crawler = prefetch_training_flags.classifyClient(&input.snapshot.request) == .bot;
-    const copy = describeCopy(object, loop.wall_s, is_for_crawler) orelse return null;
-    const decision = checked.decide(copy, loop.now_ms);
+    const request = describeRequest(object, loop.wall_s, is_for_crawler);
+    const decision = checked.decide(request, loop.now());
     switch (decision) {
         .budget => return null,
         .wait => return .revalidate,
-        .wait_if_few => if (checked.tryBeginWait(copy.site_id, input.id, loop.now_ms)) {
-            state.waiting_site_id = copy.site_id;
+        .wait_if_few => if (checked.tryBeginWait(object.owner, input.id, loop.now_ms)) {
+            state.waiting_site_id = object.owner;
             return .revalidate;
         },
         .serve => {},
@@ -230,13 +229,14 @@ fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action 
     return .{ .serve = if (decision == .serve) .stale_checked else .stale_outdated };
 }
 
-/// Describe a response at the Unix time `at_s`, or return null if checks do not apply to its type.
-/// The result points into the object.
-pub fn describeCopy(object: *const Object, at_s: u64, is_for_crawler: bool) ?checked_pages.Copy {
-    if (!object.traits.kind.is_page and !isTextDocument(object)) return null;
+/// Describe a request for a response at the Unix time `at_s`. The result points into the object.
+pub fn describeRequest(
+    object: *const Object,
+    at_s: u64,
+    is_for_crawler: bool,
+) checked_pages.Request {
     return .{
-        .site_id = object.owner,
-        .primary_key = purge.primaryOf(object.key()),
+        .copy = .of(object),
         .age_s = @as(u32, @truncate(at_s)) -| object.born(),
         .has_origin_ttl = isFromOrigin(metadata.readFreshnessSource(object.meta()) catch ""),
         .is_for_crawler = is_for_crawler,
@@ -247,19 +247,6 @@ fn isFromOrigin(freshness_source: []const u8) bool {
     if (std.mem.indexOf(u8, freshness_source, cache_control.rule_header) != null) return false;
     for ([_][]const u8{ "s-maxage", "max-age", "expires" }) |name| {
         if (std.mem.startsWith(u8, freshness_source, name)) return true;
-    }
-    return false;
-}
-
-/// Whether a response is a feed or other text, but not a stylesheet, a script or an image. Mirrors
-/// `_describe` in neuro/features/freshness/stored_copies.py.
-fn isTextDocument(object: *const Object) bool {
-    const line = response_parser.Lines.find(object.headers(), "content-type") orelse return false;
-    for ([_][]const u8{ "text/css", "text/javascript", "image/" }) |start| {
-        if (std.ascii.startsWithIgnoreCase(line.value, start)) return false;
-    }
-    for ([_][]const u8{ "json", "xml", "text/" }) |part| {
-        if (std.mem.indexOf(u8, line.value, part) != null) return true;
     }
     return false;
 }
@@ -331,7 +318,7 @@ pub fn beginFetch(
     const is_covered = try coversObject(input, scratch, stale);
     const is_sliced = stale.flags() & object_layout.flag_no_direct_hit != 0;
     if (!is_covered and (!settings.has_checks or is_sliced)) return;
-    state.has_waited = try coversClient(input, scratch);
+    state.has_waited = !loop.isOutdated(stale) and try coversClient(input, scratch);
     state.has_unkeyed_headers = input.request.unkeyed.len > 0;
     const memory = input.arena.allocator();
     const content_type = response_parser.Lines.find(stale.headers(), "content-type");

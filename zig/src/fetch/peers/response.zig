@@ -20,6 +20,7 @@ const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
 const metadata = @import("../../http/caching/metadata.zig");
+const variant_placement = @import("../../http/caching/variant_placement.zig");
 const vary = @import("../../http/caching/vary.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
@@ -394,7 +395,7 @@ fn evaluateCopy(
         // Only the node that has contacted the origin can decide that a stale response will do.
         const is_stale_lookup = self.source.?.operation == .lookup and
             copy.entry.expires_s <= copy.entry.now_s;
-        if (is_stale_lookup or
+        if (is_stale_lookup or try isOutdated(self, input, scratch, copy) or
             !std.mem.eql(u8, copy.meta.rules_digest, input.snapshot.settings.rules_digest))
         {
             return discard(input, .sent_miss);
@@ -422,6 +423,35 @@ fn evaluateCopy(
         loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
     }
     return .{ .copy = copy.* };
+}
+
+/// Whether a copy predates a change of the site, which a peer that was down may not know of yet. A
+/// peer that knows, and could have fetched it, has a reason to send it, such as a failing origin.
+fn isOutdated(
+    self: *const request.State,
+    input: *const Input,
+    scratch: *Scratch,
+    copy: *const Copy,
+) Scratch.Error!bool {
+    if (!input.snapshot.settings.has_checks) return false;
+    const is_known = copy.entry.flags & object_layout.flag_soft_purged != 0;
+    if (is_known and self.source.?.operation != .lookup) return false;
+    var temporary = scratch.*;
+    const names, const values = .{ copy.meta.vary_names, copy.meta.vary_values };
+    var key = input.primaryKey();
+    if (names.len > 0) {
+        const marker = variant_placement.Marker{ .nonce = 0, .names = names, .variants = &.{} };
+        const suffix = try variant_placement.suffixOf(&temporary, names, values);
+        key = try marker.keyOf(&temporary, key, suffix);
+    }
+    return input.loop().shared.checked_pages.isCopyOutdated(.{
+        .site_id = input.owner(),
+        .key = key,
+        .header_lines = try copy.headers.serialize(&temporary),
+        .flags = copy.entry.flags,
+        .born_s = copy.shift(copy.entry.born_s),
+        .request_time_s = copy.meta.request_time_s,
+    }, input.loop().now());
 }
 
 /// Rate the object, and apply `Rules.decide`. For a sliced file, the size is that of the response.

@@ -3,6 +3,7 @@
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
+const checked_pages = @import("../../shared/checked_pages.zig");
 const http_headers = @import("../../http/headers.zig");
 const entity_tag = @import("../../http/caching/entity_tag.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
@@ -200,7 +201,17 @@ pub fn update(
             spec.body_length,
             spec.born,
         );
-    return .{ objects, is_moved or !is_same or objects.rejection != null };
+    const needs_metadata = staysOutdated(input, stale, spec.born);
+    return .{ objects, is_moved or !is_same or needs_metadata or objects.rejection != null };
+}
+
+/// Whether an outdated object would stay so with a new `born` time, for example if the origin's
+/// clock is behind. Only a new `request_time_s` then shows that it has been revalidated.
+fn staysOutdated(input: *const Input, stale: *const Object, born_s: u32) bool {
+    if (!input.loop().isOutdated(stale)) return false;
+    var copy = checked_pages.Copy.of(stale);
+    copy.born_s = born_s;
+    return input.loop().shared.checked_pages.isCopyOutdated(copy, input.loop().now());
 }
 
 fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {

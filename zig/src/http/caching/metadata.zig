@@ -103,6 +103,14 @@ pub fn decode(scratch: *Scratch, bytes: []const u8) Scratch.Error!?Metadata {
     return if (reader.rest.len == 0 and has_all_values) metadata else null;
 }
 
+/// Return `request_time_s` without decoding the other members.
+pub fn readRequestTime(bytes: []const u8) msgpack.Error!u64 {
+    var reader = msgpack.Reader{ .rest = bytes };
+    _ = try reader.arrayLength();
+    try reader.skip(1 + std.meta.fieldIndex(Metadata, "request_time_s").?);
+    return reader.number();
+}
+
 /// Return `freshness_source` without decoding the other members.
 pub fn readFreshnessSource(bytes: []const u8) msgpack.Error![]const u8 {
     var reader = msgpack.Reader{ .rest = bytes };

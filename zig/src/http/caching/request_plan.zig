@@ -24,6 +24,8 @@ pub const Stored = struct {
     audience: Audience,
     /// Whether this node may have missed a purge of it (slab/revalidation_rounds.zig).
     needs_revalidation: bool,
+    /// Whether it predates a change of its site (shared/checked_pages.zig).
+    is_outdated: bool,
 };
 
 /// A request for which `reuse.findBypassReason` returns null.
@@ -107,6 +109,7 @@ fn decideReuse(
         };
     }
     if (stored.needs_revalidation) return .{ .action = .revalidate, .reason = .purge_lag };
+    if (stored.is_outdated) return .{ .action = .revalidate, .reason = .site_changed };
     return .{ .reason = reason, .action = switch (decision.reason) {
         .fresh => .serve_fresh,
         .stale_while_revalidate => .serve_and_revalidate,

@@ -140,6 +140,7 @@ pub const Reason = enum {
     rule,
     upgrade,
     purge_lag,
+    site_changed,
     range_past_end,
     partial,
     no_slices,

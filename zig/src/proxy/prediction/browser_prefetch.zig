@@ -213,7 +213,7 @@ pub const Reference = struct {
     url: []const u8,
 };
 
-/// Return a response if it is still cached and public, and has not been purged.
+/// Return a response if it is still cached and public, and is neither purged nor outdated.
 /// It must be fresh or within `stale-while-revalidate`. With `may_be_stale`, an older response is
 /// accepted too, unless it had already expired when it was stored.
 pub fn findPublic(loop: *const LoopContext, reference: Reference, may_be_stale: bool) ?*Object {
@@ -227,7 +227,7 @@ pub fn findPublic(loop: *const LoopContext, reference: Reference, may_be_stale: 
     }
     const excluded = object_layout.flag_soft_purged | object_layout.flag_variants;
     if (object.flags() & excluded != 0 or loop.slab.needsRevalidation(object)) return null;
-    if (object.state() != .live or object.status() != 200) return null;
+    if (object.state() != .live or object.status() != 200 or loop.isOutdated(object)) return null;
     const expires: u64 = object.expires();
     if (loop.wall_s < expires + object.staleWhileRevalidate()) return object;
     return if (may_be_stale and object.born() < expires) object else null;

@@ -1,0 +1,121 @@
+"""Finds out whether an edit has changed all pages, as a new menu does. No I/O and no clock.
+
+A sweep of a large site takes minutes or hours, and starts with the most visited pages. Those are a
+poor sample, because a new article changes the front page and the sections too. After an edit, the
+checks therefore sample the pages that were fetched longest ago. If nearly all of them are edited,
+the others very probably are too, so visitors should wait for them instead of getting old ones.
+
+After an ordinary edit, the sample ends with its second page. It is therefore cheap enough to need
+none of the accounts, and works even if those are spent.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from neuro.features.freshness.messages import Outcome
+from neuro.features.freshness.rules.pages import State
+
+if TYPE_CHECKING:
+    from neuro.features.freshness.messages import Fetched
+    from neuro.features.freshness.rules.pages import Page, Pages
+
+EDITED_MIN: Final = 10
+"""The edited pages that show a change of all pages."""
+UNEDITED_MAX: Final = 1
+"""The other pages that a sample may have, such as one without the menu."""
+SAMPLE_CHECKS: Final = EDITED_MIN + UNEDITED_MAX + 1
+"""The checks that such a sample needs, including the repeated one."""
+CANDIDATES_MAX: Final = 3 * EDITED_MIN
+"""Some pages show nothing, because their copy has been evicted."""
+GAP_S: Final = 20.0
+"""The least time between two samples."""
+
+
+@dataclass(slots=True)
+class _Sample:
+    pages: deque[Page]
+    """Those that are still to be checked. The first one is next."""
+    is_requested: bool = False
+    edited_count: int = 0
+    unedited_count: int = 0
+    first_edited: Page | None = None
+    first_edited_s: float = inf
+
+
+class SiteWideTest:
+    """The samples of one site."""
+
+    def __init__(self, pages: Pages) -> None:
+        self._pages = pages
+        self._sample: _Sample | None = None
+        self._started_s = -inf
+        self._due_s = inf
+
+    @property
+    def due_s(self) -> float:
+        """The time at which the next sample starts."""
+        return self._due_s if self._current is None else inf
+
+    @property
+    def _current(self) -> Page | None:
+        """The page whose check the sample needs. A page that leaves the table ends it."""
+        page = self._sample.pages[0] if self._sample and self._sample.pages else None
+        return page if page is not None and self._pages.by_key.get(page.key) is page else None
+
+    def record_edit(self, page: Page) -> None:
+        """Request a sample, because a page has changed unexpectedly."""
+        if page is not self._current:
+            self._due_s = self._started_s + GAP_S
+
+    def pop_page(self, now_s: float) -> Page | None:
+        """Return a page to check, unless no sample is due, or its last check has not ended."""
+        if self.due_s <= now_s:
+            self._start(now_s)
+        if self._sample is None or self._sample.is_requested:
+            return None
+        self._sample.is_requested = True
+        return self._current
+
+    def _start(self, now_s: float) -> None:
+        self._started_s, self._due_s = now_s, inf
+        comparable = filter(self._is_comparable, self._pages.by_key.values())
+        oldest = heapq.nsmallest(
+            CANDIDATES_MAX, comparable, key=lambda page: (page.fetched_s, page.demand)
+        )
+        self._sample = _Sample(deque(oldest)) if len(oldest) >= EDITED_MIN else None
+
+    def _is_comparable(self, page: Page) -> bool:
+        """Whether a page may have a copy that is not outdated. A new watcher knows no copy yet."""
+        is_outdated = -inf < page.fetched_s < self._pages.find_cutoff_s(page)
+        is_usable = page.state != State.MISSING and page.is_stable and not page.is_failing
+        return is_usable and not is_outdated and self._pages.is_evidence(page)
+
+    def record_check(self, page: Page, fetched: Fetched, started_s: float) -> float | None:
+        """Count the result of any check.
+
+        Returns:
+            None, or if all pages have changed, a time at which the origin had the new ones.
+        """
+        if (sample := self._sample) is None or page is not self._current:
+            return None
+        sample.pages.popleft()
+        sample.is_requested = False
+        if page is sample.first_edited:
+            if fetched.is_edited:  # It differs at each rendering, and so may all the others.
+                self._sample = None
+        elif fetched.is_edited:
+            sample.edited_count += 1
+            if sample.first_edited is None:
+                sample.first_edited, sample.first_edited_s = page, started_s
+                sample.pages.appendleft(page)
+        elif fetched.outcome in (Outcome.UNCHANGED, Outcome.CHANGED):
+            sample.unedited_count += 1
+        is_site_wide = sample.edited_count >= EDITED_MIN
+        if is_site_wide or sample.unedited_count > UNEDITED_MAX:
+            self._sample = None
+        return sample.first_edited_s if is_site_wide else None

@@ -1,0 +1,161 @@
+"""What a node knows about the past changes of its sites, whether or not it watches them.
+
+Each node of a region gets this with the watcher's list, and passes it to a new watcher. It thus
+survives a failover without consensus. A file lets it survive a restart too: the cache outlives the
+process, and its outdated copies would otherwise count as current again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+import msgpack
+
+from neuro.cluster.coordination.call_codec import MessageInvalid, make_reader
+from neuro.features.freshness.messages import CHANGES_MAX, FoundChange, History
+from neuro.features.freshness.rules.cutoffs import Cutoffs
+from neuro.util.atomic_files import replace_file
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Container, Iterable
+    from pathlib import Path
+
+    from neuro.util.clock import Clock
+
+_log = logging.getLogger("neuro.edge")
+
+FILE_NAME: Final = "site-changes"
+FORMAT: Final = "neurocache-site-changes-1"
+FILE_BYTES_MAX: Final = 128 << 20
+SAVE_GAP_S: Final = 1.0
+"""The least time between two writes of the file."""
+_FILE_TYPE: Final = tuple[str, float, dict[str, History]]
+"""The format, the Unix time of the write, and the histories by site name."""
+
+
+@dataclass(frozen=True, slots=True)
+class SiteHistory:
+    """A `History` on this node's monotonic clock."""
+
+    cutoffs: Cutoffs = Cutoffs()  # noqa: RUF009  (it is immutable)
+    base: bytes = b""
+    changes: tuple[FoundChange, ...] = ()
+
+    @classmethod
+    def from_message(cls, history: History, sent_s: float) -> SiteHistory:
+        """Convert a message that was made at this monotonic time.
+
+        Using the time of its arrival makes the cutoffs slightly later, which is safe.
+        """
+        cutoffs = Cutoffs(*(-inf if age_s is None else sent_s - age_s for age_s in history.ages_s))
+        return cls(cutoffs, history.base, history.changes)
+
+    def to_message(self, now_s: float) -> History:
+        """Convert it for another node, or for the file."""
+        pages, files, site_wide, changed = (
+            None if time_s == -inf else max(0.0, now_s - time_s) for time_s in self.cutoffs
+        )
+        return History((pages, files, site_wide, changed), self.base, self.changes)
+
+
+def merge_changes(*lists: Iterable[FoundChange]) -> tuple[FoundChange, ...]:
+    """Return the last changes of several lists, oldest first, each with its highest page count."""
+    changes = sorted(
+        (change for each in lists for change in each),
+        key=lambda change: (change.found_at, change.page_count),
+    )
+    return tuple({change.found_at: change for change in changes}.values())[-CHANGES_MAX:]
+
+
+class Histories(Service):
+    """The histories of all sites, by name. Without a directory, they are not saved."""
+
+    def __init__(self, directory: Path | None, clock: Clock) -> None:
+        self._path = None if directory is None else directory / FILE_NAME
+        self._clock = clock
+        self._is_unsaved = asyncio.Event()
+        self._saving = asyncio.Lock()
+        self.by_site = {} if self._path is None else self._load(self._path)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._save_changes):
+            yield
+        if self._is_unsaved.is_set():
+            await self._save()
+
+    def get(self, title: str) -> SiteHistory:
+        """Return a site's history, which is empty if nothing is known."""
+        return self.by_site.get(title, SiteHistory())
+
+    def merge(self, title: str, other: SiteHistory) -> None:
+        """Add what the site's watcher or another node knows."""
+        own = self.get(title)
+        changes = merge_changes(own.changes, other.changes)
+        self._set(
+            title, SiteHistory(own.cutoffs.merge(other.cutoffs), other.base or own.base, changes)
+        )
+
+    def retain_sites(self, titles: Container[str]) -> None:
+        """Drop the histories of all other sites."""
+        for title in [title for title in self.by_site if title not in titles]:
+            del self.by_site[title]
+            self._is_unsaved.set()
+
+    async def forget(self, prefixes: tuple[bytes, ...]) -> None:
+        """Erase the changes that name a key with one of these prefixes, also on the disk."""
+        for title, history in self.by_site.items():
+            kept = tuple(each for each in history.changes if not each.key.startswith(prefixes))
+            self._set(title, SiteHistory(history.cutoffs, history.base, kept))
+        if self._is_unsaved.is_set():
+            await self._save()
+
+    def _set(self, title: str, history: SiteHistory) -> None:
+        if history != self.get(title):
+            self.by_site[title] = history
+            self._is_unsaved.set()
+
+    # ------------------------------------------------------------------ the file
+
+    def _load(self, path: Path) -> dict[str, SiteHistory]:
+        try:
+            with path.open("rb") as file:
+                content = msgpack.unpackb(file.read(FILE_BYTES_MAX))
+            name, saved_at, sites = make_reader(_FILE_TYPE)(content)
+            if name != FORMAT:
+                raise ValueError(f"expected the format `{FORMAT}`")
+        except FileNotFoundError:
+            return {}
+        except (OSError, ValueError, MessageInvalid) as error:
+            _log.warning("saved site changes ignored", extra={"reason": str(error)})
+            return {}
+        saved_s = monotonic() - max(0.0, self._clock.wall_ms() / 1_000 - saved_at)
+        return {title: SiteHistory.from_message(each, saved_s) for title, each in sites.items()}
+
+    async def _save_changes(self) -> None:
+        while True:
+            await self._is_unsaved.wait()
+            await self._save()
+            await asyncio.sleep(SAVE_GAP_S)
+
+    async def _save(self) -> None:
+        """Replace the file. After a failure, which is logged, it is still unsaved."""
+        self._is_unsaved.clear()
+        if self._path is None:
+            return
+        now_s = monotonic()
+        sites = {title: each.to_message(now_s) for title, each in self.by_site.items()}
+        content = msgpack.packb((FORMAT, self._clock.wall_ms() / 1_000, sites))
+        try:
+            async with self._saving:
+                await finish_in_thread(partial(replace_file, self._path, content))
+        except OSError as error:
+            _log.warning("site changes not saved", extra={"reason": str(error)})
+            self._is_unsaved.set()

@@ -1,0 +1,89 @@
+"""A node's cutoffs survive its restart, and the one for files has a rate limit."""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from time import monotonic
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from neuro.engine.checked_pages import CheckedList, to_ms
+from neuro.features.freshness.messages import FoundChange
+from neuro.features.freshness.rules.cutoffs import Cutoffs
+from neuro.features.freshness.watching import serving
+from neuro.features.freshness.watching.histories import FILE_NAME, Histories, SiteHistory
+from neuro.features.freshness.watching.serving import (
+    REVALIDATIONS_BURST,
+    REVALIDATIONS_PER_S,
+    Lists,
+)
+from neuro.util.clock import SystemClock
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+CHANGE = FoundChange(1_800_000_000.5, "page", b"http://site.test/private/", 3)
+
+
+async def test_history_survives_a_restart_even_if_it_predates_the_boot(tmp_path: Path) -> None:
+    cutoffs = Cutoffs(pages_s=monotonic() - 5, files_s=-86_400)
+    async with Histories(tmp_path, SystemClock()) as histories:
+        histories.merge("site", SiteHistory(cutoffs, b"http://site.test", (CHANGE,)))
+    loaded = Histories(tmp_path, SystemClock()).get("site")
+    assert (loaded.base, loaded.changes) == (b"http://site.test", (CHANGE,))
+    assert loaded.cutoffs == pytest.approx(cutoffs, abs=60)
+    assert to_ms(loaded.cutoffs.files_s) > to_ms(-inf)
+
+
+async def test_erased_url_leaves_the_file(tmp_path: Path) -> None:
+    async with Histories(tmp_path, SystemClock()) as histories:
+        histories.merge("site", SiteHistory(changes=(CHANGE,)))
+        await histories.forget((b"http://site.test/private",))
+        assert b"private" not in (tmp_path / FILE_NAME).read_bytes()
+
+
+@pytest.mark.parametrize("content", [b"", b"\xc1", b"\x93\xa1x\x00\x80", b"\x93\x00\x00\x00"])
+def test_corrupt_file_is_ignored_with_a_warning(
+    tmp_path: Path, content: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / FILE_NAME).write_bytes(content)
+    with caplog.at_level(logging.WARNING):
+        assert not Histories(tmp_path, SystemClock()).by_site
+    assert caplog.messages == ["saved site changes ignored"]
+
+
+def test_history_of_a_node_that_was_down_moves_nothing_back() -> None:
+    histories = Histories(None, SystemClock())
+    histories.merge("site", SiteHistory(Cutoffs(20, 20), changes=(CHANGE,)))
+    histories.merge("site", SiteHistory(Cutoffs(10, 30), changes=(CHANGE._replace(page_count=1),)))
+    assert histories.get("site") == SiteHistory(Cutoffs(20, 30), changes=(CHANGE,))
+
+
+def test_cutoff_for_files_waits_while_too_many_have_been_revalidated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    now_s = 1_000.0
+    monkeypatch.setattr(serving, "monotonic", lambda: now_s)
+    sent: list[CheckedList] = []
+    engine: Any = SimpleNamespace(set_list=lambda _id, checked, _now_ms: sent.append(checked))
+    sites: Any = SimpleNamespace(find_id=lambda _: 1)
+    histories = Histories(None, SystemClock())
+    lists = Lists(engine, lambda: sites, histories)
+
+    def advance(cutoff_s: float) -> tuple[int, int]:
+        histories.merge("site", SiteHistory(Cutoffs(cutoff_s, cutoff_s)))
+        lists.update("site")
+        return sent[-1].pages_cutoff_ms, sent[-1].files_cutoff_ms
+
+    assert advance(1) == (to_ms(1), to_ms(1))
+    lists.record_revalidations("site", REVALIDATIONS_BURST, age_s=now_s)
+    lists.record_revalidations("site", REVALIDATIONS_BURST, age_s=0)
+    assert advance(2) == (to_ms(2), to_ms(2))
+    lists.record_revalidations("site", 100 * REVALIDATIONS_PER_S, age_s=now_s)
+    assert advance(3) == (to_ms(3), to_ms(2))
+    assert lists.find_files_delay_s("site") == 100
+    now_s += 100
+    assert advance(3) == (to_ms(3), to_ms(3))
