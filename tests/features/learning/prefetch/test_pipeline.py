@@ -123,11 +123,13 @@ async def test_rules_never_depend_on_another_visitor_at_the_same_address(
         # Without new counts, the rules can change only with the history that they use.
         edge.service.prediction.predictor.read_records = lambda *_, **__: None
 
+        new_addresses = iter(range(110, 250))  # Each client has a limited number of prefetches.
+
         async def expect_no_history(address: int, *paths: str, **options: Any) -> None:
             # On a slow host, the rules without history can change once, when GPT-2 has been loaded.
-            before = await view(edge, 99, "/hub")
+            before = await view(edge, next(new_addresses), "/hub")
             rules = await view(edge, address, *paths, **options)
-            assert rules in (before, await view(edge, 99, "/hub"))
+            assert rules in (before, await view(edge, next(new_addresses), "/hub"))
 
         for address, topic in enumerate(topics, 100):
             async with open_browser(edge, address) as browser:
