@@ -225,6 +225,7 @@ async def test_image_that_becomes_private_during_the_delay_is_declined(
 async def test_preload_is_charged_and_is_neither_learned_nor_a_view(edge: Any) -> None:
     prediction = edge.service.prediction
     counts = prediction.visitors.counts
+    edge.service.access.drain()  # The engine may still have records of the fixture's downloads.
     records = edge.service.access.subscribe()
     async with open_browser(edge, 60) as browser:
         get = browser.client.get
@@ -246,7 +247,7 @@ async def test_preload_is_charged_and_is_neither_learned_nor_a_view(edge: Any) -
         for *_, size_bytes, _, _, _, _, flag, _ in visitors._RECORD.iter_unpack(records.poll(99)):
             if size_bytes == IMAGE_BYTES:
                 flags.append(flag)
-        return len(flags) == 2
+        return len(flags) >= 2
 
     await poll_until(has_both_downloads)
     assert flags == [0, OPEN_FLAG]
