@@ -372,7 +372,7 @@ class ClusterPatterns(Service):
             _log.debug("publishing access patterns failed", extra={"reason": error.message})
 
 
-def _read_all(batches: Iterable[bytes]) -> Iterator[tuple[AccessPattern, ...]]:
+def _read_all(batches: Iterable[bytes | memoryview]) -> Iterator[tuple[AccessPattern, ...]]:
     for data in batches:
         try:
             yield read_patterns(data)

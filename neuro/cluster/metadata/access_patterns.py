@@ -90,7 +90,7 @@ def pack_patterns(
     return packed, len(rows)
 
 
-def read_patterns(data: bytes) -> tuple[AccessPattern, ...]:
+def read_patterns(data: bytes | memoryview) -> tuple[AccessPattern, ...]:
     """Decode a batch of access patterns encoded by `pack_patterns`.
 
     Raises:

@@ -55,6 +55,8 @@ class Command(NamedTuple):
     node: int
     epoch: int
     body: bytes
+    payload: bytes = b""
+    """The log entry that ends with `body`."""
 
 
 def make_command(op: Op, node: int, epoch: int, body: bytes = b"") -> bytes:
@@ -73,7 +75,7 @@ def parse_command(payload: bytes) -> Command:
     mark, version, op, node, epoch = _HEAD.unpack_from(payload)
     if mark != COMMAND_MARK or version != COMMAND_VERSION:
         raise ValueError("unsupported command version")
-    return Command(op, node, epoch, payload[_HEAD.size :])
+    return Command(op, node, epoch, payload[_HEAD.size :], payload)
 
 
 def pack_changes(announced: list[bytes], withdrawn: list[bytes]) -> bytes:

@@ -128,7 +128,9 @@ class MetadataStateMachine:
         body = command.body
         if not head.size < len(body) <= head.size + limits.PATTERNS_BATCH_BYTES_MAX:
             raise ValueError("the batch of access patterns is empty or too large")
-        self.patterns.append(head.unpack_from(body)[0], body[head.size :])
+        # The log keeps its entries in memory for hours, so a copy would double their size.
+        batch = memoryview(command.payload)[head.size - len(body) :]
+        self.patterns.append(head.unpack_from(body)[0], batch)
         return _NOTHING
 
     def _store_system_value(self, command: Command, index: int) -> dict[str, Any]:

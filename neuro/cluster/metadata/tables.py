@@ -19,7 +19,7 @@ from neuro.cluster.metadata.limits import (
     PURGE_COUNT_MAX,
 )
 
-Batch = tuple[int, bytes]
+Batch = tuple[int, bytes | memoryview]
 """The Unix start time of a batch's newest session, and the encoded batch."""
 
 
@@ -102,7 +102,7 @@ class PatternTable:
     def __len__(self) -> int:
         return len(self._batches)
 
-    def append(self, newest_s: int, data: bytes) -> None:
+    def append(self, newest_s: int, data: bytes | memoryview) -> None:
         """Add a batch, and evict the oldest ones that exceed the age, count or size limit."""
         self.last_sequence += 1
         self._batches.append((newest_s, data))
@@ -114,7 +114,7 @@ class PatternTable:
         ):
             self.size_bytes -= len(self._batches.popleft()[1])
 
-    def after(self, sequence: int) -> list[bytes]:
+    def after(self, sequence: int) -> list[bytes | memoryview]:
         """Return the retained batches with a sequence number above `sequence`."""
         count = min(self.last_sequence - sequence, len(self._batches))
         return [data for _, data in islice(self._batches, len(self._batches) - count, None)]

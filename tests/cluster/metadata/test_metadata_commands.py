@@ -146,3 +146,11 @@ def test_each_message_of_a_purge_command_gets_a_number(
     messages = [msgpack.packb([1, [2]]), msgpack.packb([]), *rest]
     assert apply(machine, Op.PURGE, b"".join(messages)).details == {"sequence": len(messages)}
     assert machine.purges.after(0) == (list(enumerate(messages, 1)), True)
+
+
+def test_access_patterns_share_the_memory_of_their_log_entry(machine: MetadataStateMachine) -> None:
+    payload = make_command(Op.PATTERNS, 1, 0, commands.STARTED.pack(0) + b"batch")
+    machine.apply(EPOCH + 1, 1, payload)
+    (batch,) = machine.patterns.after(0)
+    assert batch == b"batch"
+    assert memoryview(batch).obj is payload
