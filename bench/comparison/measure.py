@@ -58,6 +58,9 @@ _READING_S: Final = 1
 _OVERTIME_S_MAX: Final = 120
 _MAINTENANCE_S: Final = 0.2
 _TRAINING_POLL_S: Final = 0.5
+_MEMORY_POLL_S_MAX: Final = 4.0
+_THREAD_COUNT: Final = 6
+"""Five tasks run throughout a measurement, and one more reads the load generator's output."""
 _ORIGIN_SHARE: Final = 0.05
 """`origin_percent` of the recipe's background checks."""
 
@@ -89,6 +92,9 @@ class Run:
         failed_purges: Purges after which a body differed from the origin's.
         memory_bytes: Proportional set size of all other processes, with a cache in files counted as
             `cache_bytes` instead of the size of its mapping.
+        anonymous_bytes: The mean of their anonymous memory. It shows growth better, because the
+            kernel reclaims mapped files at times, and a single sample depends on the requests in
+            progress.
     """
 
     server: str
@@ -123,6 +129,7 @@ class Run:
     log_bytes: int
     cache_bytes: int
     memory_bytes: int
+    anonymous_bytes: int = 0
     pair: str = ""
     is_reference: bool = False
 
@@ -214,7 +221,7 @@ class TrainingJobs:
         """Update the totals, and return the CPU time of each of the server's processes."""
         for pid, cpu_us in (tree := read_process_tree(self._cache.pid)).items():
             with contextlib.suppress(OSError):
-                if b"\0train-job\0" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                if _is_training_job(pid):
                     self.cpu_us[pid] = cpu_us
                     kib = sum(kib for _, kib in read_mappings(pid, "smaps_rollup"))
                     self.peak_bytes = max(self.peak_bytes, kib << 10)
@@ -224,6 +231,38 @@ class TrainingJobs:
         """Sample until `stopped` is set."""
         while not stopped.wait(_TRAINING_POLL_S):
             self.sample()
+
+
+class AnonymousMemory:
+    """Samples the anonymous memory of a server's processes, without its training jobs."""
+
+    def __init__(self, cache: Cache) -> None:
+        self._cache = cache
+        self._samples: list[int] = []
+
+    def watch(self, stopped: threading.Event) -> None:
+        """Sample until `stopped` is set. Random intervals cannot align with a server's timers."""
+        while not stopped.wait(random.uniform(0, _MEMORY_POLL_S_MAX)):
+            self._sample()
+
+    def pop_mean_bytes(self) -> int:
+        """Return the mean of the samples since the previous call."""
+        self._sample()
+        samples, self._samples = self._samples, []
+        return sum(samples) // len(samples)
+
+    def _sample(self) -> None:
+        kib = 0
+        for pid in read_process_tree(self._cache.pid):
+            with contextlib.suppress(OSError):
+                if not _is_training_job(pid):
+                    rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
+                    kib += sum(map(int, re.findall(r"Pss_Anon: +(\d+)", rollup)))
+        self._samples.append(kib << 10)
+
+
+def _is_training_job(pid: int) -> bool:
+    return b"\0train-job\0" in Path(f"/proc/{pid}/cmdline").read_bytes()
 
 
 def prepare_load(folder: Path, site: Site, visits: int) -> None:
@@ -333,10 +372,14 @@ def measure(
             runs other models than it should.
     """
     folder, editor, jobs = cache.folder.parent, Editor(cache, site), TrainingJobs(cache)
+    anonymous = AnonymousMemory(cache)
     phases = _plan_phases(fill_requests_per_mib * (cache.disk_bytes >> 20), rates, seconds, rounds)
     command = [f"{folder}/load", HOST, str(cache.port), cache.protocols, f"{folder}/plan"]
     command += [f"{folder}/versions", *map(str, phases)]
-    with ThreadPoolExecutor() as pool, subprocess.Popen(command, stdout=subprocess.PIPE) as load:
+    with (
+        ThreadPoolExecutor(_THREAD_COUNT) as pool,
+        subprocess.Popen(command, stdout=subprocess.PIPE) as load,
+    ):
 
         def wait_for_phase() -> bytes:
             assert load.stdout is not None
@@ -347,7 +390,7 @@ def measure(
             raise RuntimeError(f"the load generator failed with {cache.title}")
 
         tasks = [pool.submit(editor.edit), pool.submit(editor.maintain)]
-        tasks.append(pool.submit(jobs.watch, editor.stopped))
+        tasks += [pool.submit(sampler.watch, editor.stopped) for sampler in (jobs, anonymous)]
         tasks += [pool.submit(editor.crawl)] if cache.has_crawler else []
         try:
             print_progress(f"measuring {cache.title}, PID {cache.pid}, in {cache.folder}")
@@ -356,11 +399,13 @@ def measure(
                     wait_for_phase()
                 rate = phases[0].rate
                 jobs.peak_bytes = 0
+                anonymous.pop_mean_bytes()
                 before = _read_counters(cache, editor, jobs)
                 totals = json.loads(wait_for_phase())
                 after = _read_counters(cache, editor, jobs)
                 totals |= {name: after[name] - before[name] for name in after}
                 totals |= _measure_sizes(cache, jobs)
+                totals["anonymous_bytes"] = anonymous.pop_mean_bytes()
                 lock_s = _measure_lock_wait_s(cache, before["log_bytes"], totals["log_bytes"])
                 for task in tasks:
                     if task.done():

@@ -30,7 +30,7 @@ BUSY_PERCENT_MIN: Final = 85
 SHARE_RATIO_MAX: Final = 1.05
 CACHE_SIZE_RATIO_MAX: Final = 1.15
 LOG_LINE_BYTES_MIN: Final = 200
-_AVERAGED: Final = ("p50_ms", "p99_ms", "cache_bytes", "memory_bytes")
+_AVERAGED: Final = ("p50_ms", "p99_ms", "cache_bytes", "memory_bytes", "anonymous_bytes")
 _NOT_SUMMED: Final = ("server", "rate", "date", "pair", "is_reference", "errors", "training_bytes")
 
 
@@ -59,6 +59,9 @@ ORIGIN: Final = Metric(
 CPU: Final = Metric("CPU time per request (µs)", lambda run: run.cpu_us / run.requests)
 MEMORY: Final = Metric(
     "Memory beyond the cache (MiB)", lambda run: (run.memory_bytes - run.cache_bytes) / 2**20
+)
+ANONYMOUS_MEMORY: Final = Metric(
+    "Mean anonymous memory (MiB)", lambda run: run.anonymous_bytes / 2**20, 1
 )
 BYTES: Final = Metric("Bytes sent per request", lambda run: run.sent_bytes / run.requests)
 VIEWS: Final = Metric("Page views per second", lambda run: run.views / run.seconds)
@@ -277,7 +280,8 @@ def _render_pair(pair: Pair) -> str:
 
 def _render_rounds(pair: Pair) -> str:
     """Render a row for each round, with the server's value and the reference's in each cell."""
-    metrics = (WAIT, OUTDATED_VIEWS, LONG_OUTDATED_VIEWS, MEMORY)
+    metrics = [WAIT, OUTDATED_VIEWS, LONG_OUTDATED_VIEWS, MEMORY]
+    metrics += [ANONYMOUS_MEMORY] if pair.own[0].anonymous_bytes else []
     rows = [[" / ".join(pair.titles), *(metric.title for metric in metrics)]]
     for count, both in enumerate(zip(pair.own, pair.reference, strict=True), 1):
         minutes = add_up(pair.own[:count]).seconds / 60
