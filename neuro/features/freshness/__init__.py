@@ -12,7 +12,7 @@ is a request for a page for which no client waits. A site with `[site.checks]` f
    which copies are replaced.
 4. **Sweep** (`sweeps`). Check the listed pages in order of demand, and make everything else
    outdated by advancing the site's `cutoffs`. Repeat that after 30 s. If the checks show a
-   `site_wide` change, the listed pages are outdated too. Each cause pays from its own of the
+   `site_wide` change, the listed pages are outdated too. Saves, evidence and noise have separate
    `accounts`. Apart from that, each of the `pages` is checked at its own interval.
 5. **Serve** (`plan`). Revalidate a copy from before its cutoff, whatever its TTL. While the last
    probe is recent, serve any other copy of a checked page at once, also after its TTL. The watcher

@@ -247,7 +247,7 @@ def test_expensive_sweep_goes_by_demand_and_stops_after_30_unchanged_pages() -> 
 def test_sweep_with_a_low_account_continues_only_after_a_change() -> None:
     keys = list_keys(1_000)
     plan = make_warm_plan(keys, cost_s=1)
-    plan.accounts.charge(Cause.SAVE, plan.accounts.find_level_s(Cause.SAVE, may_overdraw=False))
+    plan.accounts.charge(Cause.SAVE, plan.accounts.get_size_s(Cause.SAVE) / 2)
     plan.record_hint(NOW_S + 1)
     assert len(pop_checks(plan, NOW_S + 1, cost_s=1)) == SAMPLED_MAX
     plan.record_hint(NOW_S + 20)
@@ -267,6 +267,9 @@ def test_constant_writes_sweep_a_large_site_only_when_they_pause(
     assert plan.sweeps.due_s == last_s + (SERIES_PAUSE_S if is_deferred else 0)
 
 
+CAUSES_BY_ACCOUNT = [{Cause.SAVE}, {Cause.SITEMAP, Cause.PAGE}, {Cause.RECURRING}]
+
+
 @pytest.mark.parametrize("spent", list(Cause))
 def test_cause_can_exhaust_only_its_own_account(spent: Cause) -> None:
     budget = OriginBudget(SHARE, NOW_S)
@@ -274,7 +277,9 @@ def test_cause_can_exhaust_only_its_own_account(spent: Cause) -> None:
     while accounts.find_level_s(spent) > 0:
         budget.charge(10)
         accounts.charge(spent, 10)
-    assert [cause for cause in Cause if accounts.find_level_s(cause) <= 0] == [spent]
+    exhausted = {cause for cause in Cause if accounts.find_level_s(cause) <= 0}
+    assert spent in exhausted
+    assert exhausted in CAUSES_BY_ACCOUNT
     budget.refill(NOW_S + 3_600)
     accounts.settle()
     assert accounts.find_level_s(spent) > 0
@@ -288,7 +293,8 @@ def test_spent_account_leaves_sweeps_to_the_others_after_all_optional_checks() -
         while accounts.find_level_s(spent) > 0:
             budget.charge(10)
             accounts.charge(spent, 10)
-        others = {Cause.SAVE, Cause.SITEMAP, Cause.PAGE} - {spent}
+        own = next(causes for causes in CAUSES_BY_ACCOUNT if spent in causes)
+        others = {Cause.SAVE, Cause.SITEMAP, Cause.PAGE} - own
         assert min(map(accounts.find_level_s, others)) > 4 * SHORT_SWEEP_S
 
 

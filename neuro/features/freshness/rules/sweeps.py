@@ -33,11 +33,9 @@ SAMPLED_MAX: Final = 4
 """The same for a sweep that looks only for a change of all pages: after a recurring difference, as
 the repeat of an incomplete sweep, and while its account is low.
 """
-COMPLETE_SWEEPS_MIN: Final = 4
-"""A longer sweep is complete if its account could pay for this many."""
 SPENT_SHARE: Final = 0.15
-"""The share of its account that a longer sweep may spend. The rest is for the most visited pages
-after the next change.
+"""The share of its account's balance that a longer sweep may spend. It is complete if that pays for
+all pages. The rest is for the most visited pages after the next changes.
 """
 UNCOUNTED_MAX: Final = 64
 """The checks whose results a sweep waits for. Several are in flight only if one hangs."""
@@ -259,17 +257,16 @@ class Sweeps:
 
     def is_affordable(self, cause: Cause) -> bool:
         """Whether a sweep for a cause would be complete, whatever it finds."""
-        cost_s = self._pages.swept_count * self._pages.cost_s
-        is_short = self._pages.sweep_s <= SHORT_SWEEP_S
-        level_s = self._accounts.find_level_s(cause, may_overdraw=False)
-        return is_short or COMPLETE_SWEEPS_MIN * cost_s <= level_s
+        return self._is_complete(self._accounts.find_level_s(cause))
 
     @property
     def _is_site_large(self) -> bool:
         """Whether not even a full account makes the sweep for a changed page complete."""
+        return not self._is_complete(self._accounts.get_size_s(Cause.PAGE))
+
+    def _is_complete(self, balance_s: float) -> bool:
         cost_s = self._pages.swept_count * self._pages.cost_s
-        is_long = self._pages.sweep_s > SHORT_SWEEP_S
-        return is_long and COMPLETE_SWEEPS_MIN * cost_s > self._accounts.get_size_s(Cause.PAGE)
+        return self._pages.sweep_s <= SHORT_SWEEP_S or cost_s <= SPENT_SHARE * balance_s
 
     def _plan(self, cause: Cause, now_s: float) -> Sweep:
         signs = self._signs[cause]

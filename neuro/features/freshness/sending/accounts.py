@@ -1,8 +1,9 @@
-"""The accounts from which sweeps are paid, one for each cause. No I/O and no clock.
+"""The accounts from which sweeps are paid. No I/O and no clock.
 
-An account is a limit on how much of the site's budget one cause may have borrowed. Forged saves or
-a counter on every page can therefore exhaust only their own. The income that probes and required
-checks leave over repays the debts in equal parts.
+An account is a limit on how much of the site's budget some sweeps may have spent. Any client can
+forge a save, and a counter on every page looks like a change. Each of the two therefore has its own
+account, and cannot use up what the changes of the sitemap and of pages need. The income that probes
+and required checks leave over repays the debts in equal parts.
 """
 
 from __future__ import annotations
@@ -27,53 +28,54 @@ class Cause(StrEnum):
     """A page that differs as it often does, such as by a counter."""
 
 
-class _Terms(NamedTuple):
-    """The limits of an account. The first three are shares of the budget's capacity."""
+class _Account(NamedTuple):
+    """The limits of an account. The first two are shares of the budget's capacity."""
 
     debt_max: float
-    overdraft: float
-    """What it may spend beyond that on a busy day. Long sweeps then reach only visited pages."""
     reserve: float
     """What it leaves unspent if other requests have used the budget."""
     income_max: float = 1.0
     """Its greatest share of the income."""
 
 
-_TERMS: Final = {
-    Cause.RECURRING: _Terms(debt_max=0.08, overdraft=0.0, reserve=0.3, income_max=0.1),
-    Cause.SITEMAP: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.05),
-    Cause.PAGE: _Terms(debt_max=0.2, overdraft=0.3, reserve=0.12),
-    Cause.SAVE: _Terms(debt_max=0.4, overdraft=0.25, reserve=0.1),
+_SAVES: Final = _Account(debt_max=0.65, reserve=0.1)
+"""This is the largest account, because only a complete sweep finds the page of a save."""
+_EVIDENCE: Final = _Account(debt_max=0.5, reserve=0.05)
+_NOISE: Final = _Account(debt_max=0.08, reserve=0.3, income_max=0.1)
+_ACCOUNTS: Final = {
+    Cause.RECURRING: _NOISE,
+    Cause.SITEMAP: _EVIDENCE,
+    Cause.PAGE: _EVIDENCE,
+    Cause.SAVE: _SAVES,
 }
-"""Saves have the largest account, because only a complete sweep finds the page of a save. If
-several accounts are overdrawn, the reserves stop pages first, then saves, and the sitemap last.
-"""
+LOW_SHARE: Final = 0.25
+"""An account is low once it has spent this share."""
 
 
 class Accounts:
-    """The debts of one site's causes, in seconds of origin time."""
+    """The debts of one site's accounts, in seconds of origin time."""
 
     def __init__(self, budget: OriginBudget) -> None:
         self._budget = budget
-        spent_s = budget.capacity_s - budget.level_s  # An earlier watcher may have spent some.
-        self._debts_s = {cause: terms.debt_max * spent_s for cause, terms in _TERMS.items()}
+        # An earlier watcher may have spent some of the budget. Its causes are unknown, and much of
+        # it went to probes and routine checks, so each account starts with half of its share.
+        spent_s = budget.capacity_s - budget.level_s
+        self._debts_s = {each: each.debt_max * spent_s / 2 for each in _ACCOUNTS.values()}
         self._settled_s = budget.income_s - budget.charged_s
 
-    def find_level_s(self, cause: Cause, *, may_overdraw: bool = True) -> float:
+    def find_level_s(self, cause: Cause) -> float:
         """Return the origin time that a cause may still spend. It can be negative."""
-        terms, capacity_s = _TERMS[cause], self._budget.capacity_s
-        own_s = terms.debt_max * capacity_s - self._debts_s[cause]
-        if may_overdraw:
-            own_s += terms.overdraft * capacity_s
-        return min(own_s, self._budget.level_s - terms.reserve * capacity_s)
+        account = _ACCOUNTS[cause]
+        own_s = self.get_size_s(cause) - self._debts_s[account]
+        return min(own_s, self._budget.level_s - account.reserve * self._budget.capacity_s)
 
     def get_size_s(self, cause: Cause) -> float:
-        """Return the origin time of a cause's full account, without its overdraft."""
-        return _TERMS[cause].debt_max * self._budget.capacity_s
+        """Return the origin time of a cause's full account."""
+        return _ACCOUNTS[cause].debt_max * self._budget.capacity_s
 
     def is_low(self, cause: Cause) -> bool:
-        """Whether a cause has spent half of its account."""
-        return 2 * self._debts_s[cause] > self.get_size_s(cause)
+        """Whether a cause's account has spent more than `LOW_SHARE`."""
+        return self._debts_s[_ACCOUNTS[cause]] > LOW_SHARE * self.get_size_s(cause)
 
     def charge(self, cause: Cause | None, cost_s: float) -> None:
         """Record a check that the budget has paid, but that does not reduce the others' income.
@@ -83,7 +85,7 @@ class Accounts:
         """
         self._settled_s -= cost_s
         if cause is not None:
-            self._debts_s[cause] += cost_s
+            self._debts_s[_ACCOUNTS[cause]] += cost_s
 
     def settle(self) -> None:
         """Repay the debts from the income since the last call."""
@@ -91,9 +93,9 @@ class Accounts:
         if income_s <= 0:
             return
         self._settled_s += income_s
-        indebted = [cause for cause, debt_s in self._debts_s.items() if debt_s > 0]
-        for paid_count, cause in enumerate(indebted):
-            share = min(_TERMS[cause].income_max, 1 / (len(indebted) - paid_count))
-            paid_s = min(self._debts_s[cause], share * income_s)
-            self._debts_s[cause] -= paid_s
+        indebted = [account for account, debt_s in self._debts_s.items() if debt_s > 0]
+        for paid_count, account in enumerate(indebted):
+            share = min(account.income_max, 1 / (len(indebted) - paid_count))
+            paid_s = min(self._debts_s[account], share * income_s)
+            self._debts_s[account] -= paid_s
             income_s -= paid_s
