@@ -70,6 +70,7 @@ CHECKS: SiteChecks = {
     "probed_at": 1e9,
     "delay_s": 45,
     "delay_reason": "",
+    "delay_exception": "",
     "probe_interval_s": 10,
     "change_count": 2,
     "changes": [

@@ -49,6 +49,8 @@ def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
     cached = f"{checks['cached']:,} of {_count(checks['pages'], 'page')} cached"
     yield f"    background checks: {state}, {cached}, {_count(checks['due'], 'check')} due"
     yield f"    {_describe_delay(checks)}"
+    if exception := checks["delay_exception"]:
+        yield f"    may take longer: {exception}"
     if (probed_at := checks["probed_at"]) is None:
         yield "    last probe: none has succeeded"
     else:

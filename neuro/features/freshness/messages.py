@@ -149,22 +149,14 @@ class Check(NamedTuple):
     """If the new copy has another checksum than this, its other variants are removed."""
 
 
-class Action(IntEnum):
-    """What an `Order` requires."""
-
-    REPLACE_PAGE = auto()
-    """Remove the copies of a page, except on `exempt_node` and those with the checksum `digest`."""
-    REPORT_HINT = auto()
-    """Pass a hint from another region to this region's watcher."""
-
-
 class Order(NamedTuple):
-    """A message about one site to a node. It is repeated until it arrives."""
+    """A watcher's order to remove the copies of a page that a check has replaced."""
 
-    action: Action
-    key: bytes = b""
+    key: bytes
     exempt_node: int = 0
+    """The node that has the new copy."""
     digest: int = 0
+    """Copies with this checksum are kept."""
 
 
 class Exchange(NamedTuple):

@@ -60,6 +60,7 @@ class SiteChecks(TypedDict):
         Gauge("site_checks_delay_seconds"),
     ]
     delay_reason: Annotated[str, "Why that is more than a minute; otherwise empty"]
+    delay_exception: Annotated[str, "Changes that may now take longer than `delay_s`; may be empty"]
     pages: Annotated[
         int,
         "Known pages: those that the site lists, and those that several clients have requested",
@@ -175,6 +176,7 @@ def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
     slower = max(both, key=lambda each: inf if each["delay_s"] is None else each["delay_s"])
     total["delay_s"] = slower["delay_s"]
     total["delay_reason"] = slower["delay_reason"]
+    total["delay_exception"] = first["delay_exception"] or second["delay_exception"]
     total["probed_at"] = min(first["probed_at"] or 0, second["probed_at"] or 0) or None
     changes = (each["changes"] for each in both)
     total["changes"] = max(changes, key=lambda each: each[0]["found_at"] if each else 0)

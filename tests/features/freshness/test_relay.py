@@ -12,7 +12,6 @@ import pytest
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.engine.checked_pages import CheckedList
 from neuro.features.freshness.messages import (
-    Action,
     Check,
     Exchange,
     Fetched,
@@ -35,7 +34,7 @@ from neuro.features.freshness.watching.relay import (
 from tests.support.memory_calls import CallNetwork
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator
 
     from neuro.features.freshness.messages import Event
 
@@ -91,9 +90,8 @@ class Node:
     def describe_as_watcher(self, _title: str, _key: bytes, /) -> None:
         return None
 
-    def execute(self, _title: str, order: Order, /) -> Iterator[None]:
+    def execute(self, order: Order, /) -> None:
         self.replaced.append(order.key)
-        yield
 
     def may_check(self, _check: Check, /) -> bool:
         return self.has_site
@@ -196,7 +194,7 @@ async def test_only_the_rules_of_the_watcher_exclude_a_page(nodes: dict[int, Nod
 async def test_orders_are_repeated_until_they_arrive(nodes: dict[int, Node]) -> None:
     keys = [b"%b%d" % (KEY, number) for number in range(BATCH_ORDERS_MAX + 1)]
     nodes[2].port.is_closed = True
-    nodes[1].relay.order("site", [Order(Action.REPLACE_PAGE, key) for key in keys])
+    nodes[1].relay.order("site", [Order(key) for key in keys])
     await asyncio.sleep(1)
     assert [node.replaced for node in nodes.values()] == [keys, [], keys]
     nodes[2].port.is_closed = False
@@ -208,8 +206,11 @@ async def test_only_hints_pass_between_regions(nodes: dict[int, Node]) -> None:
     nodes[1].region = nodes[2].region = (1, 2)
     nodes[3].region = (3,)
     nodes[3].watcher = 3
-    nodes[1].relay.order("site", [Order(Action.REPLACE_PAGE, KEY)])
+    nodes[1].relay.order("site", [Order(KEY)])
+    nodes[3].port.is_closed = True
     nodes[2].relay.report_hint("site")
+    await asyncio.sleep(1)
+    nodes[3].port.is_closed = False
     await asyncio.sleep(1)
     assert [node.replaced for node in nodes.values()] == [[KEY], [KEY], []]
     assert [node.events for node in nodes.values()] == [[Hint()], [], [Hint()]]
@@ -221,9 +222,9 @@ async def test_only_hints_pass_between_regions(nodes: dict[int, Node]) -> None:
         (REPORT_EVENTS, None),
         (REPORT_EVENTS, [["site", [KEY]]]),
         (REPORT_EVENTS, [["site", []], 7]),
-        (SEND_ORDERS, [2, 0, [["site", [float("nan"), 0, 0, False, False, b"", 0]]], []]),
+        (SEND_ORDERS, [2, 0, [["site", [float("nan"), 0, 0, False, False, b"", 0]]], [], []]),
         (CHECK_PAGE, ["text", b"", True, True, False]),
-        (SEND_ORDERS, [2, 0, [], [["site", [1, "text", 0, 0]]]]),
+        (SEND_ORDERS, [2, 0, [], [["site", ["text", 0, 0]]], []]),
     ],
 )
 async def test_malformed_message_has_no_effect(

@@ -1717,6 +1717,8 @@ export interface SiteChecks {
   delay_s: number | null;
   /** Why that is more than a minute; otherwise empty */
   delay_reason: string;
+  /** Changes that may now take longer than `delay_s`; may be empty */
+  delay_exception: string;
   /** Known pages: those that the site lists, and those that several clients have requested */
   pages: number;
   /** Known pages that were cached at their last check */

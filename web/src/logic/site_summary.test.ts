@@ -24,6 +24,14 @@ test("data that has not arrived is neither 0 nor off nor healthy", () => {
   assert.deepEqual(listValues(makeFacts({ sitemap: "pending", probed_at: null })), ["–", "52.4%", "–"]);
 });
 
+test("the last change is unknown while a node that may know one is missing", () => {
+  const facts = makeFacts();
+  facts.report!.gaps.push({ node: 2, error: "down" });
+  const [, value, note] = listMeasures(facts, 100)[2]!;
+  assert.equal(value, "–");
+  assert.match(note!, /^unknown while a node is missing/);
+});
+
 test("a full cache is a problem only if many pages are missing", () => {
   const { label, text } = findNextStep(makeFacts({ state: "cache_full", cached: 19 }));
   assert.equal(label, "Nothing to fix");

@@ -44,7 +44,7 @@ export function listMeasures(facts: SiteFacts, nowS: number): Statistic[] {
   return [
     ["Pages cached", ...(checks ? describeCached(checks) : noChecks)],
     ["Views without a wait", ...describeViews(row, facts.report)],
-    ["Last change found", ...(checks ? describeChange(checks, nowS) : noChecks)],
+    ["Last change found", ...(checks ? describeChange(checks, nowS, facts.report?.gaps.length !== 0) : noChecks)],
   ];
 }
 
@@ -58,7 +58,7 @@ function describeCached({ cached, pages, sitemap, sitemap_pages, skipped_count }
   if (sitemap === "pending") return [NONE, "reading the sitemap…"];
   if (sitemap_pages === 0) return [count(cached), "the total is unknown without a sitemap"];
   const otherCount = pages - cached - skipped_count;
-  return [`${count(cached)} of ${count(pages)}`, otherCount > 0 ? `${count(otherCount)} not fetched yet` : "listed or popular pages"];
+  return [`${count(cached)} of ${count(pages)}`, otherCount > 0 ? `${count(otherCount)} not checked yet` : "listed or popular pages"];
 }
 
 function describeViews(row: SitePageViews | undefined, report: PageViewReport | null): [string, string] {
@@ -66,8 +66,10 @@ function describeViews(row: SitePageViews | undefined, report: PageViewReport | 
   return [percent(row.without_wait / row.views), `${count(row.without_wait)} of ${plural(row.views, "anonymous page view")}`];
 }
 
-function describeChange({ changes: [last], probed_at, state }: SiteChecks, nowS: number): [string, string] {
+/** A node that is missing may know a change that the others have not heard of. */
+function describeChange({ changes: [last], probed_at, state }: SiteChecks, nowS: number, isNodeMissing: boolean): [string, string] {
   const probe = probed_at === null ? "origin not reached yet" : `origin ${state === "paused" ? "last reached" : "checked"} ${age(nowS - probed_at)} ago`;
+  if (!last && isNodeMissing) return [NONE, `unknown while a node is missing; ${probe}`];
   if (!last) return [probed_at === null ? NONE : "none", probe];
   return [`${age(nowS - last.found_at)} ago`, [describeChangedPages(last), probe].filter(Boolean).join("; ")];
 }

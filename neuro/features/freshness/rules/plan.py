@@ -16,7 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.checked_pages import CheckedList, to_ms
-from neuro.features.freshness.messages import CHANGES_MAX, Action, Order, Outcome
+from neuro.features.freshness.messages import CHANGES_MAX, Order, Outcome
 from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.rules.pages import CHECK_INTERVAL_S_MAX, State
 from neuro.features.freshness.rules.probes import Probes
@@ -139,6 +139,8 @@ class SitePlan:
         """The time until which no page is added to the full cache."""
         self.needs_complete_sitemap = True
         """Whether the next probe should read all files of the sitemap. The caller resets it."""
+        self.counter_seen_s = -inf
+        """When a page has last differed only in what looks like a counter."""
         self._on_started = on_started
         self._unwatched_until_s = now_s
         self._gap_ended_s = -inf
@@ -304,6 +306,8 @@ class SitePlan:
                 self._queue(page, Reason.NAMED, now_s)
                 return False
             case Outcome.CHANGED:
+                if fetched.is_recurring:
+                    self.counter_seen_s = now_s
                 is_changed = self._record_difference(page, fetched, now_s, now_s)
                 self._replace(fetched)
             case Outcome.UNCHANGED:
@@ -337,6 +341,8 @@ class SitePlan:
         has_other_bytes = page.digest not in (0, fetched.digest)
         match fetched.outcome:
             case Outcome.CHANGED:
+                if fetched.is_recurring:
+                    self.counter_seen_s = now_s
                 return self._record_difference(page, fetched, started_s, now_s)
             case Outcome.UNUSABLE if page.state == State.CACHED or fetched.previous_born_s:
                 return self._record_difference(page, fetched, started_s, now_s)
@@ -432,7 +438,7 @@ class SitePlan:
 
     def _replace(self, fetched: Fetched) -> None:
         exempt_node = 0 if fetched.outcome == Outcome.NOT_STORED else fetched.node
-        self.orders.append(Order(Action.REPLACE_PAGE, fetched.key, exempt_node, fetched.digest))
+        self.orders.append(Order(fetched.key, exempt_node, fetched.digest))
 
     def _advance_cutoffs(self, now_s: float) -> None:
         """Make everything outdated that sweeps do not check, because clients choose its cost."""

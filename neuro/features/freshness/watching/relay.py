@@ -19,7 +19,6 @@ from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.checked_pages import CheckedList, to_ms
 from neuro.features.freshness.messages import (
-    Action,
     Check,
     Event,
     Exchange,
@@ -63,6 +62,8 @@ class Batch(NamedTuple):
     """The sender's monotonic time, to which the lists refer."""
     lists: list[tuple[str, CheckedList, History]]
     orders: list[tuple[str, Order]]
+    hinted: list[str]
+    """The sites that have had a hint in the sender's region, if the receiver is in another one."""
 
 
 REPORT_EVENTS: Final[Procedure[list[tuple[str, Event]], None]] = Procedure(
@@ -91,7 +92,7 @@ class Handler(Protocol):
         self, title: str, checked: CheckedList, history: History, now_ms: int, /
     ) -> None: ...
     def describe_as_watcher(self, title: str, key: bytes, /) -> PageCheck | None: ...
-    def execute(self, title: str, order: Order, /) -> Iterator[None]: ...
+    def execute(self, order: Order, /) -> None: ...
     def may_check(self, check: Check, /) -> bool: ...
     async def check(self, check: Check) -> tuple[Fetched, Exchange]: ...
 
@@ -102,9 +103,15 @@ class _Outbox:
 
     orders: dict[tuple[str, Order], None] = field(default_factory=dict)
     lists: dict[str, tuple[CheckedList, History]] = field(default_factory=dict)
+    hinted: set[str] = field(default_factory=set)
+
+    def __bool__(self) -> bool:
+        return bool(self.orders or self.lists or self.hinted)
 
     def pop_batch(self, sender: int) -> Batch:
-        batch = Batch(sender, to_ms(monotonic()), [], list(islice(self.orders, BATCH_ORDERS_MAX)))
+        orders = list(islice(self.orders, BATCH_ORDERS_MAX))
+        batch = Batch(sender, to_ms(monotonic()), [], orders, sorted(self.hinted))
+        self.hinted.clear()
         for each in batch.orders:
             del self.orders[each]
         size_bytes = 0
@@ -117,6 +124,7 @@ class _Outbox:
 
     def put_back(self, batch: Batch) -> None:
         self.orders.update(dict.fromkeys(batch.orders))
+        self.hinted.update(batch.hinted)
         for title, checked, history in batch.lists:
             self.lists.setdefault(title, (checked, history))
 
@@ -171,7 +179,7 @@ class Relay(Service):
             region = self._handler.list_region(title)
             for node in self._peers.list_members():
                 if node not in region:
-                    self._add_orders(node, title, [Order(Action.REPORT_HINT)])
+                    self._open_outbox(node).hinted.add(title)
 
     def order(self, title: str, orders: Collection[Order]) -> None:
         """Pass a watcher's orders to this node, and to the others that may follow it."""
@@ -226,7 +234,7 @@ class Relay(Service):
         """Empty a node's outbox, unless the node leaves first. Its return is a `Gap`."""
         outbox = self._outboxes[node]
         try:
-            while (outbox.orders or outbox.lists) and (node == self._node or self._is_member(node)):
+            while outbox and (node == self._node or self._is_member(node)):
                 batch = outbox.pop_batch(self._node)
                 if node == self._node:
                     await run_in_slices(self._execute(batch.orders))
@@ -246,7 +254,7 @@ class Relay(Service):
         while True:
             await self._has_pending.wait()
             self._has_pending.clear()
-            hints: list[tuple[str, Event]] = [(title, Hint()) for title in self._hinted]
+            hints: list[tuple[str, Event]] = [(title, Hint()) for title in sorted(self._hinted)]
             events = hints + self._events
             self._hinted = set()
             self._events = []
@@ -278,20 +286,20 @@ class Relay(Service):
 
     async def _receive_orders(self, batch: Batch) -> None:
         """Execute the orders of this region's watchers. Other regions have their own copies."""
-        sender, now_ms, lists, orders = batch
+        sender, now_ms, lists, orders, hinted = batch
         for title, checked, history in lists:
             if sender == self._handler.find_watcher(title):
                 self._handler.apply_list(title, checked, history, now_ms)
         titles = {title for title, _ in orders}
         followed = {title for title in titles if sender in self._handler.list_region(title)}
-        for title, order in orders:
-            if order.action == Action.REPORT_HINT:
-                self.report(title, Hint())
+        for title in hinted:
+            self.report(title, Hint())
         await run_in_slices(self._execute(each for each in orders if each[0] in followed))
 
     def _execute(self, orders: Iterable[tuple[str, Order]]) -> Iterator[None]:
-        for title, order in orders:
-            yield from self._handler.execute(title, order)
+        for _, order in orders:
+            self._handler.execute(order)
+            yield
 
 
 def _must_arrive(event: Event) -> bool:

@@ -25,6 +25,8 @@ REPLACEMENT_S: Final = 5.0
 """An allowance for the probes amid a sweep, and for the messages to other nodes."""
 FAILED_PROBES_MIN: Final = 2
 """One probe can fail only because a purge has intervened."""
+COUNTER_SHOWN_S: Final = 3_600.0
+"""How long the status names a counter after the checks have last seen one."""
 _CHANGE_CAUSES: Final = (Cause.SAVE, Cause.SITEMAP, Cause.PAGE)
 _NECESSARY: Final = tuple(reason for reason in CHECKS if reason not in OPTIONAL)
 
@@ -55,6 +57,7 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
         "state": _find_state(watcher),
         "delay_s": delay_s,
         "delay_reason": delay_reason,
+        "delay_exception": _find_exception(watcher),
         "pages": known_count,
         "cached": sum(page.state == State.CACHED for page in pages),
         "due": sum(map(plan.queue.count, CHECKS)) + plan.sweeps.remaining_count,
@@ -122,6 +125,16 @@ def _estimate_delay(watcher: SiteWatcher) -> tuple[float | None, str]:
     if sweep_s > SHORT_SWEEP_S:
         return delay_s, f"a sweep of all pages takes {sweep_s:,.0f} s"
     return delay_s, "the origin is too slow for more frequent probes"
+
+
+def _find_exception(watcher: SiteWatcher) -> str:
+    """Name the changes that the checks would take for a counter, if they have lately seen one."""
+    if monotonic() - watcher.plan.counter_seen_s > COUNTER_SHOWN_S:
+        return ""
+    return (
+        "a new price or other number that is not saved through a node, because the site has "
+        "numbers that change repeatedly, like a counter"
+    )
 
 
 def _find_obstacle(watcher: SiteWatcher) -> str:

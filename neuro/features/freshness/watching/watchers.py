@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_exempt_node
-from neuro.features.freshness.messages import Action, Gap, Hint, Outcome
+from neuro.features.freshness.messages import Gap, Hint, Outcome
 from neuro.features.freshness.rules.pages import PageAllowance
 from neuro.features.freshness.stored_copies import hash_tags, is_document, remove_other_copies
 from neuro.features.freshness.watching.checker import Checker
@@ -269,11 +269,9 @@ class Watchers(Service):
             return None
         return describe_check(watcher, key, self._node, self._edge.clock.wall_ms() / 1_000)
 
-    def execute(self, _title: str, order: Order) -> Iterator[None]:
-        """Apply an order to this node's copies, in steps."""
-        if order.action == Action.REPLACE_PAGE:
-            remove_other_copies(self._edge.store.slab, order.key, order.digest)
-        yield
+    def execute(self, order: Order) -> None:
+        """Apply an order to this node's copies."""
+        remove_other_copies(self._edge.store.slab, order.key, order.digest)
 
     def may_check(self, check: Check) -> bool:
         """Whether this node's rules allow a check."""

@@ -55,6 +55,7 @@ export function CheckDetails({ views, checks }: { views: SitePageViews; checks: 
     ["Sitemap", <><SitemapState checks={checks} /> <Prose text={capitalize(checks.sitemap_detail)} /></>],
     ["Origin time", `${duration(checks.origin_s)} for ${plural(checks.checks, "background request")}; ${duration(checks.budget_s)} left in the budget`],
   ];
+  if (checks.delay_exception) facts.splice(1, 0, ["May take longer", capitalize(checks.delay_exception)]);
   if (views.views > 0 && views.outdated !== null) {
     facts.push(["Outdated views", `About ${count(Math.ceil(views.outdated))} of ${count(views.views)} got a page that had changed at the origin`]);
   }
