@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
+from neuro.config.sites.checks import ChecksConfig
 from neuro.config.sites.rules import TtlRule
 from neuro.edge.sites.stale_rules import StaleRules
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
@@ -25,8 +26,11 @@ from neuro.engine.checked_pages import (
     to_ms,
 )
 from neuro.features.freshness.messages import History
+from neuro.features.freshness.watching.serving import Lists
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 from tests.features.freshness.engine_model import WAITING_MAX, Copy, decide, is_outdated
+from tests.support.edge import run_edge, site_rules
+from tests.support.peer_cluster import run_cluster
 from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -260,6 +264,23 @@ async def test_cutoff_spares_only_the_checked_variant_and_immutable_files(
         assert (await edge.get(b"/a", english)).body == b"old"
         assert (await edge.get(b"/a.css")).body == b"old"
         assert (await edge.get(b"/a", german)).body == b"new"
+
+
+@pytest.mark.slow
+async def test_node_rejects_the_outdated_copy_of_a_peer_that_lacks_the_cutoff(
+    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Lists, "update", lambda *_: None)  # Only the test sets the cutoffs.
+    rules = site_rules("site.test", checks=ChecksConfig(origin_percent=5))
+    own_options = {node: {"rules": rules} for node in (1, 2)}
+    async with run_cluster(run_edge, origin.url, count=2, own_options=own_options) as cluster:
+        owner, other = cluster.ranked(b"/a.css")
+        origin.gives(b"/a.css", b"old", *FILE)
+        await owner.edge.get(b"/a.css")
+        origin.gives(b"/a.css", b"new", *FILE[:-1], b'ETag: "2"')
+        await change_site(other.edge, CheckedList())
+        assert (await owner.edge.get(b"/a.css")).body == b"old"
+        assert (await other.edge.get(b"/a.css")).body == b"new"
 
 
 async def test_outdated_file_is_served_if_the_origin_fails(origin: ScriptedOrigin) -> None:

@@ -27,12 +27,13 @@ def main() -> int:
     parser.add_argument("--count", type=int, default=1, help="the number of seeds")
     parser.add_argument("--trace", action="store_true", help="also print each check")
     parser.add_argument("--keep-going", action="store_true", help="print one line for each failure")
+    parser.add_argument("--basic", action="store_true", help="do not extend the scenarios")
     options = parser.parse_args()
     gc.freeze()  # Collections would otherwise scan all imported modules.
     gc.set_threshold(GC_THRESHOLD)
     counts = Counter[str]()
     for seed in range(options.seed, options.seed + options.count):
-        world = simulate(seed)
+        world = simulate(seed, is_extended=not options.basic)
         counts.update(world.checkers.counts)
         counts["seeds"] += 1
         if violations := world.checkers.violations:

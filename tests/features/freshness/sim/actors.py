@@ -7,8 +7,17 @@ import contextlib
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
-from tests.features.freshness.sim.checkers import OBSTACLE_S, Change
-from tests.features.freshness.sim.origin import BASE, FILES, HOST, Entry, Server, spell
+from tests.features.freshness.sim.origin import (
+    FILES,
+    HOST,
+    SECOND_HOST,
+    TRANSLATION,
+    Entry,
+    Server,
+    Url,
+    spell,
+)
+from tests.features.freshness.sim.promise import OBSTACLE_S, Change
 from tests.features.freshness.sim.world import World
 
 if TYPE_CHECKING:
@@ -20,6 +29,8 @@ LATE_S_MAX: Final = 28.0
 UPLOAD_PAUSE_S_MAX: Final = 8.0
 """It also allows pauses of 10 s during a deployment."""
 SHARED_PAGES_MAX: Final = 12
+MINORITY_SHARE: Final = 0.25
+"""The share of the views that request the translation, and of those that use the second host."""
 FAILOVER_S: Final = 8.0
 """The time in which the cluster notices that a node has failed."""
 _CHANGES: Final = {
@@ -56,7 +67,7 @@ async def _run(world: World) -> None:
         world.spawn(_write_constantly(world, scenario.write_interval_s))
     for kind in scenario.disruptions:
         world.spawn(_disrupt(world, kind))
-    await asyncio.sleep(scenario.page_count * scenario.turn_s + scenario.quiet_s)
+    await asyncio.sleep(world.checkers.promise.sweep_s + scenario.quiet_s)
     if scenario.node_count > 1 and random.random() < 0.6:
         _visit_everywhere(world)
     world.checkers.check_quiet_site()
@@ -70,6 +81,8 @@ async def _run(world: World) -> None:
         await editor.change(random.choices([*_CHANGES], [*_CHANGES.values()])[0])
         if remaining:
             await asyncio.sleep(random.uniform(0.5, random.choice((5, 30, 90))))
+    if scenario.editing_s:
+        await editor.keep_editing(scenario.editing_s)
     await faults
     await world.checkers.finish()
 
@@ -97,11 +110,26 @@ class Editor:
         self._world.note("the pages become cacheable")
         if self._random.random() < 0.5:
             self._world.write(self._world.nodes[1])
-        scenario = self._world.scenario
-        await asyncio.sleep(OBSTACLE_S + scenario.page_count * scenario.turn_s)
+        await asyncio.sleep(OBSTACLE_S + self._world.checkers.promise.sweep_s)
         self._world.checkers.check_all_cached()
 
+    async def keep_editing(self, duration_s: float) -> None:
+        """Make a change every few minutes, mostly of a single page."""
+        until_s = self._world.loop.time() + duration_s
+        interval_s = self._random.choice((60, 150, 300))
+        while self._world.loop.time() < until_s:
+            await asyncio.sleep(self._random.uniform(0.5, 1.5) * interval_s)
+            await self.change(self._random.choices(("edit", "menu", "upload"), (8, 1, 1))[0])
+
     async def change(self, kind: str) -> None:
+        scenario, random = self._world.scenario, self._world.extra_random
+        if kind == "edit" and scenario.has_prices:
+            for _ in range(random.randint(1, 3)):
+                await self.change("price")
+                await asyncio.sleep(random.uniform(5, 80))
+            return
+        if kind == "edit" and scenario.has_translations and random.random() < 0.5:
+            kind = "translation"
         if kind == "repeated deployment":
             for _ in range(self._random.randint(2, 5)):
                 await self.change("deployment")
@@ -118,6 +146,7 @@ class Editor:
         edits, entries = self._plan(kind, change.revision)
         texts = [each.get("menu") or each.get("stylesheet") or "" for each in edits.values()]
         change.is_site_wide = kind in ("menu", "deployment") and texts[0][-1].isalpha()
+        change.is_numeric = kind == "price" or texts[0][-1:].isdigit()
         self._world.checkers.begin_change(change, [*edits])
         servers = self._random.sample(self._origin.servers, len(self._origin.servers))
         for server in servers:
@@ -138,7 +167,8 @@ class Editor:
         entry = Entry(self._world.wall_ms() / 1_000, word)
         page = random.choice(self._edited * 3 + random.choices(pages[1:], k=4))
         self._edited = [page]
-        edits: dict[str, dict[str, Any]] = {page: {"text": word, "status": 200}}
+        text = {"text": word, "modified_s": self._world.wall_s() + revision}
+        edits: dict[str, dict[str, Any]] = {page: text | {"status": 200}}
         entries: dict[str, Entry | None] = {page: entry}
         match kind:
             case "edit" | "withdrawal" | "redirect":
@@ -147,11 +177,16 @@ class Editor:
                 if kind == "withdrawal":
                     entries[page] = None
                 if random.random() < 0.3:
-                    edits["/"] = {"text": word}
+                    edits["/"] = text
+            case "translation":
+                edits = {page: {"translation": word, "modified_s": text["modified_s"]}}
+                entries = entries if random.random() < 0.5 else {}
+            case "price":
+                edits, entries = {path: {"price": 10 + revision} for path in (page, "/")}, {}
             case "upload":
                 edits, entries = {random.choice(FILES): {"text": word}}, {}
             case "rebuild":
-                edits, entries = {page: {"text": word}}, {}
+                edits, entries = {page: text}, {}
             case _:
                 is_numeric = self._world.scenario.has_numeric_menu and kind != "slow deployment"
                 menu = f"Menu {revision if is_numeric else word}"
@@ -189,9 +224,13 @@ class Editor:
                 await asyncio.sleep(pause_s)
             old = server.contents[path]
             new = old._replace(**edits[path])
-            if (new != old and 200 in (old.status, new.status)) or new.status != old.status:
+            if new.show("") != old.show(""):
                 new = new._replace(revision=change.revision)
                 change.paths.add(path)
+            has_translation = self._origin.has_variants(Url(path))
+            if has_translation and new.show(TRANSLATION) != old.show(TRANSLATION):
+                new = new._replace(translated_revision=change.revision)
+                change.translated_paths.add(path)
             server.contents[path] = new
         if change.kind == "rebuild":
             server.build = change.revision
@@ -274,7 +313,7 @@ async def _fail_node(world: World, kind: str, duration_s: float) -> None:
         await asyncio.sleep(min(duration_s, FAILOVER_S))
         if kind != "restart":
             world.update_members()
-            world.checkers.record_failover()
+            world.checkers.promise.record_failover()
             await asyncio.sleep(duration_s)
         node.is_isolated = False
         if not node.is_running:
@@ -290,23 +329,33 @@ def _list_paths(world: World) -> list[str]:
     return [*world.origin.pages, *world.origin.unlisted, *FILES]
 
 
+def _choose_url(world: World, path: str) -> Url:
+    """Choose the host and the language in which a visitor requests a path."""
+    url, random = Url(path), world.extra_random
+    if world.scenario.has_second_host and random.random() < MINORITY_SHARE:
+        url = url._replace(host=SECOND_HOST)
+    if world.origin.has_variants(url) and random.random() < MINORITY_SHARE:
+        url = url._replace(language=TRANSLATION)
+    return url
+
+
 async def _visit_first(world: World) -> None:
     """Give some pages one visitor and others two, on any node."""
     await asyncio.sleep(0.1)
     for node in world.nodes.values():
-        await world.view(node, "/", 1 + node.number)
+        await world.view(node, Url("/"), 1 + node.number)
     paths = _list_paths(world)
     for path in world.random.sample(paths, min(len(paths), world.random.choice((3, 10, 25)))):
         for _ in range(world.random.randint(1, 2)):
             node = world.random.choice([*world.nodes.values()])
-            world.spawn(world.view(node, path, world.random.randint(2, 50)))
+            world.spawn(world.view(node, _choose_url(world, path), world.random.randint(2, 50)))
 
 
 def _visit_everywhere(world: World) -> None:
     """Give nodes copies of pages that they do not own."""
     for node in world.nodes.values():
         for path in world.origin.pages[:SHARED_PAGES_MAX]:
-            world.spawn(world.view(node, path, world.random.randint(2, 50)))
+            world.spawn(world.view(node, _choose_url(world, path), world.random.randint(2, 50)))
 
 
 async def _browse(world: World) -> None:
@@ -316,8 +365,8 @@ async def _browse(world: World) -> None:
         await asyncio.sleep(random.expovariate(1 / interval_s))
         if (node := world.choose_node()) is not None:
             is_crawler = random.random() < 0.2
-            path = random.choice(paths)
-            world.spawn(world.view(node, path, random.randint(2, 50), is_crawler=is_crawler))
+            url = _choose_url(world, random.choice(paths))
+            world.spawn(world.view(node, url, random.randint(2, 50), is_crawler=is_crawler))
 
 
 async def _write_constantly(world: World, interval_s: float) -> None:
@@ -341,11 +390,10 @@ async def _disrupt(world: World, kind: str) -> None:
                 world.open_page(node, random.choice(world.origin.pages), number)
             case "posts":  # An unsafe request invalidates its URL on all nodes.
                 for each in world.nodes.values():
-                    each.engine.purge(f"{BASE}/".encode())
+                    each.engine.purge(Url("/").key)
             case "searches":
-                key = f"{BASE}/?s={number // 2 % 30}".encode()
-                world.spawn(node.engine.view(key, number))
+                world.spawn(node.engine.view(Url(f"/?s={number // 2 % 30}"), number))
             case "hosts" if world.scenario.has_wildcard_host and world.scenario.has_sitemap:
-                world.spawn(node.engine.view(b"http://other.invalid/", number))
+                world.spawn(node.engine.view(Url("/", "other.invalid"), number))
             case "ports":
-                world.spawn(node.engine.view(f"{BASE}:81/".encode(), number))
+                world.spawn(node.engine.view(Url("/", f"{HOST}:81"), number))

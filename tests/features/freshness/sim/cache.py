@@ -1,15 +1,16 @@
 """The model of one node's engine: its slab, and its fetches from peers and from the origin.
 
-It follows zig/src/fetch as far as the background checks can notice. Each page has one variant.
-Checks send no validators.
+It follows zig/src/fetch as far as the background checks can notice. A page can have a variant
+for each language. Checks send no validators.
 """
 
 from __future__ import annotations
 
 import asyncio
 import struct
-from dataclasses import dataclass
-from functools import cache
+from collections import defaultdict
+from dataclasses import dataclass, replace
+from functools import cache, lru_cache
 from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
@@ -17,12 +18,15 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache import EntryMeta, Outcome
-from neuro.engine.checked_pages import CheckedList, Decision
+from neuro.engine.cache.http_messages import VARIANTS
+from neuro.engine.cache.key import primary_of, variant_key
+from neuro.engine.checked_pages import CheckedList, Decision, hash_variant
 from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.telemetry.access_records import OPEN_FLAG
 from neuro.util.key_parts import split_key
 from tests.features.freshness.engine_model import Copy, Waiters, decide, is_outdated
-from tests.features.freshness.sim.origin import FILES, Response
+from tests.features.freshness.sim.origin import FILES, TRANSLATION, Response, Url
+from tests.features.freshness.sim.scenario import DAY_S
 from tests.support.virtual_loop import START_S
 
 if TYPE_CHECKING:
@@ -33,11 +37,45 @@ PEER_S: Final = 0.002
 """The round trip between two nodes of a region."""
 _US_PER_S: Final = 1_000_000
 _WITHDRAWALS: Final = (200, 302, 404)
+_LANGUAGE: Final = b"accept-language"
+_NONCE: Final = 1
+_SUFFIXES: Final = {"": b"-", TRANSLATION: b"%d:%b" % (len(TRANSLATION), TRANSLATION.encode())}
+"""The part of a variant key that stands for each language."""
+_KEYS_MAX: Final = 1 << 15
+
+
+@lru_cache(_KEYS_MAX)
+def _make_variant_key(primary: bytes, language: str) -> bytes:
+    key = variant_key(primary, _NONCE, _SUFFIXES[language])
+    assert key is not None
+    return key
+
+
+@lru_cache(_KEYS_MAX)
+def _parse_key(key: bytes) -> Url:
+    """Return the request whose response is stored at a primary or variant key."""
+    primary = primary_of(key)
+    _, _, authority, target = split_key(primary)
+    language = TRANSLATION if key == _make_variant_key(primary, TRANSLATION) else ""
+    return Url(target.decode(), authority.decode(), language)
+
+
+def _list_keys(primary: bytes) -> list[bytes]:
+    return [primary, *(_make_variant_key(primary, language) for language in _SUFFIXES)]
 
 
 @cache
-def _encode_meta() -> bytes:
-    return EntryMeta().to_bytes()
+def _encode_meta(language: str | None) -> bytes:
+    """Return the metadata of a response. `language` is None if it does not vary."""
+    if language is None:
+        return EntryMeta().to_bytes()
+    return EntryMeta(vary_names=(_LANGUAGE,), vary_values=(language.encode() or None,)).to_bytes()
+
+
+@cache
+def _encode_marker() -> bytes:
+    variants = tuple(_SUFFIXES.values())
+    return EntryMeta(is_marker=True, nonce=_NONCE, variants=variants).to_bytes()
 
 
 @dataclass(slots=True)
@@ -92,8 +130,9 @@ class Slab:
             response.status,
             _write_headers(response),
             response.etag,
-            _encode_meta(),
+            _encode_meta(None if key == primary_of(key) else _parse_key(key).language),
             len(response.body),
+            last_modified=response.last_modified,
         )
         self.objects[key] = self._by_handle[stored.handle] = stored
         return stored
@@ -102,7 +141,11 @@ class Slab:
         return self._by_handle.get(handle)
 
     def acquire(self, key: bytes, *, touch: bool) -> Stored | None:
-        return self.objects.get(key)
+        """Return the object at a key. For a URL with variants, that is the marker that lists them."""
+        stored = next(filter(None, map(self.objects.get, _list_keys(key))), None)
+        if stored is None or stored.key == key:
+            return stored
+        return replace(stored, key=key, flags=VARIANTS, meta=_encode_marker())
 
     def delete(self, key: bytes) -> None:
         if (stored := self.objects.pop(key, None)) is not None:
@@ -134,24 +177,44 @@ class Engine:
         self._slab = node.slab
         self._fetches: dict[bytes, asyncio.Future[Any]] = {}
         self._purged_fetches: set[bytes] = set()
-        self._checked = CheckedList()
-        self._waiters = Waiters()
+        self._lists = defaultdict[int, CheckedList](CheckedList)
+        self._waiters = defaultdict[int, Waiters](Waiters)
 
-    def set_list(self, _site_id: int, checked: CheckedList, _now_ms: int) -> None:
-        self._checked = checked  # All nodes have the same clock.
+    def set_list(self, site_id: int, checked: CheckedList, _now_ms: int) -> None:
+        self._lists[site_id] = checked  # All nodes have the same clock.
 
-    def remove_list(self, _site_id: int = 0) -> None:
-        self._checked = CheckedList()
+    def remove_list(self, site_id: int) -> None:
+        self._lists.pop(site_id, None)
 
-    def purge(self, key: bytes) -> None:
-        self._slab.delete(key)
-        if key in self._fetches:
-            self._purged_fetches.add(key)
+    def restart(self) -> None:
+        self._lists.clear()
+
+    def purge(self, primary: bytes) -> None:
+        for key in _list_keys(primary):
+            self._slab.delete(key)
+            if key in self._fetches:
+                self._purged_fetches.add(key)
+
+    def find_copy(self, url: Url) -> Stored | None:
+        return self._slab.objects.get(self._make_key(url))
+
+    def _make_key(self, url: Url) -> bytes:
+        has_variants = self._world.origin.has_variants(url)
+        return _make_variant_key(url.key, url.language) if has_variants else url.key
+
+    def _select_variant(self, primary: bytes, headers: Headers) -> bytes:
+        language = (headers.get(_LANGUAGE) or b"").decode()
+        return self._make_key(_parse_key(primary)._replace(language=language))
+
+    def _find_site_id(self, key: bytes) -> int:
+        return self._node.find_site_id(_parse_key(key).host)
 
     # --------------------------------------------------------------- clients
 
-    async def view(self, key: bytes, client: int, *, is_crawler: bool = False) -> Response:
+    async def view(self, url: Url, client: int, *, is_crawler: bool = False) -> Response:
         """Respond to an anonymous client, and pass on the access record."""
+        self._world.checkers.origin.record_client(url, client)
+        key = self._make_key(url)
         stored = self._slab.objects.get(key)
         outcome = Outcome.HIT
         if stored is not None and self._find_fresh(key) is stored:
@@ -161,7 +224,7 @@ class Engine:
             outcome = Outcome.STALE
         else:
             response = await self._fetch_once(key)
-            self._waiters.end(key)
+            self._waiters[self._find_site_id(key)].end(key)
         if (current := self._slab.objects.get(key)) is not None:
             flags = 0 if is_crawler else OPEN_FLAG
             self._node.record_access(
@@ -175,12 +238,14 @@ class Engine:
             return False
         now_s = self._world.loop.time()
         copy = self._describe_copy(stored)._replace(is_for_crawler=is_crawler)
-        decision = decide(self._checked, copy, now_s)
-        stale_until_s = stored.expires + self._world.scenario.stale_while_revalidate_s
-        if self._world.wall_s() < stale_until_s and not self._is_outdated(stored):
+        site_id = self._find_site_id(stored.key)
+        decision = decide(self._lists[site_id], copy, now_s)
+        has_stale_period = self._world.scenario.cache_control == "stale-while-revalidate"
+        is_in_stale_period = has_stale_period and self._world.wall_s() < stored.expires + DAY_S
+        if is_in_stale_period and not self._is_outdated(stored):
             decision = Decision.SERVE
         if decision == Decision.WAIT_IF_FEW:
-            return not self._waiters.try_begin(stored.key, now_s)
+            return not self._waiters[site_id].try_begin(stored.key, now_s)
         # The worst case of a staleness budget serves every expired response.
         has_budget = self._world.scenario.has_staleness_budget and self._node.is_running
         is_served = decision == Decision.SERVE or (decision == Decision.BUDGET and has_budget)
@@ -189,11 +254,17 @@ class Engine:
         return is_served
 
     def _describe_copy(self, stored: Stored) -> Copy:
-        fetched_s = stored.born - self._world.epoch_s + START_S
-        return Copy(stored.key, fetched_s, is_document=stored.response.content_type == "text/html")
+        return Copy(
+            primary_of(stored.key),
+            fetched_s=stored.born - self._world.epoch_s + START_S,
+            has_origin_ttl=bool(self._world.scenario.cache_control),
+            is_document=stored.response.content_type == "text/html",
+            variant=hash_variant(stored.key),
+        )
 
     def _is_outdated(self, stored: Stored) -> bool:
-        return is_outdated(self._checked, self._describe_copy(stored), self._world.loop.time())
+        checked = self._lists[self._find_site_id(stored.key)]
+        return is_outdated(checked, self._describe_copy(stored), self._world.loop.time())
 
     async def _fetch_once(self, key: bytes) -> Response:
         """Fetch an object for a client, unless a fetch in progress stores it."""
@@ -218,18 +289,19 @@ class Engine:
         return stored
 
     async def _fetch_for_client(self, key: bytes) -> Response:
-        owner = self._node.find_site_owner(key)
+        owner = self._node.find_site_owner(primary_of(key))
         if owner is not None and self._world.can_reach(self._node.number, owner):
             from_peer = await self._fetch_from_peer(key, self._world.nodes[owner].engine)
             if from_peer is not None:
                 return from_peer
         previous = self._slab.objects.get(key)
-        etag = b"" if previous is None else previous.etag
-        if previous is not None and self._is_outdated(previous) and _find_path(key) not in FILES:
-            etag = b""
+        url = _parse_key(key)
+        validators = None if previous is None else previous.response.validators
+        if previous is not None and self._is_outdated(previous) and url.path not in FILES:
+            validators = None
         started_s = self._world.loop.time()
         response = await self._world.origin.request(
-            _find_path(key), self._node.number, is_check=False, etag=etag
+            url, self._node.number, is_check=False, validators=validators
         )
         if previous is not None and (response.status == 0 or response.status >= 500):
             return previous.response  # The recipes have `stale_if_error`.
@@ -314,32 +386,33 @@ class Engine:
         numbers, texts = report[:-4], report[-4:]
         payload = struct.pack(f"<{len(numbers)}Q", *numbers)
         payload += b"".join(len(text).to_bytes(4, "little") + text for text in texts)
-        self._node.notify("staleness", key, payload)
+        self._node.notify("staleness", primary_of(key), payload)
 
     # --------------------------------------------------- background requests
 
     def may_download(self, _url: bytes) -> bool:
         return True
 
-    def peek_checked(self, key: bytes, _headers: Headers, *, is_listed: bool) -> Any:
-        stored = self._slab.objects.get(key)
+    def peek_checked(self, key: bytes, headers: Headers, *, is_listed: bool) -> Any:
+        stored = self._slab.objects.get(self._select_variant(key, headers))
         return SimpleNamespace(handle=0 if stored is None else stored.handle)
 
     async def download(self, url: bytes, headers: Headers) -> FetchResult:
-        started_s = self._world.loop.time()
+        started_s, etag = self._world.loop.time(), headers.get(b"if-none-match")
         response = await self._world.origin.request(
-            _find_path(url),
+            _parse_key(self._select_variant(url, headers)),
             self._node.number,
             is_check=True,
-            etag=headers.get(b"if-none-match") or b"",
+            validators=(etag, 0) if etag else None,
         )
         outcome = FetchOutcome.DOWNLOADED if response.status else FetchOutcome.FAILED
         result = self._describe(response, started_s)
         return result._replace(outcome=outcome, body=response.body)
 
     async def check(
-        self, key: bytes, _headers: Headers, *, is_listed: bool, is_confirming: bool = False
+        self, key: bytes, headers: Headers, *, is_listed: bool, is_confirming: bool = False
     ) -> FetchResult:
+        key = self._select_variant(key, headers)
         if key in self._fetches:
             return FetchResult()
         self._fetches[key] = self._world.loop.create_future()
@@ -352,9 +425,7 @@ class Engine:
         previous = self._slab.objects.get(key)
         started_s = self._world.loop.time()
         response = await self._world.origin.request(
-            _find_path(key),
-            self._node.number,
-            is_check=True,
+            _parse_key(key), self._node.number, is_check=True
         )
         result = self._describe(response, started_s)
         stored = None
@@ -379,7 +450,3 @@ class Engine:
             body_bytes=len(response.body),
             header_lines=_write_headers(response),
         )
-
-
-def _find_path(key: bytes) -> str:
-    return split_key(key).target.decode()

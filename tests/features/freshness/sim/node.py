@@ -23,8 +23,8 @@ from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.watching.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
 from tests.features.freshness.sim.cache import PEER_S, Engine, Slab
-from tests.features.freshness.sim.origin import HOST
-from tests.features.freshness.sim.scenario import ORIGIN_PERCENT, REQUESTS_PER_S
+from tests.features.freshness.sim.origin import HOST, SECOND_HOST
+from tests.features.freshness.sim.scenario import REQUESTS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -52,9 +52,13 @@ class _Parser:
         return worker._TASKS[name](body, *arguments)
 
 
-def _make_site(scenario: Scenario) -> Any:
-    hosts = ["*" if scenario.has_wildcard_host else HOST]
-    checks = ChecksConfig(origin_percent=ORIGIN_PERCENT, requests_per_s_max=REQUESTS_PER_S)
+def _make_site(scenario: Scenario, title: str) -> Any:
+    hosts = [title]
+    if title == HOST and scenario.has_wildcard_host:
+        hosts = ["*"]
+    elif title == HOST and scenario.has_second_host:
+        hosts.append(SECOND_HOST)
+    checks = ChecksConfig(origin_percent=scenario.origin_percent, requests_per_s_max=REQUESTS_PER_S)
     config = SimpleNamespace(
         hosts=hosts,
         checks=checks,
@@ -67,7 +71,7 @@ def _make_site(scenario: Scenario) -> Any:
     return SimpleNamespace(
         has_checks=True,
         stale_rules=StaleRules((), default_one_in=1_000),
-        rules=SimpleNamespace(title=HOST, hosts=hosts, config=config, table=table),
+        rules=SimpleNamespace(title=title, hosts=hosts, config=config, table=table),
         origins=SimpleNamespace(own=origins, sets=[origins]),
     )
 
@@ -92,7 +96,8 @@ class Node:
         self._outbox: dict[tuple[bytes, int], None] = {}
         self._saved: dict[str, Any] = {}
         self._histories: dict[str, Any] = {}
-        self._site = _make_site(world.scenario)
+        self._titles = [HOST, *world.origin.neighbors]
+        self._sites = {title: _make_site(world.scenario, title) for title in self._titles}
         self._log_position = 0
         self._is_committing = False
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -124,7 +129,7 @@ class Node:
         FetchResults(edge, comparer).listeners += [self._learn, self.watchers.record_fetch]
         for service in (comparer, sender, self.watchers):
             await self._services.enter_async_context(service)
-        self.watchers.set_sites([self._site])
+        self.watchers.set_sites([*self._sites.values()])
         self.is_running = True
         self.apply_log()
 
@@ -132,7 +137,7 @@ class Node:
         """End the process. The cache, the saved files and the pending purges are kept."""
         self.is_running = False
         await self._services.aclose()
-        self.engine.remove_list()
+        self.engine.restart()
         self._saved = self.watchers._saved
         self._handlers.clear()
         self._access_readers.clear()
@@ -141,28 +146,32 @@ class Node:
 
     def reload(self) -> None:
         """Apply new settings of the site, which replaces its watcher."""
-        self._site = _make_site(self.world.scenario)
-        self.watchers.set_sites([self._site])
+        self._sites[HOST] = _make_site(self.world.scenario, HOST)
+        self.watchers.set_sites([*self._sites.values()])
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         task = self.world.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
+    def find_site_id(self, host: str) -> int:
+        """Return the number of the site that has a host name, counting from 1."""
+        return 1 + self._titles.index(host) if host in self._sites else 1
+
+    def _find_title(self, authority: bytes) -> str:
+        host = authority.partition(b":")[0].decode()
+        if host in self._sites:
+            return host
+        return HOST if self.world.scenario.has_wildcard_host or host == SECOND_HOST else ""
+
     def _make_edge(self) -> Any:
-        is_wildcard = self.world.scenario.has_wildcard_host
-
-        def find(authority: bytes) -> Any:
-            is_own = is_wildcard or authority.partition(b":")[0] == HOST.encode()
-            return self._site if is_own else None
-
         sites = SimpleNamespace(
-            titles=[HOST],
-            find=find,
-            find_title=lambda authority: HOST if find(authority) else "",
-            find_id=lambda _: 1,
+            titles=self._titles,
+            find=lambda authority: self._sites.get(self._find_title(authority)),
+            find_title=self._find_title,
+            find_id=self.find_site_id,
             open_checked=tuple,
-            list_open=lambda: [self._site],
+            list_open=lambda: [*self._sites.values()],
         )
         is_serving = asyncio.Event()
         is_serving.set()

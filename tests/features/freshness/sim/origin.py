@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 HOST: Final = "site.test"
 BASE: Final = f"http://{HOST}"
+SECOND_HOST: Final = f"www.{HOST}"
+TRANSLATION: Final = "de"
 FILES: Final = ("/style.css", "/upload.png")
 FEED_ENTRIES: Final = 10
 TIMEOUT_S: Final = 30.0
@@ -35,16 +37,44 @@ def spell(number: int) -> str:
     return "".join(chr(ord("a") + int(digit)) for digit in str(number))
 
 
+class Url(NamedTuple):
+    """What a client or a check requests."""
+
+    path: str
+    host: str = HOST
+    language: str = ""
+
+    @property
+    def key(self) -> bytes:
+        """The primary cache key."""
+        return f"http://{self.host}{self.path}".encode()
+
+    def __str__(self) -> str:
+        host = "" if self.host == HOST else self.host
+        return f"{host}{self.path}" + (f" ({self.language})" if self.language else "")
+
+
 class Content(NamedTuple):
-    """What one server has at a path. `revision` is known only to the checkers."""
+    """What one server has at a path. The revisions are known only to the checkers."""
 
     revision: int = 0
+    translated_revision: int = 0
     status: int = 200
     text: str = "first"
+    translation: str = "first"
+    price: int = 10
     menu: str = "Menu 0"
     stylesheet: str = "first"
     is_private: bool = False
     build: int = 0
+    modified_s: int = _PUBLISHED_S
+    """The date of its own text, which a new menu does not affect."""
+
+    def show(self, language: str) -> tuple[object, ...]:
+        """Return what a visitor sees in a language."""
+        if self.status != 200:
+            return (self.status,)
+        return self.translation if language else self.text, self.price, self.menu, self.stylesheet
 
 
 class Entry(NamedTuple):
@@ -62,13 +92,40 @@ class Response(NamedTuple):
     etag: bytes = b""
     is_private: bool = False
     retry_after_s: int = 0
+    last_modified: int = 0
+
+    @property
+    def validators(self) -> tuple[bytes, int] | None:
+        return (self.etag, self.last_modified) if self.etag or self.last_modified else None
 
 
 class LoggedRequest(NamedTuple):
     started_s: float
     duration_s: float
     region: int
-    path: str
+    site: str
+    url: Url
+
+
+@dataclass
+class Load:
+    """The origin time that the checks of one site have taken in one region."""
+
+    share: float
+    total_s: float = 0.0
+    deficit_max_s: float = 0.0
+    _deficit_s: float = 0.0
+    _updated_s: float = 0.0
+
+    def find_deficit_s(self, now_s: float) -> float:
+        """Return the part that the budget's income has not made up for yet."""
+        return max(0.0, self._deficit_s - self.share * (now_s - self._updated_s))
+
+    def add(self, duration_s: float, now_s: float) -> None:
+        self.total_s += duration_s
+        self._deficit_s = self.find_deficit_s(now_s) + duration_s
+        self._updated_s = now_s
+        self.deficit_max_s = max(self.deficit_max_s, self._deficit_s)
 
 
 @dataclass
@@ -97,7 +154,11 @@ class Origin:
             for _ in range(scenario.server_count)
         ]
         self.checks: list[LoggedRequest] = []
-        self.client_time_s = 0.0
+        self.loads = defaultdict[tuple[str, int], Load](lambda: Load(scenario.budget_share))
+        """By site and region."""
+        self.checked_languages: set[str] = set()
+        domain = HOST if scenario.are_neighbors_related else "test"
+        self.neighbors = [f"shop-{n}.{domain}" for n in range(scenario.neighbor_count)]
         self.outage_status: int | None = None
         """The response to all requests during an outage. 0 is a refused connection."""
         self.refuses_checks = False
@@ -110,27 +171,38 @@ class Origin:
         self._banned_until_s: dict[int, float] = {}
         self._request_count = 0
 
-    async def request(self, path: str, node: int, *, is_check: bool, etag: bytes = b"") -> Response:
+    async def request(
+        self, url: Url, node: int, *, is_check: bool, validators: tuple[bytes, int] | None = None
+    ) -> Response:
         """Respond to a node. The engine sends checks to the first server."""
         started_s = asyncio.get_running_loop().time()
         self._request_count += 1
         server = self.servers[0 if is_check else self._request_count % len(self.servers)]
+        is_neighbor = url.host in self.neighbors
+        path = "" if is_neighbor else url.path
         duration_s = self.scenario.render_s * self._random.uniform(0.95, 1.05)
         if path.startswith("/?s="):
             duration_s = SEARCH_S
         elif self.failing.get(path) == 0:
             duration_s = TIMEOUT_S
         if is_check:
-            region = self.scenario.find_region(node)
-            self.checks.append(LoggedRequest(started_s, duration_s, region, path))
-        else:
-            self.client_time_s += duration_s
+            site, region = url.host if is_neighbor else HOST, self.scenario.find_region(node)
+            self.checks.append(LoggedRequest(started_s, duration_s, region, site, url))
+            self.loads[site, region].add(duration_s, started_s)
+            if path in server.contents:
+                self.checked_languages.add(url.language)
         response = self._fail(path, node, started_s, is_check=is_check)
-        response = response or self._render(server, path)
-        if etag and response.etag == etag:
+        if response is None:
+            response = self._render_neighbor(url) if is_neighbor else self._render(server, url)
+        if validators is not None and response.validators == validators:
             response = response._replace(status=304, body=b"")
         await asyncio.sleep(duration_s)
         return response
+
+    def has_variants(self, url: Url) -> bool:
+        """Whether the response for a URL varies by `Accept-Language`."""
+        is_page = url.host not in self.neighbors and url.path.endswith("/")
+        return self.scenario.has_translations and is_page
 
     def _fail(self, path: str, node: int, now_s: float, *, is_check: bool) -> Response | None:
         if is_check and self.scenario.has_rate_limit:
@@ -146,34 +218,53 @@ class Origin:
             return Response(status, retry_after_s=3_600 if status == 503 else 0)
         return None
 
-    def _render(self, server: Server, path: str) -> Response:
+    def _render_neighbor(self, url: Url) -> Response:
+        if url.path == "/sitemap.xml":
+            pages = self.pages[: self.scenario.neighbor_page_count]
+            rows = "".join(f"<url><loc>http://{url.host}{page}</loc></url>" for page in pages)
+            return Response(200, 0, f"<urlset>{rows}</urlset>".encode(), "application/xml")
+        if not url.path.endswith("/"):
+            return Response(404)
+        return Response(200, 0, f"<html><h1>{url}</h1><p>{_ARTICLE}</p></html>".encode())
+
+    def _render(self, server: Server, url: Url) -> Response:
+        path = url.path
         if path == "/robots.txt":
             return Response(200, body=b"User-agent: *\n", content_type="text/plain")
         if path.endswith(".xml"):
             return self._render_listing(server, path)
         content = server.contents.get("/" if path.startswith("/?") else path, Content(status=404))
+        revision = content.translated_revision if url.language else content.revision
         if content.status != 200:
-            return Response(content.status, content.revision)
+            return Response(content.status, revision)
         if path in FILES:
             body = content.text.encode()
-            return Response(200, content.revision, body, _TYPES[path[-3:]], b'"%b"' % body)
-        body = self._render_page(path, content).encode()
-        etag = self._make_etag(body, content.build)
-        return Response(200, content.revision, body, "text/html", etag, content.is_private)
+            return Response(200, revision, body, _TYPES[path[-3:]], b'"%b"' % body)
+        body = self._render_page(url, content).encode()
+        return Response(
+            200,
+            revision,
+            body,
+            etag=self._make_etag(body, content.build),
+            is_private=content.is_private,
+            last_modified=content.modified_s if self.scenario.validators == "date" else 0,
+        )
 
     def _make_etag(self, body: bytes, build: int) -> bytes:
         if self.scenario.validators == "true":
             return b'"%x-%x"' % (build, crc32(body))
         return b'"constant"' if self.scenario.validators == "constant" else b""
 
-    def _render_page(self, path: str, content: Content) -> str:
+    def _render_page(self, url: Url, content: Content) -> str:
+        text = f"{url.language}: {content.translation}" if url.language else content.text
+        price = f"<b>{content.price} euros</b>" if self.scenario.has_prices else ""
         version = f"?ver={int(self._wall_s())}" if self.scenario.noise == "time version" else ""
         feed = '<link rel="alternate" type="application/atom+xml" href="/feed.xml">'
         return (
             f'<html><head><link rel="stylesheet" href="/{content.stylesheet}.css{version}">'
             f"{feed if self.scenario.sitemap == 'feed' else ''}</head><body>"
-            f"<nav>{content.menu}</nav><h1>{path} {content.text}</h1><p>{_ARTICLE}</p>"
-            f"{self._render_noise(path)}</body></html>"
+            f"<nav>{content.menu}</nav><h1>{url.path} {text}</h1>{price}<p>{_ARTICLE}</p>"
+            f"{self._render_noise(url.path)}</body></html>"
         )
 
     def _render_noise(self, path: str) -> str:

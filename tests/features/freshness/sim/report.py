@@ -17,12 +17,13 @@ def describe_run(world: World, *, has_checks: bool = False) -> str:
     events = list(world.events)
     if has_checks:
         events += [
-            f"{each.started_s - START_S:9.2f}     check {each.region} {each.path}"
+            f"{each.started_s - START_S:9.2f}     check {each.region} {each.url}"
             for each in world.origin.checks
         ]
         events.sort(key=lambda event: float(event[:9]))
     else:
         end = next((n for n, event in enumerate(events) if "VIOLATION" in event), len(events))
         events = events[: end + 1][-EVENTS_MAX:]
-    command = f'make sim NAME=freshness SIM_ARGS="--seed {world.seed} --trace"'
+    flags = "--trace" if world.is_extended else "--trace --basic"
+    command = f'make sim NAME=freshness SIM_ARGS="--seed {world.seed} {flags}"'
     return "\n".join([str(world.scenario), *events, command])

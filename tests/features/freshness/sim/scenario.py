@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
 REQUESTS_PER_S: Final = 8
-ORIGIN_PERCENT: Final = 5
+HOUR_S: Final = 3_600
 DAY_S: Final = 86_400
 DAY_SEEDS: Final = 1_000
 """One of this many seeds runs for a day. Such a seed costs as much as 100 others."""
@@ -17,6 +17,15 @@ NODE_FAULTS: Final = ("restart", "crash", "partition", "full cache", "frozen dis
 DISRUPTIONS: Final = ("writes", "posts", "searches", "hosts", "ports")
 _PAGE_RANGES: Final = {(5, 12): 800, (13, 45): 165, (46, 160): 30, (161, 500): 4, (501, 2_000): 1}
 """The weights make a typical seed cheap."""
+_EXTENSIONS: Final = {
+    "none": 700,
+    "neighbors": 100,
+    "no changes": 100,
+    "many pages": 72,
+    "hours of editing": 25,
+    "thousands of pages": 3,
+}
+NEIGHBOR_PAGES_MAX: Final = 40
 
 
 @dataclass(frozen=True)
@@ -48,8 +57,33 @@ class Scenario:
     change_count: int
     has_numeric_menu: bool
     """Whether two menus differ only in a number, as a counter does."""
-    stale_while_revalidate_s: int
-    has_reloads: bool
+    cache_control: str = ""
+    """The last directive that the origin sends. Without any, the TTL is that of the site's rules."""
+    has_reloads: bool = False
+    has_translations: bool = False
+    """Whether the pages vary by `Accept-Language`."""
+    has_second_host: bool = False
+    has_prices: bool = False
+    neighbor_count: int = 0
+    """The other sites on the same server. They never change."""
+    are_neighbors_related: bool = False
+    """Whether they are subdomains of the site, so that its hints reach them."""
+    editing_s: float = 0.0
+    """The time for which the changes continue, regardless of `change_count`."""
+    origin_percent: int = 5
+
+    @property
+    def neighbor_page_count(self) -> int:
+        return min(self.page_count, NEIGHBOR_PAGES_MAX)
+
+    @property
+    def budget_share(self) -> float:
+        return self.origin_percent / 100
+
+    @property
+    def budget_s(self) -> float:
+        """The origin time of a full budget."""
+        return self.budget_share * DAY_S
 
     @property
     def turn_s(self) -> float:
@@ -65,7 +99,10 @@ class Scenario:
 
 
 def draw_scenario(seed: int, random: Random) -> Scenario:
-    """Choose a scenario. Most have only a few of the difficulties, so that none hides another."""
+    """Choose a site with one host, one variant, a server of its own and a few changes.
+
+    Most scenarios have only a few of the difficulties, so that none hides another.
+    """
 
     def draw(share: float) -> bool:
         return random.random() < share
@@ -107,6 +144,47 @@ def draw_scenario(seed: int, random: Random) -> Scenario:
         quiet_s=DAY_S if is_day else random.uniform(*random.choice([(5, 80)] * 11 + [(80, 700)])),
         change_count=random.choice((1, 1, 2, 2, 3, 5)),
         has_numeric_menu=later.random() < 0.5,
-        stale_while_revalidate_s=DAY_S if later.random() < 0.15 else 0,
+        cache_control="stale-while-revalidate" if later.random() < 0.15 else "",
         has_reloads=later.random() < 0.15,
     )
+
+
+def extend_scenario(scenario: Scenario, random: Random) -> Scenario:
+    """Add what many real sites have: variants, hosts, neighbors, more pages and more edits."""
+
+    def draw(share: float) -> bool:
+        return random.random() < share
+
+    # Without a sitemap, the visitors of a wildcard host decide which host is checked.
+    has_fixed_host = scenario.has_sitemap or not scenario.has_wildcard_host
+    scenario = replace(
+        scenario,
+        validators="date" if draw(0.15) else scenario.validators,
+        cache_control="max-age" if draw(0.2) else scenario.cache_control,
+        has_translations=draw(0.2),
+        has_second_host=draw(0.15) and has_fixed_host,
+        has_prices=draw(0.08),
+    )
+    if scenario.quiet_s == DAY_S:
+        return scenario
+    match random.choices([*_EXTENSIONS], [*_EXTENSIONS.values()])[0]:
+        case "neighbors":
+            return replace(
+                scenario, neighbor_count=random.randint(1, 3), are_neighbors_related=draw(0.6)
+            )
+        case "no changes":
+            return replace(scenario, change_count=0)
+        case "hours of editing":
+            return replace(
+                scenario,
+                editing_s=random.uniform(1, 3) * HOUR_S,
+                page_count=random.randint(10, 50),
+                render_s=random.choice((0.1, 0.3, 0.5)),
+                origin_percent=random.choice((1, 5)),
+                disruptions=(),
+            )
+        case "many pages":
+            return replace(scenario, page_count=random.randint(30, 200))
+        case "thousands of pages":
+            return replace(scenario, page_count=random.randint(1_000, 3_000))
+    return scenario

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from neuro.features.freshness.rules import sweeps
 from neuro.features.freshness.rules.plan import SitePlan
+from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.pace import Pace
+from neuro.features.freshness.sending.pause import Pause
+from neuro.features.freshness.watching import site_report
 from neuro.features.freshness.watching.histories import Histories
 from neuro.features.freshness.watching.relay import Relay
 from tests.features.freshness.sim.actors import simulate
@@ -22,7 +25,12 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.real_deadlines
 
 SEEDS_PER_TEST = 50
-LARGE_SITE = {"page_count": 2_000, "render_s": 0.3, "has_numeric_menu": False}
+LARGE_SITE: dict[str, Any] = {
+    "page_count": 2_000,
+    "render_s": 0.3,
+    "has_numeric_menu": False,
+    "is_extended": False,
+}
 SPECIAL_CASES = {
     62: "a cached redirect at an unlisted URL",
     110: "a new stylesheet in a region whose version is the time",
@@ -51,7 +59,7 @@ SPECIAL_CASES = {
 """The seeds that have each required a rule. A change of the simulator's choices renumbers them."""
 
 
-def expect_promise(seeds: Iterable[int], **choices: object) -> None:
+def expect_promise(seeds: Iterable[int], **choices: Any) -> None:
     for seed in seeds:
         world = simulate(seed, **choices)
         assert not world.checkers.violations, describe_run(world)
@@ -71,7 +79,7 @@ def test_promise_holds_for_many_seeds(first: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SPECIAL_CASES)
 def test_promise_holds_in_a_special_case(seed: int) -> None:
-    expect_promise([seed])
+    expect_promise([seed], is_extended=False)
 
 
 @pytest.mark.slow
@@ -100,18 +108,25 @@ def _do_nothing(*_: object) -> None:
     pass
 
 
-MUTANTS = {
-    "differences are no sign": (sweeps.Sweeps, "record_difference", _do_nothing),
-    "hints are lost": (Relay, "report_hint", _do_nothing),
-    "the cutoffs do not advance": (SitePlan, "_advance_cutoffs", _do_nothing),
-    "nodes forget the cutoffs": (Histories, "merge", _do_nothing),
-    "the sitemap is ignored": (SitePlan, "record_sitemap", lambda *_: iter(())),
-    "no pace": (Pace, "find_start_s", lambda *_: -inf),
+MUTANTS: dict[str, tuple[str, Any, str, Any]] = {
+    "differences are no sign": ("deadline", sweeps.Sweeps, "record_difference", _do_nothing),
+    "hints are lost": ("deadline", Relay, "report_hint", _do_nothing),
+    "the cutoffs do not advance": ("deadline", SitePlan, "_advance_cutoffs", _do_nothing),
+    "nodes forget the cutoffs": ("deadline", Histories, "merge", _do_nothing),
+    "the sitemap is ignored": ("hits", SitePlan, "record_sitemap", lambda *_: iter(())),
+    "a restart expires all files": ("hits", SitePlan, "_is_change_open", True),
+    "no pace": ("origin", Pace, "find_start_s", lambda *_: -inf),
+    "no pause": ("origin", Pause, "find_remaining_s", lambda *_: 0.0),
+    "checks are free": ("status", OriginBudget, "charge", _do_nothing),
+    "the status omits the sweep": ("status", site_report, "_estimate_delay", lambda _: (35, "")),
 }
+"""Each has the checker that must notice it, and the attribute to replace."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_checkers_notice_a_broken_rule(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(*MUTANTS[name])
-    assert any(simulate(seed).checkers.violations for seed in range(300))
+    checker, owner, attribute, replacement = MUTANTS[name]
+    monkeypatch.setattr(owner, attribute, replacement)
+    violations = (each for seed in range(300) for each in simulate(seed).checkers.violations)
+    assert any(each.checker == checker for each in violations)

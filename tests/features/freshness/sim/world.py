@@ -9,14 +9,16 @@ import sys
 import time
 from collections import Counter
 from dataclasses import replace
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from tests.features.freshness.sim.checkers import Checkers, Visit
+from tests.features.freshness.sim.checkers import Checkers
 from tests.features.freshness.sim.loop import Loop
 from tests.features.freshness.sim.node import Node
-from tests.features.freshness.sim.origin import BASE, Origin
-from tests.features.freshness.sim.scenario import draw_scenario
+from tests.features.freshness.sim.origin import BASE, Origin, Url
+from tests.features.freshness.sim.promise import Visit
+from tests.features.freshness.sim.scenario import draw_scenario, extend_scenario
 from tests.support.virtual_loop import START_S
 
 if TYPE_CHECKING:
@@ -47,11 +49,17 @@ class World:
     epoch_s = EPOCH_S
     """The Unix time at the start of a run."""
 
-    def __init__(self, seed: int, **choices: Any) -> None:
+    def __init__(self, seed: int, *, is_extended: bool = True, **choices: Any) -> None:
         """Create the world of a seed. `choices` replace fields of its scenario."""
         self.seed = seed
+        self.is_extended = is_extended
         self.random = Random(seed)
-        self.scenario = replace(draw_scenario(seed, self.random), **choices)
+        self.extra_random = Random(f"extra {seed}")
+        """For the choices of an extended scenario, which must not renumber the special cases."""
+        scenario = draw_scenario(seed, self.random)
+        if is_extended:
+            scenario = extend_scenario(scenario, self.extra_random)
+        self.scenario = replace(scenario, **choices)
         self.loop = Loop()
         self.origin = Origin(self.scenario, Random(seed), self.wall_s)
         self.nodes = {n: Node(self, n) for n in range(1, self.scenario.node_count + 1)}
@@ -153,21 +161,22 @@ class World:
 
     # --------------------------------------------------------------- clients
 
-    async def view(self, node: Node, path: str, client: int, *, is_crawler: bool = False) -> None:
+    async def view(self, node: Node, url: Url, client: int, *, is_crawler: bool = False) -> None:
         """Request a URL of the site, and let the checkers evaluate the response."""
-        started_s = self.loop.time()
-        key = (BASE + path).encode()
+        started_s, copy = self.loop.time(), node.engine.find_copy(url)
+        age_s = inf if copy is None or copy.status != 200 else self.wall_s() - copy.born
         # The guide lets a third visitor have an old page while two others wait on the same node.
         is_alone = self._viewers[node.number] < 2
         self._viewers[node.number] += 1
-        response = await node.engine.view(key, client, is_crawler=is_crawler)
+        response = await node.engine.view(url, client, is_crawler=is_crawler)
         self._viewers[node.number] -= 1
-        visit = Visit(node.number, path, started_s, is_crawler, is_alone)
+        has_waited = self.loop.time() > started_s
+        visit = Visit(node.number, url, started_s, is_crawler, is_alone, age_s, has_waited)
         self.checkers.check_view(visit, response)
 
     def write(self, node: Node) -> None:
         """Send a write request with a session, which the origin accepts."""
-        self.checkers.record_write()
+        self.checkers.promise.writes_s.append(self.loop.time())
         node.notify("hint", BASE.encode())
 
     def open_page(self, node: Node, path: str, client: int) -> None:
