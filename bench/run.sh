@@ -8,7 +8,7 @@ micro) # run the pytest-benchmark suites
     # The heap growth benchmark sends 40,000 requests, which outlasts the default limit on a slow host.
     $python -m pytest bench --benchmark-only -o faulthandler_timeout=1800 ${PYTEST_ARGS:-}
     ;;
-throughput) # compare requests per second per core and p99 over TLS with nginx and Varnish (14 minutes); needs root
+throughput) # compare requests per second per core and p99 over TLS with nginx and Varnish (19 minutes); needs root
     make --no-print-directory program
     $python -m bench.throughput.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;

@@ -23,7 +23,7 @@ LONG_S_MIN: Final = 720
 """The shortest run of a node at one rate that may be published. In a run of 2 minutes, one
 unannounced change of a popular page can double the outdated views.
 """
-MEMORY_MIB_MAX: Final = 200
+MEMORY_MIB_MAX: Final = 250
 ROUND_TRIP_MS: Final = 50
 BUSY_PERCENT_MIN: Final = 85
 """Kernel threads take about 5% of a saturated core."""

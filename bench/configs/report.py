@@ -24,6 +24,7 @@ PUT_RATIO_MAX: Final = 2.0
 AT_MOST_NGINX: Final = (("access-log", "hit"), ("default", "unknown-host"))
 """Rows and columns of the cells that must not cost more than in nginx."""
 SUMMARY_TITLES: Final = {
+    ("default", "hit"): "Hit of a page over HTTP: CPU time (µs)",
     ("wordpress", "hit"): "Hit of a WordPress page: CPU time (µs)",
     ("default", "hit-2MB"): "Hit of a 2 MB file over HTTP: CPU time (µs)",
 }

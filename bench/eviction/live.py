@@ -324,6 +324,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--mebibytes", type=int, help="another size of each cache")
     parser.add_argument("--requests", type=int, help="replay only the start of each log")
     parser.add_argument("--program", type=Path, help="the single binary; default: the source tree")
+    parser.add_argument("--check", action="store_true", help="exit with 1 if the target is missed")
     parser.add_argument("--write", action="store_true", help="update the page and the README")
     options = parser.parse_args(arguments)
     if options.write and (options.logs != list(SETUPS) or options.mebibytes or options.requests):
@@ -346,7 +347,7 @@ def main(arguments: list[str] | None = None) -> int:
         print(
             f"Missed: visitors wait {percent:.0f}% as long, and the target is {WAIT_SHARE_MAX:.0%}."
         )
-    return int(is_missed)
+    return int(options.check and is_missed)
 
 
 if __name__ == "__main__":

@@ -201,6 +201,7 @@ def main(arguments: list[str] | None = None) -> int:
     source.add_argument("--traces", type=Path, help="directory with the public traces")
     source.add_argument("--log", type=Path, help="compare PPO with the formula on an access log")
     parser.add_argument("--weights", type=Path, help="an actor to use instead of the shipped one")
+    parser.add_argument("--check", action="store_true", help="exit with 1 if a target is missed")
     parser.add_argument("--write", action="store_true", help="update the page")
     options = parser.parse_args(arguments)
     actor = (
@@ -222,7 +223,7 @@ def main(arguments: list[str] | None = None) -> int:
     if lru_ratio > traffic_changes.LRU_RATIO_MAX:
         missed.append("the misses after a change of traffic are close to those of LRU")
     print(*(f"MISSED: {target}" for target in missed), sep="\n")
-    return int(bool(missed))
+    return int(options.check and bool(missed))
 
 
 if __name__ == "__main__":

@@ -91,13 +91,12 @@ class Cell:
 
 DEFAULT_CELLS: Final = (
     *(Cell(protocol, content, False) for content in (PAGE, FILE) for protocol in PROTOCOLS),
-    *(Cell(protocol, PAGE, True) for protocol in PROTOCOLS),
+    *(Cell(protocol, content, True) for content in (PAGE, FILE) for protocol in PROTOCOLS),
     *(Cell(protocol, LOSSY_PAGE, True, Condition.LOSS) for protocol in ("h2", "h3")),
     Cell("h2", IMAGE, False, Condition.LARGE_CACHE),
 )
 _OPTIONAL_CELLS: Final = (
     Cell("h2", IMAGE, True, Condition.LARGE_CACHE),
-    *(Cell(protocol, FILE, True) for protocol in PROTOCOLS),
     *(Cell(protocol, FILE, False, Condition.LOSS) for protocol in ("h2", "h3")),
 )
 CELLS: Final = {cell.name: cell for cell in (*DEFAULT_CELLS, *_OPTIONAL_CELLS)}
