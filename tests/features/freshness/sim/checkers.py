@@ -36,6 +36,7 @@ from tests.features.freshness.sim.promise import (
     Fault,
     Promise,
 )
+from tests.features.freshness.sim.scenario import HOUR_S
 from tests.support.virtual_loop import START_S
 
 if TYPE_CHECKING:
@@ -53,6 +54,8 @@ _STATUS_INTERVAL_S: Final = 10.0
 _STORAGE_FAULTS: Final = ("full cache", "frozen disk")
 _IGNORED_NOISES: Final = ("", "nonce", "clock")
 """The kinds of noise that never count as a change."""
+_CHECKED_AGE_S_MAX: Final = 10 * HOUR_S
+"""The age up to which a checked page is served after its TTL."""
 _FINAL_VIEWS_MAX: Final = 12
 _AUDITOR: Final = 60
 
@@ -250,7 +253,7 @@ class Checkers:
         ) or any(change.affects(url) for change in promise.changes)
         if is_changed or scenario.lastmod == "regenerated" or not promise.is_checked(url):
             return False
-        return is_fresh or not promise.faults
+        return is_fresh or (visit.copy_age_s < _CHECKED_AGE_S_MAX and not promise.faults)
 
     @property
     def _may_differ(self) -> bool:
