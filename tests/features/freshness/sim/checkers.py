@@ -247,13 +247,17 @@ class Checkers:
         is_fresh = visit.copy_age_s < scenario.ttl_s
         if url.path in FILES:
             return is_fresh and not (promise.changes or promise.writes_s or self._may_differ)
-        is_changed = any(
-            change.ended_s == inf or url.path in change.named or len(change.paths) > 2
-            for change in promise.changes
-        ) or any(change.affects(url) for change in promise.changes)
+        is_changed = any(self._may_make_outdated(change, url) for change in promise.changes)
         if is_changed or scenario.lastmod == "regenerated" or not promise.is_checked(url):
             return False
         return is_fresh or (visit.copy_age_s < _CHECKED_AGE_S_MAX and not promise.faults)
+
+    @staticmethod
+    def _may_make_outdated(change: Change, url: Url) -> bool:
+        """Whether a change concerns a listed page, all pages, or a page that redirects to it."""
+        is_target = change.kind == "redirect" and url.path == "/"
+        is_named = url.path in change.named or change.affects(url) or is_target
+        return is_named or change.ended_s == inf or len(change.paths) > 2
 
     @property
     def _may_differ(self) -> bool:

@@ -106,7 +106,9 @@ class OriginChecker:
 
     def _check_pauses(self, checks: list[LoggedRequest]) -> None:
         """An origin that fails or refuses the checks must get only a few of them."""
-        for fault in self._promise.list_faults(("outage", "ban")):
+        # Only the failures of listed URLs cause a pause, because clients choose the others.
+        kinds = ("outage", "ban") if self._scenario.has_sitemap else ("ban",)
+        for fault in self._promise.list_faults(kinds):
             count = sum(fault.started_s <= each.started_s < fault.ended_s for each in checks)
             pause_count = 2 + (fault.ended_s - fault.started_s) / PAUSE_S_MIN
             # A firewall may exempt the sitemap, so its files prove no ban.

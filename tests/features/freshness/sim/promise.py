@@ -146,7 +146,9 @@ class Promise:
             return inf
         if change.has_stated_exception and self._may_look_like_counter(change, url):
             return inf
-        return self._add_faults(change, url.path, node, change.stated_s)
+        # The status does not allow for the checks of unlisted pages that are much slower.
+        least_s = MINUTE_S if "searches" in self._scenario.disruptions else 0.0
+        return self._add_faults(change, url.path, node, max(least_s, change.stated_s))
 
     def _is_exempt(self, change: Change, url: Url) -> bool:
         """Whether a visitor may have stored the old release again, during a rolling deployment."""
@@ -178,9 +180,10 @@ class Promise:
     def _find_wait_s(self, change: Change) -> float:
         """Return the time that the detection of a change may add, or infinity if there is none."""
         waits_s = [inf]
-        if change.is_saved and not self._are_writes_constant(change):
+        is_paid = change.is_saved and self._has_budget(change, SAVES_SHARE)
+        if is_paid and not self._are_writes_constant(change):
             return 0.0
-        if change.is_saved and self.is_sweep_complete(0):  # Otherwise, the writes must pause.
+        if is_paid and self.is_sweep_complete(0):  # Otherwise, the writes must pause.
             waits_s.append(CONSTANT_WRITES_DELAY_S)
         if self._shows_in_probes(change):
             waits_s.append(self._find_probe_wait_s())
@@ -211,17 +214,22 @@ class Promise:
             return balance_s > 2 * self._sweep_cost_s
         return SWEEP_SHARE * balance_s >= self._sweep_cost_s
 
+    def _has_budget(self, change: Change, share: float) -> bool:
+        """Whether an account with this share of the budget cannot have been spent."""
+        return COST_MARGIN * change.deficit_s < share * self._scenario.budget_s
+
     def _is_site_wide(self, change: Change) -> bool:
         """Whether a change of all pages can be recognized as one."""
         scenario = self._scenario
+        # The sample needs no account, but a sweep must find the first page unless a probe does.
+        share = 1.0 if "/" in change.paths else EVIDENCE_SHARE
         is_comparable = scenario.has_sitemap and scenario.noise != "large teasers"
-        has_budget = change.deficit_s < EVIDENCE_SHARE * scenario.budget_s / COST_MARGIN
         return (
             change.is_site_wide
             and not change.is_rolling
             and is_comparable
             and scenario.page_count >= SITE_WIDE_PAGES
-            and (has_budget or "/" in change.paths)
+            and self._has_budget(change, share)
         )
 
     def _is_dated(self, change: Change, url: Url) -> bool:
