@@ -251,7 +251,7 @@ class Watchers(Service):
         """Pass an event to a watcher on this node."""
         if isinstance(event, Hint):
             self._comparer.record_purge()
-        if isinstance(event, Gap) and title in self.sites:
+        if isinstance(event, Gap):  # It is sent only once, and may arrive before the site is open.
             self.histories.merge(title, SiteHistory.from_message(event.history, monotonic()))
             self._lists.update(title)
         if (watcher := self.by_site.get(title)) is not None:

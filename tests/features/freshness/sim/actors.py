@@ -31,6 +31,8 @@ UPLOAD_PAUSE_S_MAX: Final = 8.0
 SHARED_PAGES_MAX: Final = 12
 MINORITY_SHARE: Final = 0.25
 """The share of the views that request the translation, and of those that use the second host."""
+OPENING_S: Final = 0.5
+"""The time that a node needs after a restart, until it has opened its sites."""
 FAILOVER_S: Final = 8.0
 """The time in which the cluster notices that a node has failed."""
 _CHANGES: Final = {
@@ -317,7 +319,7 @@ async def _fail_node(world: World, kind: str, duration_s: float) -> None:
             await asyncio.sleep(duration_s)
         node.is_isolated = False
         if not node.is_running:
-            await node.start()
+            await node.start(opening_s=OPENING_S if world.is_extended else 0)
         node.apply_log()
         world.update_members()
 

@@ -250,6 +250,8 @@ class Checkers:
         is_changed = any(self._may_make_outdated(change, url) for change in promise.changes)
         if is_changed or scenario.lastmod == "regenerated" or not promise.is_checked(url):
             return False
+        if scenario.has_translations and url not in self._world.origin.checked_urls:
+            return False  # Until its first check, a visitor's variant may count as the checked one.
         return is_fresh or (visit.copy_age_s < _CHECKED_AGE_S_MAX and not promise.faults)
 
     @staticmethod

@@ -105,8 +105,12 @@ class Node:
 
     # ------------------------------------------------------------- lifecycle
 
-    async def start(self) -> None:
-        """Assemble the parts as `FreshnessFeature` does."""
+    async def start(self, *, opening_s: float = 0.0) -> None:
+        """Assemble the parts as `FreshnessFeature` does.
+
+        Args:
+            opening_s: The time for which the node gets messages before it has opened its sites.
+        """
         edge, cpu = self._make_edge(), _IdleCpu()
         untyped: Any = SimpleNamespace(parser=_Parser(), cpu=cpu, node=self, engine=self.engine)
         self._rates = ChangeRates()
@@ -129,7 +133,10 @@ class Node:
         FetchResults(edge, comparer).listeners += [self._learn, self.watchers.record_fetch]
         for service in (comparer, sender, self.watchers):
             await self._services.enter_async_context(service)
-        self.watchers.set_sites([*self._sites.values()])
+        self.watchers.set_sites([] if opening_s else [*self._sites.values()])
+        if opening_s:
+            edge.is_serving.clear()
+            self.world.loop.call_later(opening_s, edge.is_serving.set)
         self.is_running = True
         self.apply_log()
 

@@ -157,6 +157,7 @@ class Origin:
         self.loads = defaultdict[tuple[str, int], Load](lambda: Load(scenario.budget_share))
         """By site and region."""
         self.checked_languages: set[str] = set()
+        self.checked_urls: set[Url] = set()
         domain = HOST if scenario.are_neighbors_related else "test"
         self.neighbors = [f"shop-{n}.{domain}" for n in range(scenario.neighbor_count)]
         self.outage_status: int | None = None
@@ -191,6 +192,7 @@ class Origin:
             self.loads[site, region].add(duration_s, started_s)
             if path in server.contents:
                 self.checked_languages.add(url.language)
+                self.checked_urls.add(url)
         response = self._fail(path, node, started_s, is_check=is_check)
         if response is None:
             response = self._render_neighbor(url) if is_neighbor else self._render(server, url)

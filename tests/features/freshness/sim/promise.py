@@ -221,14 +221,21 @@ class Promise:
     def _is_site_wide(self, change: Change) -> bool:
         """Whether a change of all pages can be recognized as one."""
         scenario = self._scenario
+        # The sample needs pages that were fetched since the previous change of all pages.
+        is_repeated = any(
+            0 < change.ended_s - other.ended_s < SMALL_SWEEP_S
+            for other in self.changes
+            if len(other.paths) >= SITE_WIDE_PAGES
+        )
         # The sample needs no account, but a sweep must find the first page unless a probe does.
         share = 1.0 if "/" in change.paths else EVIDENCE_SHARE
         is_comparable = scenario.has_sitemap and scenario.noise != "large teasers"
         return (
             change.is_site_wide
-            and not change.is_rolling
+            and not (change.is_rolling or is_repeated)
             and is_comparable
             and scenario.page_count >= SITE_WIDE_PAGES
+            and SITE_WIDE_PAGES * scenario.turn_s * (1 + scenario.neighbor_count) <= SMALL_SWEEP_S
             and self._has_budget(change, share)
         )
 

@@ -31,6 +31,17 @@ LARGE_SITE: dict[str, Any] = {
     "has_numeric_menu": False,
     "is_extended": False,
 }
+RETURNING_NODE: dict[str, Any] = {
+    "node_count": 3,
+    "region_count": 1,
+    "faults": ("crash",),
+    "page_count": 8,
+    "neighbor_count": 0,
+    "ttl_s": 3_600,
+    "quiet_s": 10,
+    "change_count": 2,
+    "editing_s": 0,
+}
 SPECIAL_CASES = {
     62: "a cached redirect at an unlisted URL",
     110: "a new stylesheet in a region whose version is the time",
@@ -80,6 +91,11 @@ def test_promise_holds_for_many_seeds(first: int) -> None:
 @pytest.mark.parametrize("seed", SPECIAL_CASES)
 def test_promise_holds_in_a_special_case(seed: int) -> None:
     expect_promise([seed], is_extended=False)
+
+
+@pytest.mark.slow
+def test_returning_node_learns_the_cutoffs_before_it_has_opened_its_sites() -> None:
+    expect_promise([46], **RETURNING_NODE)
 
 
 @pytest.mark.slow
