@@ -69,7 +69,7 @@ def test_each_missed_target_is_listed(changed: dict[str, dict[str, Any]], missed
 
 @pytest.mark.parametrize(
     ("change", "missed"),
-    [({"memory_bytes": 301 << 20}, "201 MiB beyond"), ({"requests": 99_000}, "ratio of 1.01")],
+    [({"memory_bytes": 351 << 20}, "251 MiB beyond"), ({"requests": 99_000}, "ratio of 1.01")],
 )
 def test_each_missed_aim_is_listed(change: dict[str, Any], missed: str) -> None:
     assert not list(report.list_missed_aims(make_runs()))
