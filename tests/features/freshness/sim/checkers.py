@@ -56,6 +56,8 @@ _IGNORED_NOISES: Final = ("", "nonce", "clock")
 """The kinds of noise that never count as a change."""
 _CHECKED_AGE_S_MAX: Final = 10 * HOUR_S
 """The age up to which a checked page is served after its TTL."""
+_FIRST_LIST_S: Final = 2.0
+"""The time after its start in which a node may not know the listed pages yet."""
 _FINAL_VIEWS_MAX: Final = 12
 _AUDITOR: Final = 60
 
@@ -249,6 +251,11 @@ class Checkers:
             return is_fresh and not (promise.changes or promise.writes_s or self._may_differ)
         is_changed = any(self._may_make_outdated(change, url) for change in promise.changes)
         if is_changed or scenario.lastmod == "regenerated" or not promise.is_checked(url):
+            return False
+        if any(
+            fault.node == visit.node and visit.started_s < fault.ended_s + _FIRST_LIST_S
+            for fault in promise.list_faults(("restart", "crash"))
+        ):
             return False
         if scenario.has_translations and url not in self._world.origin.checked_urls:
             return False  # Until its first check, a visitor's variant may count as the checked one.
