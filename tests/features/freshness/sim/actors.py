@@ -310,7 +310,7 @@ async def _fail_node(world: World, kind: str, duration_s: float) -> None:
         if kind == "partition":
             node.is_isolated = True
         else:
-            await node.stop()
+            await node.stop(is_crash=kind == "crash")
         # The others may not notice a restart.
         await asyncio.sleep(min(duration_s, FAILOVER_S))
         if kind != "restart":

@@ -165,6 +165,8 @@ def _write_headers(response: Response) -> bytes:
         lines += b"ETag: %b\r\n" % response.etag
     if response.is_private:
         lines += b"Cache-Control: private\r\n"
+    if response.location:
+        lines += b"Location: %b\r\n" % response.location.encode()
     return lines
 
 
@@ -430,11 +432,13 @@ class Engine:
         result = self._describe(response, started_s)
         stored = None
         if response.status == 200 and not response.is_private:
+            if previous is not None and not response.body and not is_confirming:
+                return result._replace(is_empty=True)
             if previous is not None or not self._slab.is_full:
                 stored = self._store(key, response, previous, started_s)
         elif response.status in _WITHDRAWALS or (response.status == 403 and is_confirming):
             self._slab.delete(key)
-            location = b"/" if response.status == 302 else b""
+            location = response.location.encode()
             result = result._replace(is_withdrawn=True, location=location, reason="private")
         self._report(key, response, previous, stored, started_s, is_check=True)
         if stored is None:

@@ -66,6 +66,13 @@ class Loop(asyncio.BaseEventLoop):
         heapq.heappush(self._timers, (when, next(self._numbers), call))
         return call
 
+    def run_in_executor(  # type: ignore[override]
+        self, executor: Any, function: Any, *arguments: Any
+    ) -> Any:
+        future = self.create_future()
+        future.set_result(function(*arguments))
+        return future
+
     def _run_once(self) -> None:
         calls, timers = self._calls, self._timers
         if not calls:

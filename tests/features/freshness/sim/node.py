@@ -13,6 +13,7 @@ from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.parsing import worker
 from neuro.edge.sites.stale_rules import StaleRules
 from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
+from neuro.engine.cache.key import primary_of
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, make_replacement_actor
 from neuro.engine.cpu_budget import Level, Load
 from neuro.engine.fetch_report import Finding
@@ -23,6 +24,7 @@ from neuro.features.freshness.sending.sender import Sender
 from neuro.features.freshness.watching.site_report import describe_site
 from neuro.features.freshness.watching.watchers import Watchers
 from tests.features.freshness.sim.cache import PEER_S, Engine, Slab
+from tests.features.freshness.sim.disk import Disk
 from tests.features.freshness.sim.origin import HOST, SECOND_HOST
 from tests.features.freshness.sim.scenario import REQUESTS_PER_S
 
@@ -58,7 +60,11 @@ def _make_site(scenario: Scenario, title: str) -> Any:
         hosts = ["*"]
     elif title == HOST and scenario.has_second_host:
         hosts.append(SECOND_HOST)
-    checks = ChecksConfig(origin_percent=scenario.origin_percent, requests_per_s_max=REQUESTS_PER_S)
+    checks = ChecksConfig(
+        origin_percent=scenario.origin_percent,
+        requests_per_s_max=REQUESTS_PER_S,
+        sitemap=scenario.configured_sitemap,
+    )
     config = SimpleNamespace(
         hosts=hosts,
         checks=checks,
@@ -70,7 +76,7 @@ def _make_site(scenario: Scenario, title: str) -> Any:
     origins = SimpleNamespace(url="http://origin", settings=SimpleNamespace(members=[member]))
     return SimpleNamespace(
         has_checks=True,
-        stale_rules=StaleRules((), default_one_in=1_000),
+        stale_rules=StaleRules((), default_one_in=1_000 if scenario.allows_stale else 0),
         rules=SimpleNamespace(title=title, hosts=hosts, config=config, table=table),
         origins=SimpleNamespace(own=origins, sets=[origins]),
     )
@@ -83,6 +89,7 @@ class Node:
         self.world = world
         self.number = number
         self.slab = Slab()
+        self.disk = Disk()
         self.engine = Engine(self)
         self.is_running = False
         self.is_isolated = False
@@ -94,8 +101,6 @@ class Node:
         self._access_readers: list[Callable[[bytes], object]] = []
         self._purge_listeners: list[Any] = []
         self._outbox: dict[tuple[bytes, int], None] = {}
-        self._saved: dict[str, Any] = {}
-        self._histories: dict[str, Any] = {}
         self._titles = [HOST, *world.origin.neighbors]
         self._sites = {title: _make_site(world.scenario, title) for title in self._titles}
         self._log_position = 0
@@ -115,7 +120,7 @@ class Node:
         untyped: Any = SimpleNamespace(parser=_Parser(), cpu=cpu, node=self, engine=self.engine)
         self._rates = ChangeRates()
         limits = BackgroundLimits(requests_per_s_max=_NO_LIMIT, bytes_per_min_max=_NO_LIMIT)
-        sender = Sender(lambda: edge.sites, untyped.cpu, limits)
+        self.sender = Sender(lambda: edge.sites, untyped.cpu, limits)
         comparer = PageComparer(edge.store.slab, untyped.parser, untyped.cpu, edge.clock)
         self.watchers = Watchers(
             edge,
@@ -124,14 +129,12 @@ class Node:
             fetcher=untyped.engine,
             parser=untyped.parser,
             comparer=comparer,
-            sender=sender,
+            sender=self.sender,
             rates=self._rates,
             checked=untyped.engine,
         )
-        self.watchers._saved = self._saved
-        self.watchers.histories.by_site = self._histories
         FetchResults(edge, comparer).listeners += [self._learn, self.watchers.record_fetch]
-        for service in (comparer, sender, self.watchers):
+        for service in (comparer, self.sender, self.watchers):
             await self._services.enter_async_context(service)
         self.watchers.set_sites([] if opening_s else [*self._sites.values()])
         if opening_s:
@@ -140,12 +143,14 @@ class Node:
         self.is_running = True
         self.apply_log()
 
-    async def stop(self) -> None:
-        """End the process. The cache, the saved files and the pending purges are kept."""
+    async def stop(self, *, is_crash: bool = False) -> None:
+        """End the process. The cache and the pending purges are kept. A crash saves nothing."""
         self.is_running = False
+        files = dict(self.disk.files)
         await self._services.aclose()
+        if is_crash:
+            self.disk.files = files
         self.engine.restart()
-        self._saved = self.watchers._saved
         self._handlers.clear()
         self._access_readers.clear()
         self._purge_listeners.clear()
@@ -184,7 +189,7 @@ class Node:
         is_serving.set()
         return SimpleNamespace(
             port=80,
-            data_dir=None,
+            data_dir=self.disk,
             is_serving=is_serving,
             clock=self.world,
             peers=self if self.world.scenario.node_count > 1 else None,
@@ -297,12 +302,17 @@ class Node:
         for batch in self.world.log[self._log_position :]:
             for key, exempt_node in batch:
                 if exempt_node != self.number:
-                    self._purge(key, make_replacement_actor(exempt_node))
+                    self.purge(Selector(SelectorKind.URL, key), make_replacement_actor(exempt_node))
         self._log_position = len(self.world.log)
 
-    def _purge(self, key: bytes, actor: str) -> None:
-        purge = Purge(0, 0, False, actor, (Selector(SelectorKind.URL, key),))
-        self.engine.purge(key)
+    def purge(self, selector: Selector, actor: str) -> None:
+        """Apply a purge of a URL or a prefix."""
+        purge = Purge(0, 0, False, actor, (selector,))
+        keys = [selector.text]
+        if selector.kind is SelectorKind.PREFIX:
+            keys = [primary_of(key) for key in self.slab.objects if key.startswith(selector.text)]
+        for key in keys:
+            self.engine.purge(key)
         for listener in self._purge_listeners:
             listener.on_purge_begun(purge)
             listener.on_purge_ended(purge)

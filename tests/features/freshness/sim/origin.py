@@ -93,6 +93,7 @@ class Response(NamedTuple):
     is_private: bool = False
     retry_after_s: int = 0
     last_modified: int = 0
+    location: str = ""
 
     @property
     def validators(self) -> tuple[bytes, int] | None:
@@ -165,6 +166,12 @@ class Origin:
         self.refuses_checks = False
         self.failing: dict[str, int] = {}
         """The status of single URLs. With 0, they hang."""
+        self.durations_s: dict[str, float] = {}
+        """The response times of single paths."""
+        self.intercept: Callable[[Url], Response | None] = lambda _: None
+        """Lets a script respond in place of the site."""
+        self.render_footer: Callable[[str], str] = self._render_noise
+        """Returns the end of the page at a path."""
         self._random = random
         self._wall_s = wall_s
         self._file_numbers = {path: n % scenario.file_count for n, path in enumerate(self.pages)}
@@ -186,6 +193,7 @@ class Origin:
             duration_s = SEARCH_S
         elif self.failing.get(path) == 0:
             duration_s = TIMEOUT_S
+        duration_s = self.durations_s.get(path, duration_s)
         if is_check:
             site, region = url.host if is_neighbor else HOST, self.scenario.find_region(node)
             self.checks.append(LoggedRequest(started_s, duration_s, region, site, url))
@@ -193,7 +201,7 @@ class Origin:
             if path in server.contents:
                 self.checked_languages.add(url.language)
                 self.checked_urls.add(url)
-        response = self._fail(path, node, started_s, is_check=is_check)
+        response = self._fail(path, node, started_s, is_check=is_check) or self.intercept(url)
         if response is None:
             response = self._render_neighbor(url) if is_neighbor else self._render(server, url)
         if validators is not None and response.validators == validators:
@@ -238,7 +246,7 @@ class Origin:
         content = server.contents.get("/" if path.startswith("/?") else path, Content(status=404))
         revision = content.translated_revision if url.language else content.revision
         if content.status != 200:
-            return Response(content.status, revision)
+            return Response(content.status, revision, location="/" if content.status == 302 else "")
         if path in FILES:
             body = content.text.encode()
             return Response(200, revision, body, _TYPES[path[-3:]], b'"%b"' % body)
@@ -266,7 +274,7 @@ class Origin:
             f'<html><head><link rel="stylesheet" href="/{content.stylesheet}.css{version}">'
             f"{feed if self.scenario.sitemap == 'feed' else ''}</head><body>"
             f"<nav>{content.menu}</nav><h1>{url.path} {text}</h1>{price}<p>{_ARTICLE}</p>"
-            f"{self._render_noise(url.path)}</body></html>"
+            f"{self.render_footer(url.path)}</body></html>"
         )
 
     def _render_noise(self, path: str) -> str:

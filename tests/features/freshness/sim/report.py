@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 EVENTS_MAX: Final = 200
 
 
-def describe_run(world: World, *, has_checks: bool = False) -> str:
+def describe_run(world: World, *, script: str = "", has_checks: bool = False) -> str:
     """Return the scenario, the events up to the first violation, and the command to repeat it."""
     events = list(world.events)
     if has_checks:
@@ -25,5 +25,7 @@ def describe_run(world: World, *, has_checks: bool = False) -> str:
         end = next((n for n, event in enumerate(events) if "VIOLATION" in event), len(events))
         events = events[: end + 1][-EVENTS_MAX:]
     flags = "--trace" if world.is_extended else "--trace --basic"
+    if script:
+        flags = f"--trace --script {script}"
     command = f'make sim NAME=freshness SIM_ARGS="--seed {world.seed} {flags}"'
     return "\n".join([str(world.scenario), *events, command])

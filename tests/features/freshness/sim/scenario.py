@@ -71,6 +71,9 @@ class Scenario:
     editing_s: float = 0.0
     """The time for which the changes continue, regardless of `change_count`."""
     origin_percent: int = 5
+    configured_sitemap: str = ""
+    allows_stale: bool = True
+    """Whether the site's rules allow serving a page after its TTL."""
 
     @property
     def neighbor_page_count(self) -> int:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import logging
 import sys
-import time
 from collections import Counter
 from dataclasses import replace
 from math import inf
@@ -14,6 +13,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from tests.features.freshness.sim.checkers import Checkers
+from tests.features.freshness.sim.disk import replace_file
 from tests.features.freshness.sim.loop import Loop
 from tests.features.freshness.sim.node import Node
 from tests.features.freshness.sim.origin import BASE, Origin, Url
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
 
 EPOCH_S: Final = 1_800_000_000
-_TIMED_MODULES: Final = ("neuro.features.freshness", "neuro.util.tasks")
+_SIMULATED_MODULES: Final = ("neuro.features.freshness", "neuro.util.tasks")
 
 
 class _LogReader(logging.Handler):
@@ -65,6 +65,8 @@ class World:
         self.nodes = {n: Node(self, n) for n in range(1, self.scenario.node_count + 1)}
         self.log: list[list[tuple[bytes, int]]] = []
         """The committed batches of purges, each with the node that keeps its copy."""
+        self.is_log_stalled = False
+        """Whether no purge can be committed, although the nodes reach each other."""
         self.events: list[str] = []
         self.checkers = Checkers(self)
         self._viewers = Counter[int]()
@@ -86,8 +88,8 @@ class World:
         return task
 
     def run(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run until `work` has ended, with the product's clock and log redirected."""
-        with self._use_virtual_time(), self._read_log(), contextlib.closing(self.loop):
+        """Run until `work` has ended, with the product's clock, files and log redirected."""
+        with self._use_models(), self._read_log(), contextlib.closing(self.loop):
             self.loop.run_until_complete(work)
             for node in self.nodes.values():
                 self.loop.run_until_complete(node.stop())
@@ -97,21 +99,26 @@ class World:
                 self.loop.run_until_complete(asyncio.wait(tasks))
 
     @contextlib.contextmanager
-    def _use_virtual_time(self) -> Iterator[None]:
-        clocks = [
-            (vars(module), clock)
-            for name, module in sys.modules.items()
-            if name.startswith(_TIMED_MODULES)
-            for clock in ("monotonic", "thread_time")
-            if hasattr(module, clock)
+    def _use_models(self) -> Iterator[None]:
+        models = {
+            "monotonic": self.loop.time,
+            "thread_time": self.loop.time,
+            "replace_file": replace_file,
+        }
+        originals = [
+            (module, name, getattr(module, name))
+            for module_name, module in sys.modules.items()
+            if module_name.startswith(_SIMULATED_MODULES)
+            for name in models
+            if hasattr(module, name)
         ]
-        for names, clock in clocks:
-            names[clock] = self.loop.time
+        for module, name, _ in originals:
+            setattr(module, name, models[name])
         try:
             yield
         finally:
-            for names, clock in clocks:
-                names[clock] = getattr(time, clock)
+            for module, name, original in originals:
+                setattr(module, name, original)
 
     @contextlib.contextmanager
     def _read_log(self) -> Iterator[None]:
@@ -138,7 +145,7 @@ class World:
 
     def has_quorum(self, node: Node) -> bool:
         reachable = [other for other in self.nodes if self.can_reach(node.number, other)]
-        return 2 * len(reachable) > len(self.nodes)
+        return 2 * len(reachable) > len(self.nodes) and not self.is_log_stalled
 
     def append_purges(self, batch: list[tuple[bytes, int]]) -> None:
         self.log.append(batch)
