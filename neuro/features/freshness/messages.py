@@ -87,6 +87,8 @@ class Outcome(IntEnum):
     """The origin has sent the page, but the disk or a purge has kept it out of the cache."""
     FAILED = auto()
     """Nothing is known, and any copy is still there."""
+    ABSENT = auto()
+    """It has no copy, and the origin was not contacted."""
 
 
 class Fetched(NamedTuple):
@@ -147,6 +149,8 @@ class Check(NamedTuple):
     step: Step = Step.FIRST
     digest: int = 0
     """If the new copy has another checksum than this, its other variants are removed."""
+    only_if_cached: bool = False
+    """Whether the check is useless without a copy to compare."""
 
 
 class Order(NamedTuple):

@@ -266,6 +266,11 @@ class SitePlan:
             self.accounts.charge(request.cause, max(COST_S_MIN, cost_s))
         if (page := self._find_fetched_page(fetched, started_s, now_s)) is None:
             return False
+        if fetched.outcome == Outcome.ABSENT:
+            page.state = State.MISSING
+            self.pages.schedule(page, now_s)
+            self._site_wide_test.record_check(page, fetched, started_s)
+            return False
         is_changed = False
         if fetched.outcome not in (Outcome.FAILED, Outcome.FOUND):
             self.pages.record_cost(page, cost_s)
@@ -414,6 +419,10 @@ class SitePlan:
     def _record_site_wide_change(self, cutoff_s: float, now_s: float) -> None:
         """Make all earlier copies outdated. A slow sweep then costs waits instead of old pages."""
         self.sweeps.record_sign(Cause.PAGE, now_s, is_site_wide=True)
+        # A client may have renewed an old page with a 304 since the cutoff, so only checks count.
+        for page in self.pages.by_key.values():
+            if page.checked_s < cutoff_s:
+                page.outdated_s = now_s
         self.pages.advance(Cutoffs(pages_s=now_s, files_s=now_s, site_wide_s=cutoff_s))
 
     def _open_change(
@@ -573,6 +582,10 @@ class SitePlan:
             return min(due_s, now_s + self.probes.interval_s)
         return due_s
 
+    def is_sampled(self, page: Page) -> bool:
+        """Whether the sample for a change of all pages waits for the check of this page."""
+        return page is self._site_wide_test.current
+
     def find_check_s(self, page: Page, now_s: float) -> float:
         """Return the time of a page's next check, unless a new sign comes first."""
         if any(self.queue.has(reason, page.key) for reason in CHECKS):
@@ -600,7 +613,7 @@ class SitePlan:
     def _queue_due(self, now_s: float) -> None:
         if self.pages.has_removed_many:
             self.pages.has_removed_many = False
-            self.queue.retain(CHECKS, lambda key: key == PROBE_KEY or key in self.pages.by_key)
+            self.queue.retain(CHECKS, self._is_needed)
         if self._probe_due_s <= now_s:
             self._queue_probe(now_s)
         if (sampled := self._site_wide_test.pop_page(now_s)) is not None:

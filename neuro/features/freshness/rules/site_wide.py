@@ -7,11 +7,13 @@ the others very probably are too, so visitors should wait for them instead of ge
 
 After an ordinary edit, the sample ends with its second page. It is therefore cheap enough to need
 none of the accounts, and works even if those are spent.
+
+In a full cache, the pages that were fetched longest ago have often been evicted. The sample skips
+any number of these, because a lookup shows that without a request to the origin.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections import deque
 from dataclasses import dataclass
 from math import inf
@@ -30,8 +32,8 @@ UNEDITED_MAX: Final = 1
 """The other pages that a sample may have, such as one without the menu."""
 SAMPLE_CHECKS: Final = EDITED_MIN + UNEDITED_MAX + 1
 """The checks that such a sample needs, including the repeated one."""
-CANDIDATES_MAX: Final = 3 * EDITED_MIN
-"""Some pages show nothing, because their copy has been evicted."""
+UNCOMPARED_MAX: Final = 2 * EDITED_MIN
+"""The checks of a sample that may show nothing, for example because they fail."""
 GAP_S: Final = 20.0
 """The least time between two samples."""
 
@@ -43,6 +45,7 @@ class _Sample:
     is_requested: bool = False
     edited_count: int = 0
     unedited_count: int = 0
+    uncompared_count: int = 0
     first_edited: Page | None = None
     first_edited_s: float = inf
 
@@ -59,17 +62,17 @@ class SiteWideTest:
     @property
     def due_s(self) -> float:
         """The time at which the next sample starts."""
-        return self._due_s if self._current is None else inf
+        return self._due_s if self.current is None else inf
 
     @property
-    def _current(self) -> Page | None:
+    def current(self) -> Page | None:
         """The page whose check the sample needs. A page that leaves the table ends it."""
         page = self._sample.pages[0] if self._sample and self._sample.pages else None
         return page if page is not None and self._pages.by_key.get(page.key) is page else None
 
     def record_edit(self, page: Page) -> None:
         """Request a sample, because a page has changed unexpectedly."""
-        if page is not self._current:
+        if page is not self.current:
             self._due_s = self._started_s + GAP_S
 
     def pop_page(self, now_s: float) -> Page | None:
@@ -79,14 +82,12 @@ class SiteWideTest:
         if self._sample is None or self._sample.is_requested:
             return None
         self._sample.is_requested = True
-        return self._current
+        return self.current
 
     def _start(self, now_s: float) -> None:
         self._started_s, self._due_s = now_s, inf
         comparable = filter(self._is_comparable, self._pages.by_key.values())
-        oldest = heapq.nsmallest(
-            CANDIDATES_MAX, comparable, key=lambda page: (page.fetched_s, page.demand)
-        )
+        oldest = sorted(comparable, key=lambda page: (page.fetched_s, page.demand))
         self._sample = _Sample(deque(oldest)) if len(oldest) >= EDITED_MIN else None
 
     def _is_comparable(self, page: Page) -> bool:
@@ -101,7 +102,7 @@ class SiteWideTest:
         Returns:
             None, or if all pages have changed, a time at which the origin had the new ones.
         """
-        if (sample := self._sample) is None or page is not self._current:
+        if (sample := self._sample) is None or page is not self.current:
             return None
         sample.pages.popleft()
         sample.is_requested = False
@@ -115,7 +116,12 @@ class SiteWideTest:
                 sample.pages.appendleft(page)
         elif fetched.outcome in (Outcome.UNCHANGED, Outcome.CHANGED):
             sample.unedited_count += 1
+        elif fetched.outcome != Outcome.ABSENT:
+            sample.uncompared_count += 1
         is_site_wide = sample.edited_count >= EDITED_MIN
-        if is_site_wide or sample.unedited_count > UNEDITED_MAX:
+        has_failed = (
+            sample.unedited_count > UNEDITED_MAX or sample.uncompared_count > UNCOMPARED_MAX
+        )
+        if is_site_wide or has_failed:
             self._sample = None
         return sample.first_edited_s if is_site_wide else None

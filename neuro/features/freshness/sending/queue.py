@@ -154,11 +154,11 @@ class RequestQueue:
             del self._requests[reason, request.key]
         return late
 
-    def retain(self, reasons: Iterable[Reason], is_kept: Callable[[bytes], bool]) -> None:
-        """Remove the requests with these reasons whose keys are not kept."""
+    def retain(self, reasons: Iterable[Reason], is_kept: Callable[[Request], bool]) -> None:
+        """Remove the requests with these reasons that are not kept."""
         for reason in reasons:
             heap = self._heaps.pop(reason, [])
-            self._heaps[reason] = sorted(request for request in heap if is_kept(request.key))
+            self._heaps[reason] = sorted(request for request in heap if is_kept(request))
             for request in heap:
-                if not is_kept(request.key):
+                if not is_kept(request):
                     del self._requests[reason, request.key]

@@ -12,11 +12,13 @@ from urllib.parse import urljoin
 
 from neuro.config.sites.recipe_detection import DRUPAL_SETTING, is_drupal
 from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
+from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX
 from neuro.edge.parsing.sitemap_listing import SHOWN_LENGTH_MAX
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cache.key import url_of
 from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
+from neuro.errors import ObjectCorrupt
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step
 from neuro.features.freshness.sending.sender import RETRY_S
 from neuro.features.freshness.stored_copies import (
@@ -153,6 +155,10 @@ class Checker:
         previous = read_copy(self._slab, found.handle)
         if previous is not None and check.only_if_missing:
             return describe_copy(previous, Outcome.FOUND, self._node, previous.born_s), Exchange()
+        if previous is None and check.only_if_cached:
+            return self._describe_no_copy(check, Outcome.ABSENT, "", None), Exchange()
+        if previous is not None:
+            await self._load_body(found.handle)
         comparison = self._comparisons[check.key] = asyncio.get_running_loop().create_future()
         try:
             result, exchange = await self._send(check, headers)
@@ -163,6 +169,17 @@ class Checker:
         finally:
             if self._comparisons.get(check.key) is comparison:
                 del self._comparisons[check.key]
+
+    async def _load_body(self, handle: int) -> None:
+        """Read a copy from the disk if necessary, because only bodies in memory are compared."""
+        if (pinned := self._slab.pin(handle)) is None:
+            return
+        try:
+            if (size_bytes := pinned.body_length) and size_bytes <= PAGE_BYTES_MAX:
+                with contextlib.suppress(ObjectCorrupt):  # The check replaces it.
+                    await self._edge.store.transfers.load(pinned, 0, size_bytes)
+        finally:
+            pinned.release()
 
     async def _send(self, check: Check, headers: Headers) -> tuple[FetchResult, Exchange]:
         """Send one request. A client's fetch may predate an edit, so this waits for its end."""

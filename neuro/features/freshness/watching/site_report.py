@@ -147,6 +147,8 @@ def _find_obstacle(watcher: SiteWatcher) -> str:
         return "the site has not been probed yet"
     if state == "out_of_budget":
         return "the budget of origin time is spent"
+    if plan.pages.is_partial:
+        return "the site is too large for sweeps of all pages"
     if not all(map(plan.sweeps.is_affordable, _CHANGE_CAUSES)):
         return "the budget allows sweeps of only the most visited and the changed pages"
     if sitemap.has_unread_dates:

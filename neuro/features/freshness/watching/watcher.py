@@ -466,6 +466,7 @@ class SiteWatcher:
                 only_if_missing=reason == Reason.REQUIRED and page.lacks_known_copy,
                 step=step,
                 digest=page.digest,
+                only_if_cached=reason == Reason.NAMED and self.plan.is_sampled(page),
             )
             started_s = monotonic()
             fetched, exchange = await parts.relay.check(owner, check)

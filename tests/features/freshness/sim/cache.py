@@ -96,12 +96,15 @@ class Stored:
     flags: int = 0
     last_modified: int = 0
     stale_if_error_s: int = 0
+    is_in_memory: bool = True
 
     def read(self) -> bytes:
         return self.response.body
 
-    def load(self, *_: int, may_wait: bool) -> None:
-        pass
+    def load(self, *_: int, may_wait: bool = True) -> None:
+        if not (self.is_in_memory or may_wait):
+            raise BlockingIOError
+        self.is_in_memory = True
 
     def release(self) -> None:
         pass
@@ -363,6 +366,7 @@ class Engine:
             finding = Finding.CHANGED
         old = previous.response if previous is not None else Response(0, content_type="")
         is_compared = finding == Finding.CHANGED and old.content_type == "text/html"
+        is_compared = is_compared and previous is not None and previous.is_in_memory
         now_s = self._world.loop.time()
         report = FetchReport(
             finding=finding,

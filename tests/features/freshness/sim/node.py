@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from neuro.cluster.coordination.member_calls import Procedure
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SiteChecks
+    from tests.features.freshness.sim.cache import Stored
     from tests.features.freshness.sim.scenario import Scenario
     from tests.features.freshness.sim.world import World
 
@@ -52,6 +53,11 @@ class _Parser:
 
     async def run_task(self, name: str, body: bytes, *arguments: object) -> Any:
         return worker._TASKS[name](body, *arguments)
+
+
+class _Transfers:
+    async def load(self, stored: Stored, offset: int, length: int) -> None:
+        stored.load(offset, length)
 
 
 def _make_site(scenario: Scenario, title: str) -> Any:
@@ -196,7 +202,9 @@ class Node:
             settings=SimpleNamespace(excluded_urls=(), lacks_revision=False),
             queries=SimpleNamespace(register=self._handlers.__setitem__),
             store=SimpleNamespace(
-                slab=self.slab, restore_status=lambda: SimpleNamespace(is_scanning=False)
+                slab=self.slab,
+                transfers=_Transfers(),
+                restore_status=lambda: SimpleNamespace(is_scanning=False),
             ),
             access=SimpleNamespace(
                 cpu=_IdleCpu(),

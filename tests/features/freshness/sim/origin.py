@@ -174,7 +174,7 @@ class Origin:
         """Returns the end of the page at a path."""
         self._random = random
         self._wall_s = wall_s
-        self._file_numbers = {path: n % scenario.file_count for n, path in enumerate(self.pages)}
+        self.file_numbers = {path: n % scenario.file_count for n, path in enumerate(self.pages)}
         self._recent_checks: dict[int, deque[float]] = {}
         self._banned_until_s: dict[int, float] = {}
         self._request_count = 0
@@ -344,7 +344,7 @@ class Origin:
 
     def find_file(self, page: str) -> int:
         """Return the number of the sitemap file that may list a page."""
-        return self._file_numbers.get(page, 0)
+        return self.file_numbers.get(page, 0)
 
     def _write_file(self, server: Server, number: int) -> str:
         rows = "".join(

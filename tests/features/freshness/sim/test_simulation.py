@@ -18,6 +18,7 @@ from neuro.features.freshness.watching.relay import Relay
 from tests.features.freshness.sim.actors import simulate
 from tests.features.freshness.sim.report import describe_run
 from tests.features.freshness.sim.scenario import DAY_SEEDS
+from tests.features.freshness.sim.scripts import SCRIPTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -79,6 +80,13 @@ def expect_promise(seeds: Iterable[int], **choices: Any) -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_promise_holds(seed: int) -> None:
     expect_promise([seed])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_script_passes(name: str) -> None:
+    world = SCRIPTS[name].play(seed=0)
+    assert not world.checkers.violations, describe_run(world, script=name)
 
 
 @pytest.mark.slow

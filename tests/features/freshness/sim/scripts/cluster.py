@@ -174,6 +174,19 @@ async def save_that_a_failed_watcher_has_lost_is_found_by_a_sweep(run: Run) -> N
     assert not run.list_old(run.posts)
 
 
+@script(node_count=3, lastmod="missing")
+async def save_that_another_failed_node_has_lost_is_found_by_a_sweep(run: Run) -> None:
+    await run.start_and_settle()
+    await _copy_everywhere(run, run.posts)
+    follower = run.find_follower()
+    run.edit(run.posts[0])
+    await follower.stop(is_crash=True)
+    follower.slab.objects.clear()
+    run.world.update_members()
+    await sleep(10)
+    assert not run.list_old(run.posts)
+
+
 @script(node_count=3)
 async def end_of_a_partition_starts_a_sweep_of_all_nodes(run: Run) -> None:
     await run.start_and_settle()

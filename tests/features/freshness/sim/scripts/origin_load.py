@@ -5,6 +5,7 @@ from __future__ import annotations
 from asyncio import sleep
 from itertools import pairwise
 from types import SimpleNamespace
+from typing import Any
 
 from neuro.engine.http.headers import Headers
 from tests.features.freshness.sim.origin import (
@@ -35,19 +36,27 @@ def _list_pauses_s(run: Run) -> list[float]:
     return [each for each in gaps_s if each > 5]
 
 
+def _make_job(run: Run, key: bytes) -> Any:
+    return SimpleNamespace(
+        begin=lambda: run.world.spawn(run.nodes[1].engine.download(key, Headers(()))),
+        end=lambda *_: None,
+    )
+
+
 def _warm(run: Run, paths: list[str]) -> None:
     """Queue the requests of `ctl warm`."""
-    node = run.nodes[1]
+    for key in (Url(path).key for path in paths):
+        run.nodes[1].sender.warm(key, _make_job(run, key), wait_s=60)
 
-    def queue(key: bytes) -> None:
-        job = SimpleNamespace(
-            begin=lambda: run.world.spawn(node.engine.download(key, Headers(()))),
-            end=lambda *_: None,
-        )
-        node.sender.warm(key, job, wait_s=60)
 
-    for path in paths:
-        queue(Url(path).key)
+@script(render_s=0.002)
+async def prefetches_of_a_checked_site_keep_the_pace(run: Run) -> None:
+    await run.start_and_settle()
+    for key in (Url(f"/{number}.png").key for number in range(16)):
+        run.nodes[1].sender.prefetch(key, _make_job(run, key), p=0.5, wait_s=60)
+    await sleep(6)
+    assert sum(url.path.endswith(".png") for url in run.list_checks()) == 16
+    assert min(b - a for a, b in pairwise(run.list_times_s())) > 0.99 / REQUESTS_PER_S
 
 
 @script(page_count=40, render_s=0.002, neighbor_count=1, are_neighbors_related=True)

@@ -254,6 +254,7 @@ async def site_beyond_the_table_has_only_viewed_and_changed_pages_checked(run: R
     await run.start_and_settle()
     assert not any(map(run.has_copy, run.posts))
     assert "too large" in run.status["sitemap_detail"]
+    assert run.status["delay_s"] is None
     viewed, other, dated = run.posts[-3:]
     await run.view_all([viewed, other])
     await sleep(70)

@@ -11,6 +11,7 @@ from tests.features.freshness.sim.origin import (
 )
 from tests.features.freshness.sim.scenario import HOUR_S
 from tests.features.freshness.sim.scripts.run import (
+    FETCHED,
     SITEMAP,
     Run,
     script,
@@ -111,6 +112,18 @@ async def other_page_is_probed_while_the_front_page_fails(run: Run) -> None:
     run.edit(*run.posts)
     await sleep(30)
     assert not run.list_old(run.posts)
+
+
+@script(ttl_s=60)
+async def failed_probes_do_not_count_as_recent(run: Run) -> None:
+    await run.start_and_settle()
+    await run.wait_for_probe()
+    probed_at = run.status["probed_at"] or 0
+    run.origin.refuses_checks = True
+    for _ in range(40):
+        await sleep(10)
+        assert (run.status["probed_at"] or 0) - probed_at < 2
+    assert await run.view(run.posts[0]) == FETCHED
 
 
 @script(lastmod="missing", validators="missing")

@@ -40,11 +40,35 @@ async def one_page_without_the_menu_does_not_hide_a_change_of_all_pages(run: Run
 @script(**LARGE)
 async def evicted_pages_do_not_hide_a_change_of_all_pages(run: Run) -> None:
     await run.start_and_settle()
-    for path in run.posts[:16:2]:
-        run.evict(path)
-    run.edit_menu(*run.posts)
-    run.save()
-    await sleep(20)
+    slab = run.nodes[1].slab
+    slab.is_full = True
+    for key in [*slab.objects][:300]:  # These were stored first.
+        slab.delete(key)
+    await run.wait_for_probe()
+    run.edit_menu(*run.pages)
+    await sleep(59)
+    assert await run.view_all(run.list_old(run.posts)[-3:]) == {FETCHED}
+
+
+@script(**LARGE)
+async def pages_that_are_only_on_disk_show_a_change_of_all_pages(run: Run) -> None:
+    await run.start_and_settle()
+    await run.wait_for_probe()
+    for stored in run.nodes[1].slab.objects.values():
+        stored.is_in_memory = False
+    run.edit_menu(*run.pages)
+    await sleep(59)
+    assert await run.view(run.posts[-1]) == FETCHED
+
+
+@script(**LARGE, validators="date", ttl_s=60)
+async def revalidation_during_the_sample_does_not_keep_the_old_menu(run: Run) -> None:
+    await run.start_and_settle()
+    run.edit_menu(*run.pages)
+    await run.wait_for_probe()
+    await sleep(2)
+    assert await run.view(run.posts[-1], is_crawler=True) == OLD
+    await sleep(10)
     assert await run.view(run.posts[-1]) == FETCHED
 
 
@@ -114,6 +138,7 @@ async def new_number_on_all_pages_is_no_change_of_all_pages(run: Run) -> None:
 @script(**LARGE, noise="large teasers")
 async def random_text_is_no_change_of_all_pages(run: Run) -> None:
     await run.start_and_settle()
+    await sleep(150)  # Sweeps delay the first fetches.
     run.save()
     await sleep(30)
     assert await run.view(run.posts[-1]) == HIT

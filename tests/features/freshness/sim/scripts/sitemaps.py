@@ -160,6 +160,18 @@ async def large_index_is_trusted_to_date_its_files(run: Run) -> None:
     assert run.status["sitemap_pages"] == 59, "the rotation finds a removal"
 
 
+@script(**LARGE, sitemap="index", file_count=2)
+async def edited_page_that_moves_to_another_file_is_checked(run: Run) -> None:
+    await run.start_and_settle()
+    await run.wait_for_probe()
+    path = run.posts[-1]
+    run.origin.file_numbers[path] = 1 - run.origin.file_numbers[path]
+    run.edit(path)
+    run.date(path)
+    await sleep(55)
+    assert not run.list_old(run.posts)
+
+
 @script(page_count=30, sitemap="index", file_count=15, index_lastmod="missing", render_s=1.0)
 async def status_names_an_index_that_is_too_slow_to_read(run: Run) -> None:
     await run.start_and_settle()

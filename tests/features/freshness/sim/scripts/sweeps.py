@@ -120,6 +120,19 @@ async def forged_saves_spend_only_their_own_account(run: Run) -> None:
     assert not run.list_old(run.pages)
 
 
+@script(page_count=60, render_s=0.3, lastmod="missing", validators="missing")
+async def status_names_the_budget_once_an_hour_of_saves_has_spent_it(run: Run) -> None:
+    await run.start_and_settle()
+    for minute in range(90):
+        is_promised = run.status["delay_s"] is not None
+        assert is_promised or (minute > 60 and "budget" in run.status["delay_reason"])
+        run.edit(run.posts[7 * minute % 59])
+        run.save()
+        await sleep(60)
+        assert not (is_promised and run.list_old(run.posts)), minute
+    assert run.status["state"] == "out_of_budget" or run.status["delay_s"] is None
+
+
 @script(page_count=30, render_s=0.1, origin_percent=1)
 async def account_of_saves_is_repaid_only_from_the_income(run: Run) -> None:
     await run.start_and_settle()
