@@ -137,6 +137,8 @@ class Step(IntEnum):
     """It requests another page without the cache, to see whether the origin refuses the node."""
     CONFIRMATION = auto()
     """It repeats the first request, and accepts any response."""
+    LOOKUP = auto()
+    """It only finds out whether the page has a copy, and does not contact the origin."""
 
 
 class Check(NamedTuple):
@@ -149,8 +151,6 @@ class Check(NamedTuple):
     step: Step = Step.FIRST
     digest: int = 0
     """If the new copy has another checksum than this, its other variants are removed."""
-    only_if_cached: bool = False
-    """Whether the check is useless without a copy to compare."""
 
 
 class Order(NamedTuple):

@@ -269,7 +269,7 @@ class SitePlan:
         if fetched.outcome == Outcome.ABSENT:
             page.state = State.MISSING
             self.pages.schedule(page, now_s)
-            self._site_wide_test.record_check(page, fetched, started_s)
+            self._site_wide_test.record_check(page, fetched)
             return False
         is_changed = False
         if fetched.outcome not in (Outcome.FAILED, Outcome.FOUND):
@@ -290,8 +290,9 @@ class SitePlan:
             page.variant = fetched.variant
             page.checked_s = max(page.checked_s, started_s)
         self._record_state(page, fetched, started_s, now_s)
-        if (cutoff_s := self._site_wide_test.record_check(page, fetched, started_s)) is not None:
-            self._record_site_wide_change(cutoff_s, now_s)
+        if self._site_wide_test.record_check(page, fetched):
+            # An earlier cutoff would keep the old pages that a 304 has renewed during the sample.
+            self._record_site_wide_change(now_s, now_s)
         return is_changed
 
     def record_client_fetch(self, fetched: Fetched, started_s: float, now_s: float) -> bool:
@@ -419,10 +420,6 @@ class SitePlan:
     def _record_site_wide_change(self, cutoff_s: float, now_s: float) -> None:
         """Make all earlier copies outdated. A slow sweep then costs waits instead of old pages."""
         self.sweeps.record_sign(Cause.PAGE, now_s, is_site_wide=True)
-        # A client may have renewed an old page with a 304 since the cutoff, so only checks count.
-        for page in self.pages.by_key.values():
-            if page.checked_s < cutoff_s:
-                page.outdated_s = now_s
         self.pages.advance(Cutoffs(pages_s=now_s, files_s=now_s, site_wide_s=cutoff_s))
 
     def _open_change(

@@ -47,7 +47,6 @@ class _Sample:
     unedited_count: int = 0
     uncompared_count: int = 0
     first_edited: Page | None = None
-    first_edited_s: float = inf
 
 
 class SiteWideTest:
@@ -66,9 +65,8 @@ class SiteWideTest:
 
     @property
     def current(self) -> Page | None:
-        """The page whose check the sample needs. A page that leaves the table ends it."""
-        page = self._sample.pages[0] if self._sample and self._sample.pages else None
-        return page if page is not None and self._pages.by_key.get(page.key) is page else None
+        """The page whose check the sample needs."""
+        return self._sample.pages[0] if self._sample and self._sample.pages else None
 
     def record_edit(self, page: Page) -> None:
         """Request a sample, because a page has changed unexpectedly."""
@@ -77,12 +75,19 @@ class SiteWideTest:
 
     def pop_page(self, now_s: float) -> Page | None:
         """Return a page to check, unless no sample is due, or its last check has not ended."""
+        self._skip_removed()
         if self.due_s <= now_s:
             self._start(now_s)
         if self._sample is None or self._sample.is_requested:
             return None
         self._sample.is_requested = True
         return self.current
+
+    def _skip_removed(self) -> None:
+        sample, by_key = self._sample, self._pages.by_key
+        while sample and sample.pages and by_key.get(sample.pages[0].key) is not sample.pages[0]:
+            sample.pages.popleft()
+            sample.is_requested = False
 
     def _start(self, now_s: float) -> None:
         self._started_s, self._due_s = now_s, inf
@@ -96,14 +101,10 @@ class SiteWideTest:
         is_usable = page.state != State.MISSING and page.is_stable and not page.is_failing
         return is_usable and not is_outdated and self._pages.is_evidence(page)
 
-    def record_check(self, page: Page, fetched: Fetched, started_s: float) -> float | None:
-        """Count the result of any check.
-
-        Returns:
-            None, or if all pages have changed, a time at which the origin had the new ones.
-        """
+    def record_check(self, page: Page, fetched: Fetched) -> bool:
+        """Count the result of any check, and return whether all pages have changed."""
         if (sample := self._sample) is None or page is not self.current:
-            return None
+            return False
         sample.pages.popleft()
         sample.is_requested = False
         if page is sample.first_edited:
@@ -112,7 +113,7 @@ class SiteWideTest:
         elif fetched.is_edited:
             sample.edited_count += 1
             if sample.first_edited is None:
-                sample.first_edited, sample.first_edited_s = page, started_s
+                sample.first_edited = page
                 sample.pages.appendleft(page)
         elif fetched.outcome in (Outcome.UNCHANGED, Outcome.CHANGED):
             sample.unedited_count += 1
@@ -124,4 +125,4 @@ class SiteWideTest:
         )
         if is_site_wide or has_failed:
             self._sample = None
-        return sample.first_edited_s if is_site_wide else None
+        return is_site_wide

@@ -153,9 +153,9 @@ class Checker:
             problem = "the site's rules deny, redirect or bypass it"
             return self._describe_no_copy(check, Outcome.UNUSABLE, problem, None), Exchange()
         previous = read_copy(self._slab, found.handle)
-        if previous is not None and check.only_if_missing:
+        if previous is not None and (check.only_if_missing or check.step == Step.LOOKUP):
             return describe_copy(previous, Outcome.FOUND, self._node, previous.born_s), Exchange()
-        if previous is None and check.only_if_cached:
+        if check.step == Step.LOOKUP:
             return self._describe_no_copy(check, Outcome.ABSENT, "", None), Exchange()
         if previous is not None:
             await self._load_body(found.handle)

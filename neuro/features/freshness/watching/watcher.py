@@ -433,6 +433,12 @@ class SiteWatcher:
             return paused.outcome, 0.0
         peers = self._parts.edge.peers
         owner = None if peers is None else peers.find_site_owner(page.key)
+        if request.reason == Reason.NAMED and self.plan.is_sampled(page):
+            # A sample may skip thousands of evicted pages, so this takes no turn at the origin.
+            found, _ = await self._parts.relay.check(owner, self._make_check(page, Step.LOOKUP))
+            if found.outcome == Outcome.ABSENT:
+                self._record_check(request, found, monotonic(), 0.0)
+                return found.outcome, 0.0
         fetched, exchange, started_s = await self._send(owner, page, Step.FIRST, request.reason)
         origin_s = exchange.duration_s
         needs_confirmation = exchange.is_empty
@@ -453,21 +459,23 @@ class SiteWatcher:
         self._parts.record_result(fetched, is_changed)
         self._send_orders()
 
+    def _make_check(self, page: Page, step: Step, reason: Reason | None = None) -> Check:
+        return Check(
+            key=page.key,
+            variant=self._variant.value,
+            is_listed=self.plan.pages.is_listed(page.key),
+            only_if_missing=reason == Reason.REQUIRED and page.lacks_known_copy,
+            step=step,
+            digest=page.digest,
+        )
+
     async def _send(
         self, owner: int | None, page: Page, step: Step, reason: Reason | None = None
     ) -> tuple[Fetched, Exchange, float]:
         """Let a node send one request in the origin's next turn. Also returns the time of that."""
         parts = self._parts
         async with parts.sender.take_turn(self.site, page.key):
-            check = Check(
-                key=page.key,
-                variant=self._variant.value,
-                is_listed=self.plan.pages.is_listed(page.key),
-                only_if_missing=reason == Reason.REQUIRED and page.lacks_known_copy,
-                step=step,
-                digest=page.digest,
-                only_if_cached=reason == Reason.NAMED and self.plan.is_sampled(page),
-            )
+            check = self._make_check(page, step, reason)
             started_s = monotonic()
             fetched, exchange = await parts.relay.check(owner, check)
             parts.sender.record_exchange(self.site, exchange, page.key, is_listed=check.is_listed)

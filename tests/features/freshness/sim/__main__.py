@@ -44,7 +44,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("--seed", type=int, default=0, help="the first seed")
-    add("--count", type=int, default=1, help="the number of seeds; several follow all scripts")
+    add("--count", type=int, default=1, help="the number of seeds; above 1, all scripts run first")
     add("--script", metavar="PATTERN", help="run only the scripts that match, with each seed")
     add("--trace", action="store_true", help="also print each check")
     add("--keep-going", action="store_true", help="print only the violation of each failure")

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 COMMIT_S: Final = 0.5
 """The time for which purges are batched, as in neuro/features/purge/outbox.py."""
+DISK_READ_S: Final = 0.01
 _NO_LIMIT: Final = 10**9
 
 
@@ -57,6 +58,8 @@ class _Parser:
 
 class _Transfers:
     async def load(self, stored: Stored, offset: int, length: int) -> None:
+        if not stored.is_in_memory:
+            await asyncio.sleep(DISK_READ_S)
         stored.load(offset, length)
 
 

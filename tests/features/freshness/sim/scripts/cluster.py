@@ -123,7 +123,7 @@ async def change_that_a_visitor_finds_is_repeated_until_it_arrives(run: Run) -> 
 
 
 @script(node_count=3)
-async def views_and_editors_on_any_node_count(run: Run) -> None:
+async def watcher_learns_of_views_and_editors_on_other_nodes(run: Run) -> None:
     await run.start_and_settle()
     follower = run.find_follower()
     for client in (2, 3):

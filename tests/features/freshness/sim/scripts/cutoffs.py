@@ -160,7 +160,7 @@ async def cutoff_for_files_waits_after_many_revalidations(run: Run) -> None:
     run.save()
     await sleep(40)
     assert set(await asyncio.gather(*map(run.view, images[:1_500]))) == {FETCHED}
-    assert (run.status["delay_s"] or 0) <= 60
+    assert 0 < (run.status["delay_s"] or 0) <= 60
     await asyncio.gather(*map(run.view, images[1_500:]))
     await run.view(TAG_PAGE)
     await sleep(2)

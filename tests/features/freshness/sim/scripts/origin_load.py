@@ -234,10 +234,10 @@ async def site_with_a_password_does_not_delay_its_neighbor(run: Run) -> None:
 
 
 @script(page_count=1_000, render_s=1.0, origin_percent=1)
-async def spent_budget_leaves_the_probes_and_survives_a_restart(run: Run) -> None:
+async def first_fetches_leave_60_percent_of_a_budget_that_survives_restarts(run: Run) -> None:
     await run.start()
     await sleep(1_000)
-    assert 0.9 * 864 < run.sum_origin_s() < 864 + 0.01 * 1_000 or run.status["budget_s"] > 400
+    assert 0.38 * 864 < run.sum_origin_s() < 0.4 * 864 + 50, "only the probes go further"
     status = run.status
     assert (status["state"], status["delay_s"]) == ("out_of_budget", None)
     assert status["checks"] == len(run.list_checks())

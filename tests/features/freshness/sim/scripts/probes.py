@@ -118,11 +118,12 @@ async def other_page_is_probed_while_the_front_page_fails(run: Run) -> None:
 async def failed_probes_do_not_count_as_recent(run: Run) -> None:
     await run.start_and_settle()
     await run.wait_for_probe()
-    probed_at = run.status["probed_at"] or 0
+    probed_at = run.status["probed_at"]
+    assert probed_at is not None
     run.origin.refuses_checks = True
     for _ in range(40):
         await sleep(10)
-        assert (run.status["probed_at"] or 0) - probed_at < 2
+        assert abs((run.status["probed_at"] or 0) - probed_at) < 2
     assert await run.view(run.posts[0]) == FETCHED
 
 
@@ -187,9 +188,7 @@ async def one_private_page_is_tried_every_80_s_and_after_a_save(run: Run) -> Non
     await run.start_and_settle()
     await sleep(320)
     assert len(set(run.list_checked_posts())) == len(run.list_checked_posts()) == 4
-    run.reset_log()
-    while not run.list_checked_posts():
-        await sleep(1)
+    await sleep(run.list_times_s(run.list_checked_posts()[0])[0] + 1)  # Until just after a try.
     run.edit(*run.posts, is_private=False)
     run.save()
     await sleep(10)

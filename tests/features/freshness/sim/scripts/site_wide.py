@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from asyncio import sleep
 
+from tests.features.freshness.sim.origin import Url
 from tests.features.freshness.sim.scripts.run import (
     FETCHED,
     HIT,
@@ -37,16 +38,16 @@ async def one_page_without_the_menu_does_not_hide_a_change_of_all_pages(run: Run
     assert await run.view(run.posts[-1]) == FETCHED
 
 
-@script(**LARGE)
+@script(**LARGE, neighbor_count=1, are_neighbors_related=True)
 async def evicted_pages_do_not_hide_a_change_of_all_pages(run: Run) -> None:
     await run.start_and_settle()
     slab = run.nodes[1].slab
     slab.is_full = True
-    for key in [*slab.objects][:300]:  # These were stored first.
-        slab.delete(key)
-    await run.wait_for_probe()
+    for key in [key for key in slab.objects if key.startswith(Url("/post-").key)][:300]:
+        slab.delete(key)  # These were stored first.
     run.edit_menu(*run.pages)
-    await sleep(59)
+    run.save()
+    await sleep(20)
     assert await run.view_all(run.list_old(run.posts)[-3:]) == {FETCHED}
 
 
@@ -99,7 +100,7 @@ async def third_visitor_gets_the_old_page_and_causes_its_check(run: Run) -> None
 
 
 @script(**LARGE)
-async def new_script_on_one_page_is_no_change_of_all_pages(run: Run) -> None:
+async def new_stylesheet_on_one_page_is_no_change_of_all_pages(run: Run) -> None:
     await run.start_and_settle()
     run.edit(run.posts[20], stylesheet="second")
     run.save()
@@ -161,9 +162,11 @@ async def change_of_all_pages_is_found_when_the_accounts_are_spent(run: Run) -> 
     await run.start_and_settle()
     for path in run.posts[:3]:
         run.origin.durations_s[path] = 25
-    while run.status["state"] != "out_of_budget":
-        run.edit("/")
-        await sleep(130)
+    for _ in range(20):
+        if run.status["state"] != "out_of_budget":
+            run.edit("/")
+            await sleep(130)
+    assert run.status["state"] == "out_of_budget"
     run.origin.durations_s.clear()
     run.edit_menu(*run.pages)
     await sleep(90)

@@ -209,7 +209,7 @@ async def constant_etag_does_not_hide_a_new_date(run: Run) -> None:
 
 
 @script(page_count=1_000, render_s=0.002)
-async def large_sitemap_is_revalidated_and_still_shows_a_new_date(run: Run) -> None:
+async def etag_of_a_large_sitemap_does_not_hide_a_new_date(run: Run) -> None:
     await run.start_and_settle()
     await sleep(60)
     assert not run.list_checked_posts()

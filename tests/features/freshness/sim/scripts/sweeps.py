@@ -321,7 +321,7 @@ async def save_reaches_the_other_sites_of_a_domain(run: Run) -> None:
 @script(page_count=40, render_s=0.3, neighbor_count=2)
 async def save_does_not_reach_other_domains(run: Run) -> None:
     await run.start_and_settle()
-    assert (run.status["delay_s"] or 0) <= 60
+    assert 0 < (run.status["delay_s"] or 0) <= 60
     run.save()
     await sleep(50)
     assert all(len(set(run.list_checks(each))) <= 3 for each in run.origin.neighbors)
