@@ -186,11 +186,10 @@ async def listed_page_that_never_existed_is_retried_ever_more_rarely(run: Run) -
 async def empty_response_replaces_a_page_only_if_it_is_confirmed(run: Run) -> None:
     await run.start_and_settle()
     path, node = run.posts[0], run.nodes[1]
+    empty: list[Response] = []
+    run.origin.intercept = lambda url: empty.pop() if url.path == path and empty else None
     for empty_count in (1, 10):
-        responses = iter([Response(200)] * empty_count)
-        run.origin.intercept = lambda url, it=responses: (
-            next(it, None) if url.path == path else None
-        )
+        empty[:] = [Response(200)] * empty_count
         run.save()
         await sleep(10)
         copy = node.engine.find_copy(Url(path))
@@ -204,7 +203,8 @@ async def full_cache_gets_no_further_pages_but_stays_current(run: Run) -> None:
     await sleep(2)
     run.nodes[1].slab.is_full = True
     await sleep(300)
-    assert run.status["state"] == "cache_full"
+    full_status = run.status
+    assert full_status["state"] == "cache_full"
     cached = [*filter(run.has_copy, run.posts)]
     assert len(run.list_checked_posts()) <= len(cached) + 1 < 25
     run.edit(cached[0])
