@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import shutil
@@ -244,6 +245,12 @@ def test_single_node_is_restored_with_one_command_and_starts_as_before(
     Path("edit.toml").write_text(site % "edited")
     binds = ("--raft-bind", "127.0.0.1:0", "--client-bind", f"127.0.0.1:{reserve_port()}")
     endpoints = ("--endpoints", binds[-1], "--timeout=60s")
+
+    def put_color(color: str) -> int:
+        capsys.readouterr()
+        assert not main(["ctl", "put", "color", color, "--json", *endpoints])
+        return int(json.loads(capsys.readouterr().out)["revision"])
+
     with served(tmp_path, *binds) as node:
         admin = ("--admin", str(node.admin), "--timeout=60s")
 
@@ -255,6 +262,7 @@ def test_single_node_is_restored_with_one_command_and_starts_as_before(
         assert not main(["ctl", "config", "push", "edit.toml", *admin])
         assert not main(["ctl", "put", "color", "blue", *endpoints])
         assert not main([*read_commands("Back up a cluster")[0], *endpoints])
+        lost_revision = put_color("red")
         node.signal(signal.SIGTERM)
         node.wait()
     (restore,) = read_commands("Restore a single node")
@@ -269,3 +277,4 @@ def test_single_node_is_restored_with_one_command_and_starts_as_before(
         wait_until(lambda: request(node.edge, "GET", "/")[2] == b"edited", "the restored site")
         assert not main(["ctl", "get", "color", *endpoints])
         assert capsys.readouterr().out.strip() == "blue"
+        assert put_color("green") > lost_revision

@@ -10,6 +10,7 @@ away from a running one.
 import os
 import re
 import sys
+import time
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
@@ -145,16 +146,20 @@ def restore(
     """
     from neuro.cluster.lifecycle.raft_control_plane import DIRECTORY_NAME, format_own_address
     from neuro.kvstore.log import offline_recovery
+    from neuro.kvstore.state_machine import make_recovery_payload
 
     config = load(ctx.args).config
     _check_restorable(config)
     node, data_dir = config.node.id, config.node.data_dir
     directory, address = data_dir / DIRECTORY_NAME, format_own_address(config)
+    command = make_recovery_payload(time.time())
     try:
         _create_data_directory(data_dir, config.node.user)
         with closing(_open_disk(directory, must_exist=False)) as disk:
             try:
-                index = offline_recovery.restore(disk, file, config.cluster.name, node, address)
+                index = offline_recovery.restore(
+                    disk, file, config.cluster.name, node, address, first_command=command
+                )
             finally:
                 _give_to_owner(directory)  # Even a failure leaves the lock file.
             _purge_all(directory)
@@ -212,11 +217,13 @@ def force_new(
     cache is purged, because the node may have missed purges.
     """
     from neuro.kvstore.log import offline_recovery
+    from neuro.kvstore.state_machine import make_recovery_payload
 
     if not is_confirmed:
         fail("this discards all writes that only other members have", "add `--yes` to confirm")
     with closing(_open_disk(directory)) as disk:
-        configuration = offline_recovery.force_new(disk, cluster_id, address)
+        command = make_recovery_payload(time.time())
+        configuration = offline_recovery.force_new(disk, cluster_id, address, first_command=command)
         _purge_all(directory)
     row = {"cluster_id": cluster_id, "node": configuration.voters[0]}
     print_one(output, ("cluster_id", "node"), row)

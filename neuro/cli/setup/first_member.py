@@ -11,6 +11,7 @@ import secrets
 import shutil
 import stat
 import tempfile
+import time
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -45,6 +46,7 @@ from neuro.features.rollout.revision_store import read_stable_revision, write_fi
 from neuro.kvstore.log import offline_recovery
 from neuro.kvstore.log.filesystem_interface import RealDisk
 from neuro.kvstore.replica.interfaces import format_member_address
+from neuro.kvstore.state_machine import make_recovery_payload
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:
@@ -244,7 +246,10 @@ def _lock_log(home: Home) -> RealDisk:
 def _restore_log(home: Home, host: str, config: Config, backup: Path) -> None:
     with closing(_lock_log(home)) as disk:
         address = _format_own_address(home, host)
-        offline_recovery.restore(disk, backup, config.cluster.name, 1, address)
+        command = make_recovery_payload(time.time())
+        offline_recovery.restore(
+            disk, backup, config.cluster.name, 1, address, first_command=command
+        )
     digest = hash_bytes(backup.read_bytes())
     homes.write_file(home.data_dir / _RESTORED_FILE_NAME, digest.encode(), 0o644)
     print(f"restored {backup} as node 1 of a new cluster")

@@ -122,7 +122,9 @@ def replay(disk: Disk, machine: StateMachine[object]) -> None:
             machine.apply(entry.index, entry.term, entry.data)
 
 
-def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
+def force_new(
+    disk: Disk, cluster_id: str, address: str = "", *, first_command: bytes = b""
+) -> Configuration:
     """Make a stopped member the only voter of a new cluster that keeps its entire log.
 
     Use this after a permanent loss of quorum. Uncommitted entries become committed, and
@@ -131,6 +133,7 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
 
     Args:
         cluster_id: Must differ from the old ID. It may be reused to retry after a crash.
+        first_command: A command that the new cluster applies before any other, or empty.
 
     Raises:
         NotUsable: The directory has no complete member data, or the cluster ID is unchanged.
@@ -160,17 +163,31 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
                 f"the directory already has the cluster ID `{cluster_id}`: choose a different ID "
                 "for the new cluster"
             )
-        entry = Entry(last + 1, term, EntryKind.CONFIGURATION, configuration.to_bytes())
+        entries = [Entry(last + 1, term, EntryKind.COMMAND, first_command)] if first_command else []
+        # This comes last, so that a crash cannot leave a usable cluster without the command.
+        index = last + len(entries) + 1
+        entries.append(Entry(index, term, EntryKind.CONFIGURATION, configuration.to_bytes()))
         # Write the new ID first. Otherwise a crash could leave two clusters with the same ID.
         save_identity(
             disk, replace(identity, cluster_id=cluster_id, is_voteless=False, vote_floor=term)
         )
-        wal.commit([entry, HardState(term, identity.node, last + 1)])
+        wal.commit([*entries, HardState(term, identity.node, index)])
     return configuration
 
 
-def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: str = "") -> LogIndex:
+def restore(
+    disk: Disk,
+    backup: Path,
+    cluster_id: str,
+    node: NodeId,
+    address: str = "",
+    *,
+    first_command: bytes = b"",
+) -> LogIndex:
     """Create a single-member cluster from a snapshot file, and return its log index.
+
+    Args:
+        first_command: A command that the new cluster applies before any other, or empty.
 
     Raises:
         NotUsable: The directory is not empty.
@@ -203,7 +220,10 @@ def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: st
         again = SnapshotReader(str(backup), read)
         again.read_head()
         SnapshotStore(disk).write(meta, {}, again.read_chunks())
-    Wal.create(disk, identity.disk_id, meta).close()
+    with closing(Wal.create(disk, identity.disk_id, meta)) as wal:
+        if first_command:
+            entry = Entry(meta.index + 1, meta.term + 1, EntryKind.COMMAND, first_command)
+            wal.commit([entry, HardState(entry.term, node, entry.index)])
     save_identity(disk, replace(identity, is_complete=True))
     return meta.index
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from neuro.kvstore.state_machine.clock_tick_scheduler import Ticker
 from neuro.kvstore.state_machine.command_result import CommandResult
-from neuro.kvstore.state_machine.commands import Command, Op, make_payload
+from neuro.kvstore.state_machine.commands import Command, Op, make_payload, make_recovery_payload
 from neuro.kvstore.state_machine.limits import find_key_error
 from neuro.kvstore.state_machine.revision_history import Change, ChangeSet, Record
 from neuro.kvstore.state_machine.state_machine import KvStateMachine, Page
@@ -36,4 +36,5 @@ __all__ = [
     "Watch",
     "find_key_error",
     "make_payload",
+    "make_recovery_payload",
 ]

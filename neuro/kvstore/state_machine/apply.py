@@ -26,7 +26,7 @@ from neuro.kvstore.state_machine.limits import (
     VALUE_BYTES_MAX,
     find_key_error,
 )
-from neuro.kvstore.state_machine.revision_history import Change, Record
+from neuro.kvstore.state_machine.revision_history import Change, History, Record
 from neuro.kvstore.state_machine.state import State, measure_key
 
 Details = dict[str, Any]
@@ -224,6 +224,11 @@ def _compact(state: State, _index: int, revision: object) -> Details:
     return {"compacted": state.history.compacted}
 
 
+def _skip_revisions(state: State, _index: int, revision: object) -> Details:
+    state.history = History(max(check_number(revision, "revision"), state.revision + 1))
+    return {"compacted": state.history.compacted}
+
+
 Handler = Callable[..., Details]
 HANDLERS: Final[dict[int, tuple[Handler, int]]] = {
     Op.PUT: (_put, 3),
@@ -236,6 +241,7 @@ HANDLERS: Final[dict[int, tuple[Handler, int]]] = {
     Op.SESSION_CLOSE: (_session_close, 1),
     Op.TICK: (_tick, 2),
     Op.COMPACT: (_compact, 1),
+    Op.SKIP_REVISIONS: (_skip_revisions, 1),
 }
 """Handler and argument count for each operation except `Op.TXN`."""
 

@@ -43,6 +43,10 @@ class Op(IntEnum):
     """
     COMPACT = 11
     """Discard the history up to and including a revision. Argument: that revision."""
+    SKIP_REVISIONS = 12
+    """Raise the revision to at least a value, and discard the whole history. Argument: that value.
+    Only the offline recovery writes this command.
+    """
 
 
 class Command(NamedTuple):
@@ -71,6 +75,17 @@ def make_payload(
     """
     packed: bytes = _pack([COMMAND_VERSION, op, session, sequence, acknowledged, arguments])
     return packed
+
+
+def make_recovery_payload(unix_s: float) -> bytes:
+    """Encode the first command of a cluster that was recovered at this time, and has lost writes.
+
+    Clients may have seen revisions that the recovered state lacks. Using those again would make a
+    watch skip changes, and would give two holders of a lock the same fencing token. The revision
+    therefore continues at the Unix time in microseconds. No cluster writes a million times per
+    second, so that is above all earlier revisions, even if one backup is restored repeatedly.
+    """
+    return make_payload(Op.SKIP_REVISIONS, int(unix_s * 1_000_000))
 
 
 def parse_payload(payload: bytes) -> Command:

@@ -318,6 +318,18 @@ def test_history_is_compacted_by_command(log: Log) -> None:
     assert log.machine.scan("", revision=3) is not None
 
 
+@pytest.mark.parametrize(("least", "expected"), [(1_000, 1_000), (0, 4)])
+def test_skipped_revisions_end_every_earlier_watch(log: Log, least: int, expected: int) -> None:
+    for n in range(3):
+        log.run(Op.PUT, f"k{n}", b"", 0)
+    watch = log.machine.watch("k", is_prefix=True, next_revision=4)
+    log.run(Op.SKIP_REVISIONS, least)
+    log.machine.restore(log.machine.snapshot())
+    assert watch.find_compacted() == expected
+    assert log.run(Op.PUT, "k0", b"", 0).revision == expected + 1
+    assert log.machine.key_count == 3
+
+
 def test_pages_of_one_scan_belong_together_while_others_write(log: Log) -> None:
     for n in range(6):
         log.run(Op.PUT, f"k{n}", b"old", 0)
