@@ -127,6 +127,14 @@ def test_a_prefix_is_read_in_pages_up_to_its_limit(
     assert ctl.out.split()[0] == "8"
 
 
+def test_del_of_all_keys_needs_a_confirmation(ctl: Terminal) -> None:
+    ctl.run("put", "kept", "v")
+    assert ctl.run("del", "", "--prefix") == exit_codes.USAGE
+    assert ctl.run("get", "kept") == exit_codes.OK
+    assert ctl.run("del", "", "--prefix", "--yes") == exit_codes.OK
+    assert ctl.run("get", "kept") == exit_codes.NOT_FOUND
+
+
 def test_watch_prints_each_change_and_continues_at_another_member(
     ctl: Terminal, running: RunningCluster
 ) -> None:

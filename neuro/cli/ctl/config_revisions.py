@@ -6,7 +6,6 @@ stop it.
 
 import base64
 import dataclasses
-import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -16,6 +15,7 @@ import typer
 from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.admin_endpoints import Endpoint
+from neuro.cli.ctl.confirmation import require_confirmation
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.cli.option_value_parsers import duration_ms, whole_number
@@ -171,11 +171,7 @@ def _confirm_removals(file: Path, old_text: str, new_text: str) -> None:
 
 def confirm(text: str) -> None:
     """Show the effect of a revision, and exit unless the operator confirms it."""
-    if not sys.stdin.isatty():
-        fail(f"{text}. Nothing was pushed", "add `--yes` if that is intended")
-    print(f"{text}\nPush it? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        fail("nothing was pushed", code=exit_codes.FAILED)
+    require_confirmation(text, "Push it?", undone="pushed")
 
 
 @commands.command("get", examples=["ctl config get > site.toml", "ctl config get 16"])

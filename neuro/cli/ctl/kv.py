@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
+from neuro.cli.ctl.confirmation import require_confirmation
 from neuro.cli.ctl.kv_connection_options import ClusterOptions, Store
 from neuro.cli.ctl.options import JsonOption, Output, OutputOption, choose_output
 from neuro.cli.error_output import print_error
@@ -153,8 +154,19 @@ def _read(cluster: ClusterOptions, key: str, *, is_local: bool) -> dict[str, Any
 
 
 @app.command("del", examples=["ctl del config/color", "ctl del config/ --prefix"])
-def delete(*, key: Key, is_prefix: IsPrefix = False, cluster: Store, output: Output) -> None:
+def delete(
+    *,
+    key: Key,
+    is_prefix: IsPrefix = False,
+    is_confirmed: Annotated[
+        bool, typer.Option("--yes", help="Delete all keys with an empty prefix without a prompt.")
+    ] = False,
+    cluster: Store,
+    output: Output,
+) -> None:
     """Delete a key, or all keys with a prefix."""
+    if is_prefix and not key and not is_confirmed:  # A script's variable may be unset.
+        require_confirmation("an empty prefix selects all keys", "Delete them?", undone="deleted")
     client, deleted, has_more = cluster.connect(), 0, True
     response: dict[str, Any] = {}
     while has_more:
