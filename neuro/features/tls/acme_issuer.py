@@ -128,6 +128,9 @@ class AcmeIssuer(Service):
         self.order = former
         self._is_new = True
         self._is_undelivered = False
+        self._is_active = False
+        self._unstored: dict[str, bytes] = {}
+        """The certificates that are served although the table has not accepted them yet."""
 
     async def _lifespan(self) -> AsyncIterator[None]:
         """Deliver the stored certificates, and order missing ones.
@@ -144,8 +147,12 @@ class AcmeIssuer(Service):
             for owner in (owners.CERTIFICATES, owners.ACME_FAILURES):
                 watches.callback(self._table.watch(owner, self._on_table_change))
             self._load_stored(self._names)
-            async with run_tasks(self._run):
-                yield
+            self._is_active = True
+            try:
+                async with run_tasks(self._run):
+                    yield
+            finally:
+                self._is_active = False
 
     def describe(self) -> list[AcmeOrder]:
         """Return each name's certificate state, failures and next attempt, for status reports."""
@@ -181,7 +188,10 @@ class AcmeIssuer(Service):
             self._changed_event.set()
 
     def _find_certificates(self, names: Collection[str]) -> dict[str, bytes]:
-        return {name: self._table.get(self._make_key(owners.CERTIFICATES, name)) for name in names}
+        stored = {
+            name: self._table.get(self._make_key(owners.CERTIFICATES, name)) for name in names
+        }
+        return stored | self._unstored
 
     def _load_certificates(self, found: Mapping[str, bytes]) -> None:
         for name, pem in found.items():
@@ -299,7 +309,7 @@ class AcmeIssuer(Service):
                     return server.obtain(name, method, partial(show, records))
 
             chain, key = await _run_in_daemon_thread(obtain)
-            await self._store_certificate(self._make_key(owners.CERTIFICATES, name), key + chain)
+            await self._store_certificate(name, key + chain)
         except Exception as error:  # noqa: BLE001  (whatever it was, the server is left alone then)
             self._record_failure(name, state, error)
             if isinstance(error, AcmeFailed) and error.is_counted:
@@ -311,16 +321,23 @@ class AcmeIssuer(Service):
                 await self._challenges.clear()
             await self._release_lock()
 
-    async def _store_certificate(self, store_key: str, value: bytes) -> None:
-        """Store a certificate, retrying until it succeeds, because issuance is rate limited."""
+    async def _store_certificate(self, name: str, pem: bytes) -> None:
+        """Store a certificate, retrying until it succeeds, because issuance is rate limited.
+
+        This node serves it meanwhile, because the previous one may expire while the disk is full.
+        """
         backoff = Backoff(_TABLE_RETRY_S, _TABLE_RETRY_S_MAX)
         while True:
             try:
-                await self._table.put(store_key, value)
+                await self._table.put(self._make_key(owners.CERTIFICATES, name), pem)
             except (OSError, NeuroCacheError) as error:
                 _log.warning("storing certificate failed, retrying", extra={"reason": str(error)})
+                if self._is_active:  # After a reload, another issuer decides what is served.
+                    self._unstored[name] = pem
+                    self._load_stored([name])
                 await backoff.wait()
             else:
+                self._unstored.pop(name, None)
                 return
 
     def _record_failure(self, name: str, state: _NameState, error: Exception) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import threading
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
@@ -74,6 +75,29 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
     await cancel_tasks(after.order)
     assert [each.title for each in delivered[0]] == ["a.test"]
     assert server.requested == ["a.test"]
+
+
+async def test_certificate_is_served_while_the_disk_is_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, table = SlowServer(), LocalTable(tmp_path)
+
+    async def find(_: AcmeIssuer) -> SlowServer:
+        return server
+
+    async def fail_to_store(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(AcmeIssuer, "_get_client", find)
+    monkeypatch.setattr(LocalTable, "put", fail_to_store)
+    config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    delivered: asyncio.Queue[Sequence[ServerCertificate]] = asyncio.Queue()
+    proofs = ChallengeResponses(table, NoEngine())
+    issuer = AcmeIssuer(config, ["a.test"], table, proofs, delivered.put_nowait)
+    server.gate.set()
+    async with issuer, asyncio.timeout(30):
+        assert [each.title for each in await delivered.get()] == ["a.test"]
+    await cancel_tasks(issuer.order)
 
 
 @pytest.mark.parametrize("text", ["", "kid-1", "kid-1 key more", "kid-1 \u00e4", "kid-1 ="])
