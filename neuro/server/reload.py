@@ -115,6 +115,8 @@ class Reloader:
         self._has_down_site = asyncio.Event()
         self.error = ""
         """Why the last reload was rejected, without private values; empty if it was not."""
+        self.needs_restart: tuple[str, ...] = ()
+        """The options whose new values the last applied reload has left for a restart."""
 
     @property
     def _importer(self) -> FileImporter | None:
@@ -298,6 +300,7 @@ class Reloader:
             await self._activate(assessment)
         except (ConfigError, OSError) as error:
             return replace(report, errors=(str(error),))
+        self.needs_restart = report.needs_restart
         self.keep_files()
         self._on_reload()
         return replace(report, is_applied=True)
@@ -321,7 +324,7 @@ class Reloader:
             (path, FormattedValue(before, is_public=True), FormattedValue(after, is_public=True))
             for path, before, after in find_replaced_files(self._files, digest_named_files(new))
         ]
-        fixed = tuple(path for path, _, _ in changes if not _is_live(path))
+        fixed = tuple(path for path, _, _ in changes if not _is_applied(path, old, new))
         report = ReloadReport(False, tuple(changes), fixed)
         if shared and (error := describe_file_error(state, new.file, shared.number)):
             report = replace(report, errors=(error,))
@@ -369,7 +372,7 @@ def merge_reloadable(active: LoadedConfig, loaded: LoadedConfig) -> LoadedConfig
     """Return the configuration that is in effect after a reload of `loaded`."""
     # Keep the old value of options that need a restart, so later reloads still report them.
     values = tuple(
-        new if _is_live(new.option.path) else old
+        new if _is_applied(new.option.path, active, loaded) else old
         for old, new in zip(active.values, loaded.values, strict=True)
     )
     return replace(loaded, config=_merge(active.config, loaded.config), values=values)
@@ -377,6 +380,21 @@ def merge_reloadable(active: LoadedConfig, loaded: LoadedConfig) -> LoadedConfig
 
 def _is_live(path: str) -> bool:
     return path.startswith(_LIVE_PREFIXES) and path != _FIXED_OPTION
+
+
+def _is_applied(path: str, active: LoadedConfig, loaded: LoadedConfig) -> bool:
+    """Whether a reload of `loaded` applies an option."""
+    is_deferred = path.startswith("https.") and _moves_port(active.config, loaded.config)
+    return _is_live(path) and not is_deferred
+
+
+def _moves_port(old: Config, new: Config) -> bool:
+    """Whether `new` has another client port, which only a restart opens.
+
+    `[https]` then waits for the restart too. Otherwise, the node would redirect its visitors to a
+    closed port, and would fail the validations of its ACME orders.
+    """
+    return old.edge.bind != new.edge.bind
 
 
 def _merge(old: Config, new: Config) -> Config:
@@ -393,7 +411,7 @@ def _merge(old: Config, new: Config) -> Config:
         node=replace(old.node, directories=new.node.directories),
         edge=edge,
         admin=replace(old.admin, purge_from=new.admin.purge_from),
-        https=new.https,
+        https=old.https if _moves_port(old, new) else new.https,
         zone=new.zone,
         sites=new.sites,
         private_files=new.private_files,

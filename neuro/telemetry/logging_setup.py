@@ -48,6 +48,8 @@ _OWN_LOGGER = "neuro"
 _STANDARD_ATTRIBUTES = frozenset(
     {*vars(logging.makeLogRecord({})), "message", "asctime", "taskName"}
 )
+_SYSLOG_PRIORITIES = {"CRITICAL": 2, "ERROR": 3, "WARNING": 4, "INFO": 6}
+_SYSLOG_DEBUG = 7
 _COLORS = {"TRACE": "2", "DEBUG": "2", "INFO": "36", "WARNING": "33", "ERROR": "31"}
 
 
@@ -94,6 +96,22 @@ class ConsoleFormatter(logging.Formatter):
         line = f"{time} {level} {_printable(record.getMessage())}{fields}"
         line += "".join(f"\n  {_printable(each)}" for each in getattr(record, "backtrace", ()))
         return f"{line}\n{record.exc_text}" if record.exc_text else line
+
+
+class JournalFormatter(logging.Formatter):
+    """Adds the priority to each line of another formatter, so that `journalctl -p` can select it.
+
+    Source: sd-daemon(3). The journal removes this prefix.
+    """
+
+    def __init__(self, inner: logging.Formatter) -> None:
+        super().__init__()
+        self._inner = inner
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Format a log record. Each line of a traceback becomes an entry with the same priority."""
+        prefix = f"<{_SYSLOG_PRIORITIES.get(record.levelname, _SYSLOG_DEBUG)}>"
+        return "\n".join(prefix + line for line in self._inner.format(record).split("\n"))
 
 
 class RepetitionFilter(logging.Filter):
@@ -208,12 +226,11 @@ def start_logs(level: str, log_format: str, *, node_id: int, stream: IO[str]) ->
     is_terminal = stream.isatty()
     if log_format == "auto":
         log_format = "console" if is_terminal else "json"
+    formatter: logging.Formatter = JsonFormatter(node_id)
+    if log_format != "json":
+        formatter = ConsoleFormatter(is_colored=is_terminal and not os.environ.get("NO_COLOR"))
     output = logging.StreamHandler(stream)
-    if log_format == "json":
-        output.setFormatter(JsonFormatter(node_id))
-    else:
-        is_colored = is_terminal and not os.environ.get("NO_COLOR")
-        output.setFormatter(ConsoleFormatter(is_colored=is_colored))
+    output.setFormatter(JournalFormatter(formatter) if _is_journal(stream) else formatter)
     handler = _BoundedQueueHandler(queue.Queue(QUEUE_RECORDS_MAX))
     if LEVELS[level] >= logging.INFO:  # No rate limit when debugging.
         handler.addFilter(RepetitionFilter())
@@ -222,6 +239,15 @@ def start_logs(level: str, log_format: str, *, node_id: int, stream: IO[str]) ->
     root.setLevel(logging.WARNING)
     logging.getLogger(_OWN_LOGGER).setLevel(LEVELS[level])
     return LogPipe(handler, output)
+
+
+def _is_journal(stream: IO[str]) -> bool:
+    """Whether a stream leads to systemd's journal. See `$JOURNAL_STREAM` in systemd.exec(5)."""
+    try:
+        status = os.fstat(stream.fileno())
+    except OSError:
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, object]:

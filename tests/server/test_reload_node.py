@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from neuro.config import load_config
+from neuro.server.reload import merge_reloadable
 from tests.support.node_process import (
     ServedNode,
     clean_environment,
@@ -68,6 +70,13 @@ def ctl(node: ServedNode, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         command, capture_output=True, text=True, env=clean_environment(), check=False
     )
+
+
+def list_alerts(node: ServedNode) -> str:
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", "status", "--admin", str(node.admin)]
+    command += ["--timeout=60s", "--json"]
+    done = subprocess.run(command, capture_output=True, env=clean_environment(), check=False)
+    return "\n".join(alert["text"] for alert in json.loads(done.stdout)["alerts"])
 
 
 def count_reloads(node: ServedNode, event: str) -> int:
@@ -127,6 +136,21 @@ def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: P
         document = json.loads(ctl(node, "reload", "-o", "json").stdout)
         assert document["needs_restart"] == ["edge.idle_timeout"]
         assert document["applied"] is True
+    assert "wait for a restart: `edge.idle_timeout`" in list_alerts(node)
+    file.write_text(file.read_text().replace("idle_timeout = '9s'", ""))
+    ctl(node, "reload")
+    assert "restart" not in list_alerts(node)
+
+
+@pytest.mark.parametrize(
+    ("bind", "is_applied"), [("127.0.0.1:8080", True), ("127.0.0.1:8443", False)]
+)
+def test_https_waits_for_the_restart_that_opens_its_port(bind: str, is_applied: bool) -> None:
+    active = load_config({"edge.bind": "127.0.0.1:8080"}, {})
+    loaded = load_config({"edge.bind": bind, "https.email": "you@example.org"}, {})
+    merged = merge_reloadable(active, loaded)
+    assert merged.config.https == (loaded if is_applied else active).config.https
+    assert (merged.format_values() == loaded.format_values()) == is_applied
 
 
 @pytest.mark.slow

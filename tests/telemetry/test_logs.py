@@ -23,6 +23,7 @@ from tests.support.waiting import DEADLINE_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 
 @pytest.fixture(autouse=True)
@@ -39,6 +40,23 @@ def write(
 ) -> tuple[io.StringIO, logging_setup.LogPipe]:
     stream = io.StringIO()
     return stream, start_logs(level, log_format, node_id=7, stream=stream)
+
+
+@pytest.mark.parametrize("is_journal", [True, False])
+def test_lines_have_a_priority_only_in_the_journal(
+    is_journal: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (tmp_path / "log").open("w+") as stream:
+        # A process can inherit the variable, although its own output is redirected.
+        status = (tmp_path / "log" if is_journal else tmp_path).stat()
+        monkeypatch.setenv("JOURNAL_STREAM", f"{status.st_dev}:{status.st_ino}")
+        pipe = start_logs("debug", "json", node_id=7, stream=stream)
+        for level in (logging.ERROR, logging.WARNING, logging.INFO, logging.DEBUG):
+            logging.getLogger("neuro.test").log(level, "event")
+        pipe.stop()
+        stream.seek(0)
+        prefixes = [line.partition("{")[0] for line in stream]
+    assert prefixes == (["<3>", "<4>", "<6>", "<7>"] if is_journal else [""] * 4)
 
 
 def test_a_json_line_carries_the_fields_given_as_extra() -> None:

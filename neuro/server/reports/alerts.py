@@ -132,6 +132,9 @@ def _check_reload(status: Status) -> Iterator[Row]:
     if error := status.get("reload_error"):
         text = f"the last reload was rejected, so the previous configuration runs: {error}"
         yield "warning", text, "neurocache ctl config reload"
+    if pending := status.get("needs_restart"):
+        names = ", ".join(f"`{each}`" for each in pending)
+        yield "warning", f"changed settings wait for a restart: {names}", "neurocache ctl restart"
 
 
 def _check_failures(status: Status) -> Iterator[Row]:

@@ -93,6 +93,7 @@ def describe_status(services: NodeServices) -> Status:
         "site_count": len(services.reloader.loaded.config.sites),
         "broken_sites": services.reloader.availability.broken_sites,
         "reload_error": services.reloader.error or None,
+        "needs_restart": list(services.reloader.needs_restart),
         "certificates": [] if cluster.control is None else cluster.control.describe_certificates(),
         "admin": {"address": str(identity.admin_address)},
         "slab": {

@@ -64,6 +64,9 @@ class Status(Totals):
     site_count: NotRequired[int]
     broken_sites: NotRequired[Annotated[list[BrokenSite], "At most 100, those that are down first"]]
     reload_error: NotRequired[Annotated[str | None, "Why the last reload was rejected"]]
+    needs_restart: NotRequired[
+        Annotated[list[str], "Reloaded keys that apply only after a restart"]
+    ]
     certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
     admin: Admin
     slab: Slab

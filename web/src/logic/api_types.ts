@@ -2029,6 +2029,8 @@ export interface Status {
   broken_sites?: BrokenSite[];
   /** Why the last reload was rejected */
   reload_error?: string | null;
+  /** Reloaded keys that apply only after a restart */
+  needs_restart?: string[];
   /** Certificates used within the cluster */
   certificates: CertificateFile[];
   admin: Admin;
