@@ -384,17 +384,18 @@ def _is_live(path: str) -> bool:
 
 def _is_applied(path: str, active: LoadedConfig, loaded: LoadedConfig) -> bool:
     """Whether a reload of `loaded` applies an option."""
-    is_deferred = path.startswith("https.") and _moves_port(active.config, loaded.config)
+    is_deferred = path.startswith("https.") and _defers_https(active.config, loaded.config)
     return _is_live(path) and not is_deferred
 
 
-def _moves_port(old: Config, new: Config) -> bool:
-    """Whether `new` has another client port, which only a restart opens.
+def _defers_https(old: Config, new: Config) -> bool:
+    """Whether `new` starts redirecting to HTTPS on a port that only a restart opens.
 
     `[https]` then waits for the restart too. Otherwise, the node would redirect its visitors to a
     closed port, and would fail the validations of its ACME orders.
     """
-    return old.edge.bind != new.edge.bind
+    starts_redirect = new.https.redirect and not old.https.redirect
+    return starts_redirect and old.edge.bind.port != new.edge.bind.port
 
 
 def _merge(old: Config, new: Config) -> Config:
@@ -411,7 +412,7 @@ def _merge(old: Config, new: Config) -> Config:
         node=replace(old.node, directories=new.node.directories),
         edge=edge,
         admin=replace(old.admin, purge_from=new.admin.purge_from),
-        https=old.https if _moves_port(old, new) else new.https,
+        https=old.https if _defers_https(old, new) else new.https,
         zone=new.zone,
         sites=new.sites,
         private_files=new.private_files,

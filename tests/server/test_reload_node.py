@@ -147,7 +147,7 @@ def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: P
 )
 def test_https_waits_for_the_restart_that_opens_its_port(bind: str, is_applied: bool) -> None:
     active = load_config({"edge.bind": "127.0.0.1:8080"}, {})
-    loaded = load_config({"edge.bind": bind, "https.email": "you@example.org"}, {})
+    loaded = load_config({"edge.bind": bind, "https.redirect": "true"}, {})
     merged = merge_reloadable(active, loaded)
     assert merged.config.https == (loaded if is_applied else active).config.https
     assert (merged.format_values() == loaded.format_values()) == is_applied

@@ -7,7 +7,7 @@ from neuro.kvstore.replica.feature_versions import FIRST_VERSIONS, HEAD_BYTES, V
 from neuro.kvstore.state_machine import commands as key_commands
 
 OF_VERSION_1 = {
-    *(key_commands.make_payload(key_commands.Op(number))[:HEAD_BYTES] for number in range(1, 12)),
+    *(key_commands.make_payload(key_commands.Op(number))[:HEAD_BYTES] for number in range(1, 13)),
     *(
         metadata_commands.make_command(metadata_commands.Op(number), 1, 1)[:HEAD_BYTES]
         for number in (1, 3, 4, 5, 6, 8, 9, 10)
