@@ -12,6 +12,7 @@ BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
 # Installs take turns, because they share one environment.
 INSTALL := flock $(VENV) $(PYTHON) build/python_packages.py install
+INSTALL_TORCH := flock $(VENV) $(PYTHON) packaging/runtime.py torch
 # Packages are installed in stages, so that compilation starts early and `make serve` installs little.
 ZIG_STAMP := $(VENV)/.neurocache-zig
 COMPILERS_STAMP := $(VENV)/.neurocache-compilers
@@ -31,7 +32,7 @@ TEST_PROCESSES ?= 3
 PYTEST = $(PYTHON) -m pytest --benchmark-disable --workers $(TEST_PROCESSES) $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
 # The engine's compiler and the sequence of installs take longest, so other jobs run at a lower priority.
 NICE := nice -n 10
-RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py
+RUN_TESTS = packaging/make_venv.sh $(VENV); $(PYTHON) build/run_tests.py
 
 # Only the command line selects a benchmark, a soak test or an origin. WSL, for example, exports NAME.
 NAME :=
@@ -41,7 +42,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-python check-zig check-dashboard check-lock bench sim soak freeze docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -51,7 +52,7 @@ slim: freeze ## build dist/neurocache-slim, which lacks torch and onnxruntime an
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py --slim
 
 torch: $(TOOLS_STAMP) ## install the CPU build of torch into .venv
-	@$(INSTALL) train
+	@$(INSTALL_TORCH)
 
 models: native torch $(ONNX) ## pretrain the GPT-2 and PPO weights that ship with the program (10 minutes)
 	@PYTHONPATH=$(ONNX) $(PYTHON) -m neuro.features.learning.gpt.pretraining
@@ -77,7 +78,7 @@ locked-runtime: | $(PYTHON)
 sbom: program ## write dist/neurocache.cdx.json, the SBOM of the single binary
 	@$(PYTHON) packaging/release/sbom.py
 
-lock-runtime: | $(PYTHON) ## update packaging/runtime.lock, the binary's CPython and libraries; needs micromamba
+lock-runtime: | $(PYTHON) ## update packaging/runtime.lock, the binary's CPython, libraries and torch; needs micromamba
 	@$(PYTHON) packaging/runtime.py lock
 
 lock: | $(PYTHON) ## update requirements.lock from pyproject.toml; LOCK_ARGS=--upgrade takes the newest versions
@@ -198,7 +199,7 @@ build/out/programs/etcd: | $(PYTHON)
 	@$(PYTHON) build/debian_packages.py $@ etcd-server etcd-client
 
 test-torch: $(TOOLS_STAMP)
-	@[[ $${NEUROCACHE_SKIP_TORCH:-} != 1 ]] && $(INSTALL) train || { \
+	@[[ $${NEUROCACHE_SKIP_TORCH:-} != 1 ]] && $(INSTALL_TORCH) || { \
 		echo 'test: did not install torch; without it, the GPT-2 and PPO training tests are skipped' >&2; \
 		[[ $${NEUROCACHE_REQUIRE_ALL:-} != 1 ]]; }
 
@@ -244,9 +245,8 @@ check-zig: $(ZIG_STAMP) sources
 check-dashboard: $(NODE_STAMP)
 	@flock web $(PYTHON) build/dashboard.py check
 
-check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other Python versions that Debian ships
+check-lock: $(TOOLS_STAMP) ## check that requirements.lock has wheels for each supported CPU
 	@$(PYTHON) build/python_packages.py check
-	@packaging/other_python.sh
 
 bench: tools $(if $(filter-out micro,$(NAME)),,test-torch) ## run the pytest-benchmark suites, or the benchmark NAME; NAME=list shows the names
 	@bench/run.sh $(or $(NAME),micro)

@@ -1,7 +1,7 @@
 """Type stubs for the slab binding. zig/include/neurocache.h documents the underlying calls."""
 
 from collections.abc import Container, Iterator
-from typing import Final, Literal, TypedDict, TypeVar, final
+from typing import Final, Literal, TypedDict, final
 
 from neuro.telemetry.schemas.counters import RecoveryStats, SlabStats
 
@@ -28,8 +28,6 @@ class _EvictionState(TypedDict):
     html_count: int
     used_bytes: int
     has_been_full: bool
-
-_Amount = TypeVar("_Amount")
 
 class _ObjectUsage(TypedDict):
     access_count: int
@@ -317,9 +315,9 @@ def purge_sweep(
 def pretrained_eviction_weights() -> bytes:
     """Return the weights of the actor with which every slab and simulator starts."""
 
-def compute_miss_cost(
-    goal: str, misses: _Amount, mean_waits: _Amount, missed_bytes: _Amount
-) -> _Amount:
+def compute_miss_cost[Amount](
+    goal: str, misses: Amount, mean_waits: Amount, missed_bytes: Amount
+) -> Amount:
     """Return the cost that a goal of eviction assigns to misses. Takes numbers or NumPy arrays.
 
     Args:

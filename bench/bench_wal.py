@@ -107,7 +107,7 @@ class RunningCluster:
         while True:
             try:
                 await self.leader.propose(payload)
-            except (NotLeader, ReplicaError):
+            except NotLeader, ReplicaError:
                 self.leader = await self.group.leader()
             else:
                 return

@@ -1,7 +1,7 @@
 """Installs Python packages from requirements.lock, and generates that file from pyproject.toml.
 
     python_packages.py install NAME...     install packages or groups, with their dependencies
-    python_packages.py check               resolve the lock for every supported Python and CPU
+    python_packages.py check               resolve the lock for every supported CPU
     python_packages.py constraints         print the versions, for `pip install --constraint`
     python_packages.py lock [OPTION...]    update the lock; the options go to `uv pip compile`
 
@@ -13,8 +13,6 @@ because uv.lock and pylock.toml would tie each file to one package index.
 from __future__ import annotations
 
 import ast
-import functools
-import itertools
 import os
 import re
 import subprocess
@@ -28,12 +26,9 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 LOCK = ROOT / "requirements.lock"
 PYPROJECT = ROOT / "pyproject.toml"
-PYTHON_VERSIONS = ("3.11.2", "3.13.5")
-"""The exact versions in Debian 12 and 13, because a package may require a later patch release."""
+PYTHON_VERSION = (ROOT / ".python-version").read_text().strip()
 MACHINES = ("x86_64", "aarch64")
 MANYLINUX = "manylinux_2_28"
-TORCH_PAGE = "https://download.pytorch.org/whl/cpu/torch/"
-"""Only PyTorch publishes the CPU build. The build on PyPI depends on 3 GB of CUDA libraries."""
 
 
 class Pin(NamedTuple):
@@ -93,10 +88,10 @@ def check_lock() -> None:
     command = ["install", "--dry-run", "--target=build/out/none", "--require-hashes"]
     # pyvips is published only as source, which is pure Python.
     command += [f"--python={sys.executable}", "--only-binary=:all:", "--no-binary=pyvips"]
-    for version, machine in itertools.product(PYTHON_VERSIONS, MACHINES):
-        target = [f"--python-version={version}", f"--python-platform={machine}-{MANYLINUX}"]
+    for machine in MACHINES:
+        target = [f"--python-version={PYTHON_VERSION}", f"--python-platform={machine}-{MANYLINUX}"]
         _run_uv([*command, *target, "--requirements=-"], requirements)
-        print(f"packages: {LOCK.name} resolves for Python {version} on {machine}")
+        print(f"packages: {LOCK.name} resolves for Python {PYTHON_VERSION} on {machine}")
 
 
 def format_constraints() -> list[str]:
@@ -106,17 +101,13 @@ def format_constraints() -> list[str]:
 
 def update_lock(options: Iterable[str]) -> None:
     """Resolve pyproject.toml. Locked versions stay, unless the options ask for an upgrade."""
-    (torch,) = read_groups()["train"]
-    before = read_lock()["torch"]
     command = [
-        *("compile", PYPROJECT.name, "--all-extras", "--constraints=-", "--generate-hashes"),
-        *(f"--python-version={PYTHON_VERSIONS[0]}", f"--python-platform=x86_64-{MANYLINUX}"),
+        *("compile", PYPROJECT.name, "--all-extras", "--generate-hashes"),
+        # For x86-64, torch would add 3 GB of CUDA libraries. See packaging/runtime.py.
+        *(f"--python-version={PYTHON_VERSION}", f"--python-platform=aarch64-{MANYLINUX}"),
         *("--annotation-style=line", "--custom-compile-command=make lock"),
     ]
-    _run_uv([*command, f"--output-file={LOCK.name}", *options], f"{torch}+cpu")
-    if (after := read_lock()["torch"]).version == before.version:
-        # A local source of torch may lack the wheels for other platforms.
-        LOCK.write_text(LOCK.read_text().replace(after.text, before.text))
+    _run_uv([*command, f"--output-file={LOCK.name}", *options], "")
     pins = " ".join(f'"{each}",' for each in format_constraints())
     block = textwrap.indent(textwrap.fill(pins, 96, break_on_hyphens=False), "    ")
     pattern = r"(?<=\nconstraint-dependencies = \[)[^]]*"
@@ -135,15 +126,7 @@ def _run_uv(arguments: list[str], requirements: str) -> None:
     if arguments[0] == "compile":
         # An extra index may have only some files of a version, whose other hashes would be lost.
         environment.pop("UV_EXTRA_INDEX_URL", None)
-    run = functools.partial(
-        subprocess.run, input=requirements, text=True, cwd=ROOT, env=environment
-    )
-    if "torch==" in requirements:
-        if (result := run(command, capture_output=True)).returncode == 0:
-            return
-        print(f"{result.stderr}setup: trying {TORCH_PAGE}", file=sys.stderr)
-        command.append(f"--find-links={TORCH_PAGE}")
-    run(command, check=True)
+    subprocess.run(command, input=requirements, text=True, cwd=ROOT, env=environment, check=True)
 
 
 def _translate_pip_configuration() -> tuple[list[str], dict[str, str]]:

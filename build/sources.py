@@ -382,7 +382,7 @@ def run_pkg_config(option: str, pin: Pin) -> list[str]:
     command = [os.environ.get("PKG_CONFIG", "pkg-config"), option, *pin.pkg_config]
     try:
         return subprocess.check_output(command, text=True).split()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         raise SystemExit(
             f"cannot find the system library {pin.name}: `{' '.join(command)}` failed\n"
             "Install pkg-config and the library's development package"

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import platform
 import re
 import subprocess
 import tomllib
@@ -143,7 +142,7 @@ def describe_package(package: metadata.Distribution, native_files: Collection[Pa
         version=package.version,
         license=", ".join(declared or _UNDECLARED_LICENSES.get(name) or ()).partition("\n")[0],
         notice=_read_texts(texts),
-        purl=f"pkg:pypi/{name}@{package.version.partition('+')[0]}",  # Advisories omit `+cpu`.
+        purl=f"pkg:pypi/{name}@{package.version}",
         components=_describe_embedded(name, package, native_files),
     )
 
@@ -168,8 +167,7 @@ def _describe_embedded(
     return found + [
         _make_component(key, entry)
         for key, entry in entries.items()
-        if entry.get("machine") in (None, platform.machine())
-        and ("file" not in entry or any(file.match(entry["file"]) for file in native_files))
+        if "file" not in entry or any(file.match(entry["file"]) for file in native_files)
     ]
 
 
@@ -193,6 +191,18 @@ def describe_library(file: Path, prefix: Path) -> Component:
         raise InventoryError(f"{file} is an undeclared library")
     facts = _find_conda_package(file, prefix) or _find_system_package(file, name)
     return _make_component(facts["name"], _REVIEWED["libraries"][name] | facts)
+
+
+def describe_conda_packages(files: Iterable[Path], prefix: Path) -> list[Component]:
+    """Return the conda packages in `prefix` that own the files."""
+    components = {}
+    for file in files:
+        facts = _find_conda_package(file, prefix)
+        if facts is None or facts["name"] not in _REVIEWED["conda"]:
+            raise InventoryError(f"{file} does not belong to a declared conda package")
+        name = facts["name"]
+        components[name] = _make_component(name, _REVIEWED["conda"][name] | facts)
+    return [*components.values()]
 
 
 def _find_conda_package(file: Path, prefix: Path) -> dict[str, str] | None:
@@ -241,7 +251,7 @@ def _query_dpkg(*arguments: str) -> str:
 
 def _make_component(name: str, entry: dict[str, Any]) -> Component:
     """Expand the short `cpe` and `text` fields of an entry as in components.toml."""
-    facts = {key: entry[key] for key in entry if key not in ("cpe", "file", "machine", "text")}
+    facts = {key: entry[key] for key in entry if key not in ("cpe", "file", "text")}
     if entry.get("cpe") and (version := entry.get("version", entry.get("version_min"))):
         facts["cpe"] = f"cpe:2.3:a:{entry['cpe']}:{version}:*:*:*:*:*:*:*"
     if "text" in entry:

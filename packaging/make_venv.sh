@@ -1,41 +1,49 @@
 #!/usr/bin/env bash
-# Creates a virtual environment with pip, unless it exists. With --find, prints the interpreter instead.
-# Requires Python 3.11 or later, and does not install system packages.
+# Creates the Python environment of the build, unless it exists. It does not install system packages.
+#
+# With micromamba, it has the locked interpreter of runtime.lock, so the tests run on the Python that
+# the program ships with. Otherwise, the host must have the version that .python-version names.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-venv=${1:-.venv}
+venv=$(realpath -m "${1:-.venv}")
+version=$(<.python-version)
 
-find_python() {
-    local candidate
-    for candidate in "${NEUROCACHE_PYTHON:-}" python3.11 python3.12 python3.13 python3; do
-        [[ -n $candidate ]] || continue
-        if "$candidate" - 2>/dev/null <<'PY'
+install_locked_python() {
+    local specifications
+    mapfile -t specifications < <(
+        sed -n "/^$(uname -m).python = \[/,/^]/s/^ *\"\(.*\)\",$/\1/p" packaging/runtime.lock
+    )
+    echo "setup: installing Python $version into $venv"
+    downloads=$(mktemp -d)
+    trap 'rm -rf "$downloads"' EXIT
+    micromamba create --yes --quiet --root-prefix="$downloads" --prefix="$venv" --no-deps \
+        --override-channels --channel=conda-forge "${specifications[@]}" >/dev/null
+}
+
+use_host_python() {
+    local python=${NEUROCACHE_PYTHON:-python$version}
+    if ! "$python" - "$version" 2>/dev/null <<'PY'; then
 import os, sys, sysconfig
 import ensurepip, venv
 header = os.path.join(sysconfig.get_paths()["include"], "Python.h")
-sys.exit(not (sys.version_info >= (3, 11) and os.path.exists(header)))
+sys.exit(not (sysconfig.get_python_version() == sys.argv[1] and os.path.exists(header)))
 PY
-        then
-            command -v "$candidate"
-            return
-        fi
-    done
-    cat >&2 <<'TEXT'
-setup: cannot find Python 3.11 or later with its development headers and venv module
-On Debian, run `apt-get install python3 python3-dev python3-venv`; or set `NEUROCACHE_PYTHON` to an interpreter
+        cat >&2 <<TEXT
+setup: cannot find micromamba, or Python $version with its development headers and venv module
+Install micromamba, which then provides that Python; or set \`NEUROCACHE_PYTHON\` to an interpreter
 TEXT
-    return 1
-}
-
-if [[ ${1:-} == --find ]]; then
-    find_python
-    exit
-fi
-
-if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
-    python=$(find_python)
+        return 1
+    fi
     echo "setup: creating a virtual environment in $venv with $python"
     "$python" -m venv --without-pip "$venv"
+}
+
+if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
+    if [[ -z ${NEUROCACHE_PYTHON:-} ]] && command -v micromamba >/dev/null; then
+        install_locked_python
+    else
+        use_host_python
+    fi
     # Equivalent to `ensurepip`, but avoids compiling all of pip twice.
     "$venv/bin/python" - <<'PY'
 import ensurepip, pathlib, sysconfig, zipfile

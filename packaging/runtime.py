@@ -3,25 +3,27 @@
 micromamba installs conda-forge's CPython and its libraries from runtime.lock, so that the program
 contains nothing from the build host. Without micromamba, the host's Python is used instead.
 
+On x86-64, torch comes from conda-forge too. Its wheel on PyPI needs 3 GB of CUDA libraries, and
+most mirrors lack PyTorch's own index. For AArch64, PyPI has the CPU build of the same version.
+
+    runtime.py torch      install the CPU build of torch into the present environment
     runtime.py lock       update runtime.lock to the newest builds
     runtime.py require    fail unless the locked interpreter can be installed
 """
 
 from __future__ import annotations
 
-import itertools
 import json
 import os
 import platform
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tempfile
 import tomllib
 import venv
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "build"))
@@ -32,10 +34,14 @@ import build_cache  # noqa: E402  (build/ is not a package)
 import python_packages  # noqa: E402
 
 LOCK = ROOT / "packaging" / "runtime.lock"
-VERSIONS = [version.rpartition(".")[0] for version in python_packages.PYTHON_VERSIONS]
-"""A host with one of these versions freezes the same one, which its tests have run on. It also
-reuses its compiled extensions and its torch wheel. Other hosts freeze the first."""
 PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+TORCH_MACHINE = "x86_64"
+TORCH_PACKAGES = (
+    *("pytorch", "libtorch", "libabseil", "libprotobuf", "libuv", "sleef"),
+    *("llvm-openmp", "_openmp_mutex", "libgcc"),
+    *("libopenblas", "libblas", "libcblas", "liblapack", "libgfortran5"),
+)
+"""The conda packages with torch and its native libraries. requirements.lock has the Python ones."""
 PREFIX = "/usr/lib/neurocache"
 """The prefix that is written into the libraries. OpenSSL loads its configuration and modules from
 below it, so it must belong to root on every host, unlike the path of the build cache."""
@@ -70,13 +76,13 @@ class Runtime(NamedTuple):
 def get_runtime() -> Runtime:
     """Return the environment, and create it first if the build cache does not have it."""
     is_locked = shutil.which("micromamba") is not None
-    interpreter = read_lock() if is_locked else [sys.base_prefix, sys.version]
+    interpreter = read_lock("python") if is_locked else [sys.base_prefix, sys.version]
     packages, freezer = python_packages.select("runtime"), python_packages.select("pyinstaller")
 
     def fill(directory: Path) -> None:
         print("freeze: installing the runtime environment", flush=True)
         if is_locked:
-            _install_interpreter(directory / "python", interpreter)
+            install_conda_packages(directory / "python", interpreter)
         else:
             venv.create(directory / "python", symlinks=True)
         Runtime(directory, is_locked).install(packages)
@@ -86,32 +92,69 @@ def get_runtime() -> Runtime:
     return Runtime(build_cache.get_entry("runtime", map(str.encode, inputs), fill), is_locked)
 
 
-def read_lock() -> list[str]:
-    """Return the conda match specifications for this host, each with its hash."""
-    versions: dict[str, list[str]] = tomllib.loads(LOCK.read_text())[platform.machine()]
-    return versions.get(sysconfig.get_python_version(), versions[VERSIONS[0]])
+def read_lock(part: Literal["python", "torch"]) -> list[str]:
+    """Return the conda match specifications for this host's CPU, each with its hash."""
+    parts: dict[str, list[str]] = tomllib.loads(LOCK.read_text())[platform.machine()]
+    return parts.get(part, [])
+
+
+def install_torch() -> None:
+    """Install the CPU build of torch and its dependencies for the running interpreter."""
+    pins, prefix = python_packages.select("train"), Path(sys.prefix)
+    if specifications := read_lock("torch"):
+        del pins["torch"]
+        if not (prefix / "conda-meta").is_dir():
+            sys.exit(
+                "runtime: the CPU build of torch needs the locked Python\n"
+                f"Install micromamba, delete {prefix}, and run `make` again"
+            )
+        installed = {
+            _format_specification(json.loads(file.read_bytes()))
+            for file in prefix.glob("conda-meta/*.json")
+        }
+        if not installed.issuperset(specifications):
+            with tempfile.TemporaryDirectory() as root:
+                _run_micromamba("install", root, f"--prefix={prefix}", "--no-deps", *specifications)
+    python_packages.install(pins)
 
 
 def update_lock() -> None:
-    """Resolve each Python version for each CPU architecture, and write runtime.lock."""
-    text = "# conda-forge's CPython and libraries. `make lock-runtime` generates this file.\n"
-    with tempfile.TemporaryDirectory() as root:
-        for machine, version in itertools.product(PLATFORMS, VERSIONS):
-            options = ("--dry-run", "--json", "--name=lock", f"--platform={PLATFORMS[machine]}")
-            # manylinux wheels expect the system to provide libstdc++.
-            plan = json.loads(_create(root, *options, f"python={version}", "libstdcxx"))
-            line = '    "{name}=={version}={build}[sha256={sha256}]",\n'
-            # micromamba adds pip and its dependencies, but Python packages have their own lock.
-            records = (each for each in plan["actions"]["LINK"] if each.get("noarch") != "python")
-            lines = sorted(map(line.format_map, records))
-            text += f'\n{machine}."{version}" = [\n{"".join(lines)}]\n'
+    """Resolve the packages for each CPU architecture, and write runtime.lock."""
+    text = "# conda-forge's CPython and torch. `make lock-runtime` generates this file.\n"
+    # manylinux wheels expect the system to provide libstdc++.
+    wanted = [f"python={python_packages.PYTHON_VERSION}", "libstdcxx"]
+    (torch,) = python_packages.read_groups()["train"]
+    for machine in PLATFORMS:
+        records = _resolve(machine, wanted)
+        parts = {"python": [*records]}
+        if machine == TORCH_MACHINE:  # Both parts must agree on the libraries that they share.
+            records = _resolve(machine, [*wanted, f"py{torch}=cpu_generic*"])
+            parts["torch"] = [*TORCH_PACKAGES]
+        for part, names in parts.items():
+            found = (records[name] for name in names if name in records)
+            lines = sorted(f'    "{_format_specification(each)}",\n' for each in found)
+            text += f"\n{machine}.{part} = [\n{''.join(lines)}]\n"
     LOCK.write_text(text)
 
 
-def _install_interpreter(prefix: Path, specifications: list[str]) -> None:
+def _resolve(machine: str, specifications: list[str]) -> dict[str, dict[str, str]]:
+    """Return the records by name. pip is omitted, because Python packages have their own lock."""
+    options = ("--dry-run", "--json", "--name=lock", f"--platform={PLATFORMS[machine]}")
+    with tempfile.TemporaryDirectory() as root:
+        plan = json.loads(_run_micromamba("create", root, *options, *specifications))
+    records = (each for each in plan["actions"]["LINK"] if each.get("noarch") != "python")
+    return {each["name"]: each for each in records}
+
+
+def _format_specification(record: dict[str, str]) -> str:
+    return "{name}=={version}={build}[sha256={sha256}]".format_map(record)
+
+
+def install_conda_packages(prefix: Path, specifications: list[str]) -> None:
+    """Install exactly these packages into a new directory, with their license texts."""
     with tempfile.TemporaryDirectory(dir=prefix.parent) as root:
         options = (f"--prefix={prefix}", f"--relocate-prefix={PREFIX}", "--no-deps", "--quiet")
-        _create(root, *options, *specifications)
+        _run_micromamba("create", root, *options, *specifications)
         # The license texts stay in the package cache, which is about to be deleted.
         for file in prefix.glob("conda-meta/*.json"):
             record = json.loads(file.read_bytes())
@@ -119,8 +162,8 @@ def _install_interpreter(prefix: Path, specifications: list[str]) -> None:
                 shutil.copytree(texts, prefix / "licenses" / record["name"])
 
 
-def _create(root: str, *arguments: str) -> bytes:
-    command = ["micromamba", "create", "--yes", f"--root-prefix={root}", *arguments]
+def _run_micromamba(action: str, root: str, *arguments: str) -> bytes:
+    command = ["micromamba", action, "--yes", f"--root-prefix={root}", *arguments]
     command += ["--override-channels", "--channel=conda-forge"]
     settings = {"CONDA_OVERRIDE_GLIBC": f"2.{elf_files.GLIBC_MINOR}"}
     result = subprocess.run(command, env=os.environ | settings, stdout=subprocess.PIPE, check=False)
@@ -133,9 +176,11 @@ def _create(root: str, *arguments: str) -> bytes:
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] not in (["lock"], ["require"]):
+    if sys.argv[1:] not in (["lock"], ["require"], ["torch"]):
         sys.exit(__doc__)
-    if shutil.which("micromamba") is None:
+    if sys.argv[1] == "torch":
+        install_torch()
+    elif shutil.which("micromamba") is None:
         sys.exit("runtime: micromamba is not installed\nReleases and `make lock-runtime` need it")
-    if sys.argv[1] == "lock":
+    elif sys.argv[1] == "lock":
         update_lock()

@@ -88,7 +88,7 @@ def write_part(folder: Path, out: BinaryIO, kind: bytes, extra: Sequence[Path] =
             _add(archive, extra[0].parent, path)
     size = out.tell() - begin
     out.seek(begin)
-    digest = hashlib.file_digest(out, "sha256").hexdigest()  # type: ignore[arg-type]
+    digest = hashlib.file_digest(out, "sha256").hexdigest()  # type: ignore[call-overload]
     out.write(TRAILER.pack(size, digest[:32].encode(), kind))
 
 

@@ -50,7 +50,7 @@ jobs:
       image: fedora:43
       options: --init
     steps:
-      - run: dnf install -y python3.13 python3.13-devel binutils git make openssl util-linux procps-ng iproute gawk etcd
+      - run: dnf install -y binutils git make openssl util-linux procps-ng iproute gawk etcd
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2
@@ -67,7 +67,7 @@ jobs:
       image: debian:13
       options: --init
     steps:
-      - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl
+      - run: apt-get update && apt-get install -y binutils git make curl
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2

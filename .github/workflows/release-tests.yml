@@ -23,7 +23,7 @@ jobs:
     env:
       NEUROCACHE_REQUIRE_ALL: "1"
     steps:
-      - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl
+      - run: apt-get update && apt-get install -y binutils git make curl
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2

@@ -21,12 +21,12 @@ jobs:
     env:
       NEUROCACHE_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
     steps:
-      - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl debootstrap iproute2
+      - run: apt-get update && apt-get install -y binutils git make curl debootstrap iproute2
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # make soak NAME=upgrade builds the previous tag
       - name: The tag is the version
-        run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import neuro; print(neuro.__version__)')"
+        run: test "$GITHUB_REF_NAME" = "v$(sed -n 's/^__version__.* = "\(.*\)"/\1/p' neuro/__init__.py)"
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2
         with:

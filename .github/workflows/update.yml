@@ -18,7 +18,7 @@ jobs:
         include:
           - lock: build/sources.toml
             branch: update/sources
-            command: python3 build/update_sources.py
+            command: packaging/make_venv.sh && .venv/bin/python build/update_sources.py
           - lock: requirements.lock
             branch: update/python-packages
             command: make lock LOCK_ARGS=--upgrade

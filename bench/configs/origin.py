@@ -92,7 +92,7 @@ class Origin:
             while True:
                 writer.write(self.respond((await reader.readuntil(b"\r\n\r\n")).decode("latin-1")))
                 await writer.drain()
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             pass
         finally:
             writer.close()

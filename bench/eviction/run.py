@@ -210,7 +210,9 @@ def main(arguments: list[str] | None = None) -> int:
     if options.log:
         workload = make_workload(list(read_log(options.log)))
         changes = compare(*(simulate_cells(workload, "latency", each) for each in (actor, None)))
-        print("PPO against the formula:", *map("{} {:+.1f}%".format, METRICS, changes))
+        print(
+            "PPO against the formula:", *map("{} {:+.1f}%".format, METRICS, changes, strict=False)
+        )
         return 0
     tables = measure(options.traces, actor)
     texts = {name: format_table("Log", rows) for name, rows in tables.items()}

@@ -85,8 +85,7 @@ def estimate_ratio_bounds(own: np.ndarray, other: np.ndarray) -> tuple[float, fl
     random = np.random.default_rng(0)
     draws = (random.integers(len(own), size=len(own)) for _ in range(RESAMPLES))
     ratios = [own[draw].sum() / max(1, other[draw].sum()) for draw in draws]
-    lower, upper = np.percentile(ratios, (2.5, 97.5))
-    return float(lower), float(upper)
+    return float(np.percentile(ratios, 2.5)), float(np.percentile(ratios, 97.5))
 
 
 def run_trial(earlier: Sequence[View], later: Sequence[View]) -> Trial:

@@ -6,7 +6,7 @@ The types are imported only for mypy. A test compares this list with the routes 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 if TYPE_CHECKING:
@@ -39,16 +39,14 @@ if TYPE_CHECKING:
         SiteList,
     )
 
-_Response_co = TypeVar("_Response_co", covariant=True)
 
-
-class Endpoint(Generic[_Response_co]):
+class Endpoint[Response_co]:
     """The request target of an endpoint, with its response type as the type parameter."""
 
     def __init__(self, path: str) -> None:
         self.path = path
 
-    def with_query(self, **parameters: str | int) -> Endpoint[_Response_co]:
+    def with_query(self, **parameters: str | int) -> Endpoint[Response_co]:
         """Return the same endpoint with a query string."""
         return Endpoint(f"{self.path}?{urlencode(parameters)}") if parameters else self
 

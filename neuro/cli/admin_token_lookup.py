@@ -58,7 +58,7 @@ def read_own_token(address: Address) -> str | None:
             f"the node's token `{node.token_file}` can only be read by the user that runs the node"
         )
         raise AdminRejected(text, url=node.token_file, hint=_name_user(node.uid)) from error
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
     return token if token.isprintable() else None
 

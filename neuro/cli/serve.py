@@ -251,7 +251,7 @@ def _loading() -> Iterator[None]:
         gc.enable()
 
 
-def _make_launch() -> "Launch":
+def _make_launch() -> Launch:
     """Return how to start this node again, with the same arguments and settings."""
     from neuro.server.supervisor.supervisor import Launch  # noqa: PLC0415
     from neuro.testbed import detached_processes  # noqa: PLC0415
@@ -329,9 +329,7 @@ def _prepare_directory(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -
     return load()
 
 
-def _run_template(
-    loaded: LoadedConfig, load: Callable[[], LoadedConfig], channel: "Channel"
-) -> int:
+def _run_template(loaded: LoadedConfig, load: Callable[[], LoadedConfig], channel: Channel) -> int:
     with _loading():
         from neuro.server.admin.server import AdminServer  # noqa: PLC0415 (loads uvicorn)
         from neuro.server.lifecycle import run_node  # noqa: PLC0415 (loads the server)

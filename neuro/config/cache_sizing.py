@@ -244,7 +244,7 @@ def _read_counters(file: Path) -> Counter[str]:
     try:
         rows = map(str.split, file.read_text("ascii").splitlines())
         return Counter({name: int(value) for name, value, *_ in rows})
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Counter()
 
 
@@ -264,5 +264,5 @@ def _read_limits(root: Path) -> Iterator[tuple[Path, int]]:
             for file in _LIMIT_FILES:
                 try:
                     yield directory, int((directory / file).read_bytes())
-                except (OSError, ValueError):  # The file is missing or contains `max`.
+                except OSError, ValueError:  # The file is missing or contains `max`.
                     continue

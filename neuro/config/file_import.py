@@ -117,7 +117,7 @@ def read_import_record(data_dir: Path) -> ImportRecord:
         data = (data_dir / DIRECTORY_NAME / RECORD_FILE_NAME).read_bytes()
         record = ImportRecord(*json.loads(data)[: len(ImportRecord._fields)])
         return record._replace(number=int(record.number), later=tuple(dict(record.later).items()))
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return ImportRecord()
 
 

@@ -16,14 +16,13 @@ import functools
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, cast
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.config.value_types import ValueType
 
-T = TypeVar("T")
 Values = Mapping[str, Any]
 """Parsed option values, indexed by their dotted name, such as `origin.url`."""
 COMMON: Final = {
@@ -221,7 +220,7 @@ def accepts_single(table_type: type[Any], name: str) -> bool:
     return bool(table_type.__dataclass_fields__[name].metadata["single"])
 
 
-def _cache_by_type(function: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
+def _cache_by_type[T](function: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
     """Memoize a schema lookup, which is repeated for every table of thousands of sites."""
     return cast("Callable[[type[Any]], T]", functools.cache(function))
 

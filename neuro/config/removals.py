@@ -23,7 +23,7 @@ def list_removals(old_text: str, new_text: str) -> list[str]:
         old_zone, new_zone = (each.get("zone", {}).get("name") for each in (old, new))
         if old_zone and old_zone.lower().rstrip(".") != (new_zone or "").lower().rstrip("."):
             removals.insert(0, f"DNS zone {old_zone}")
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return []
     return removals
 

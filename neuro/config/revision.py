@@ -388,7 +388,7 @@ def read_saved_revision(data_dir: Path) -> SavedRevision | None:
             (data_dir / DIRECTORY_NAME / SAVED_FILE_NAME).read_bytes().partition(b"\n")
         )
         number, changed_ms = map(int, line.split())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return SavedRevision(number, changed_ms, packed)
 

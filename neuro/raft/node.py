@@ -7,7 +7,7 @@ order documented in `neuro.raft`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from neuro.native import LogStore
 from neuro.raft import (
@@ -31,7 +31,6 @@ from neuro.raft.ready import Leadership, Ready
 from neuro.raft.types import NO_NODE, HardState, LogIndex, NodeId, RequestId, SnapshotMeta, Term
 from neuro.util.invariants import check
 
-ItemT = TypeVar("ItemT")
 _LEADER_TICK_STEPS: Final = (
     election.check_quorum,
     leadership_transfer.resign_if_disk_stalled,
@@ -450,7 +449,7 @@ class Node:
         return ready
 
 
-def _drain(outbox: list[ItemT]) -> tuple[ItemT, ...]:
+def _drain[ItemT](outbox: list[ItemT]) -> tuple[ItemT, ...]:
     """Empty an outbox and return its items."""
     items = tuple(outbox)
     outbox.clear()

@@ -7,19 +7,19 @@ arithmetic on them for every message and a NewType costs a call each time.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from neuro.native import ENTRY_OVERHEAD_BYTES
 from neuro.raft.configuration import Configuration
 from neuro.raft.fast_frozen_dataclass import dataclass
 
-NodeId: TypeAlias = int
+NodeId = int
 """ID of a member. Positive, and never reused after removal. 0 means no node."""
-Term: TypeAlias = int
+Term = int
 """Election epoch; 0 before the first election."""
-LogIndex: TypeAlias = int
+LogIndex = int
 """Position in the log; the first entry has index 1, 0 means "before the log"."""
-RequestId: TypeAlias = int
+RequestId = int
 """ID of a proposal or read. Unique across restarts."""
 
 NO_NODE: Final[NodeId] = 0

@@ -119,7 +119,7 @@ class AccessLogController(Service):
         close_unused = weakref.finalize(commit, _close, descriptor)
         return commit
 
-    async def follow(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None]:
+    async def follow(self, filters: Mapping[str, str]) -> AsyncGenerator[str]:
         """Stream the matching entries as server-sent events, after an empty first item.
 
         Raises:

@@ -63,7 +63,7 @@ def digest_origin_cas(config: Config, previous: Mapping[Path | None, bytes]) -> 
         if file is not None and previous.get(file, digests[file]) != digests[file]:
             try:
                 check_ca_file(file)
-            except (ConfigError, OSError):
+            except ConfigError, OSError:
                 digests[file] = previous[file]
     return digests
 

@@ -7,7 +7,7 @@ descriptors and memory.
 from __future__ import annotations
 
 from dataclasses import fields, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from neuro.config.cache_sizing import (
     FREE_BYTES_MIN,
@@ -66,7 +66,6 @@ if TYPE_CHECKING:
     from neuro.config.sites.origins import OriginsConfig, RetryConfig, TimeoutsConfig
     from neuro.config.sites.site_value_types import OriginEntry
 
-_Table = TypeVar("_Table", "RetryConfig", "TimeoutsConfig")
 _MS_PER_S = 1_000
 _CACHED_RESULTS_MAX = 3
 """Number of cached results: the active settings, the next ones, and one dry run in between."""
@@ -311,7 +310,7 @@ def _make_origins(
     return OriginsSettings(members, own.balance, retry, breaker, health, site_host=host)
 
 
-def _override(inherited: _Table, own: _Table) -> _Table:
+def _override[Table: ("RetryConfig", "TimeoutsConfig")](inherited: Table, own: Table) -> Table:
     """Return the table `inherited` with the values that are set in `own`."""
     if own is inherited:
         return own

@@ -115,7 +115,7 @@ class RequestHistory(Service):
         """Return the stored request rates, or none if the file is unreadable."""
         try:
             return await asyncio.wrap_future(self._thread.submit(self._store.load_rates))
-        except (OSError, sqlite3.Error):
+        except OSError, sqlite3.Error:
             return []
 
     async def _run(self) -> None:

@@ -92,7 +92,7 @@ class DataDirectory:
         """Raise `StartError` if the lock belongs to a node that is neither stopping nor killed."""
         try:
             pid = int((self.path / LOCK_FILE_NAME).read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
         if self._is_locked() and list_children(pid):
             raise StartError(

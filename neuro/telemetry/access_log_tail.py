@@ -213,7 +213,7 @@ class AccessTap:
         self._on_change()
 
 
-async def stream_events(tap: AccessTap, line_filter: LineFilter) -> AsyncGenerator[str, None]:
+async def stream_events(tap: AccessTap, line_filter: LineFilter) -> AsyncGenerator[str]:
     """Yield the matching entries as server-sent events, after one empty string once subscribed.
 
     Raises:
@@ -232,8 +232,8 @@ async def stream_events(tap: AccessTap, line_filter: LineFilter) -> AsyncGenerat
 
 
 async def merge_streams(
-    streams: Mapping[int, AsyncGenerator[str, None]], own: int
-) -> AsyncGenerator[str, None]:
+    streams: Mapping[int, AsyncGenerator[str]], own: int
+) -> AsyncGenerator[str]:
     """Merge the members' streams, which are like that of `stream_events`, by node ID.
 
     Each event gains the field `node`. If another member's stream fails or ends, an `excluded` event

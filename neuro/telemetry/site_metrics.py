@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import struct
 from operator import sub
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
-
-from typing_extensions import TypedDict
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypedDict
 
 from neuro.telemetry.stat_declarations import (
     OTHER,
@@ -109,7 +107,9 @@ class SiteCounts(NamedTuple):
         """Return the increments of each site that has any since an earlier snapshot's `data`."""
         before, size = before.ljust(len(self.data), b"\0"), _ROW.size
         return {
-            title: tuple(map(sub, self.read(row), _ROW.unpack_from(before, row * size)))
+            title: tuple(
+                map(sub, self.read(row), _ROW.unpack_from(before, row * size), strict=True)
+            )
             for title, row in self.rows.items()
             if self.data[row * size : (row + 1) * size] != before[row * size : (row + 1) * size]
         }

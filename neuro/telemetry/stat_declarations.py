@@ -17,14 +17,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Self, TypeVar, cast
+from typing import Any, Final, Self, cast
 
 Stats = tuple[type, Mapping[str, Any] | None]
 """A schema and its current values. None exports nothing."""
 OTHER: Final = "(other)"
 """Label value of the series that combines the sites or origins beyond a limit."""
-
-_Schema = TypeVar("_Schema")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -98,14 +96,14 @@ def encode_state(current: str, states: Iterable[str]) -> dict[str, bool]:
     return {state: state == current for state in states}
 
 
-def copy_stats(schema: type[_Schema], stats: Mapping[str, object]) -> _Schema:
+def copy_stats[Schema](schema: type[Schema], stats: Mapping[str, object]) -> Schema:
     """Select the fields of the `TypedDict` `schema` from counters that are keyed by name."""
     return schema(**{field: stats[field] for field in schema.__annotations__})
 
 
-def add_stats(first: _Schema, second: _Schema) -> _Schema:
+def add_stats[Schema](first: Schema, second: Schema) -> Schema:
     """Add two sets of counters field by field. Strings are taken from `first`."""
-    return cast("_Schema", _add(first, second))
+    return cast("Schema", _add(first, second))
 
 
 def read_counter(stats: Mapping[str, object], key: str) -> int:

@@ -105,7 +105,7 @@ def fetch_json(
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     try:
         document = fetch(port, path, headers=headers, timeout_s=timeout_s).json()
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return None
     return document if isinstance(document, dict) else None
 

@@ -14,15 +14,13 @@ from __future__ import annotations
 
 import functools
 import os
-from typing import Final, TypeVar
+from typing import Final
 
 from neuro.errors import ConfigError
 
 VARIABLE: Final = "NEUROCACHE_DEADLINE_SCALE"
 SCALE_MAX: Final = 20
 """Keeps the scaled timeouts of requests within the limit of the KV protocol."""
-
-_DurationT = TypeVar("_DurationT", int, float)
 
 
 @functools.cache
@@ -39,6 +37,6 @@ def get_deadline_scale() -> int:
     return int(text)
 
 
-def scale_deadline(duration: _DurationT) -> _DurationT:
+def scale_deadline[DurationT: (int, float)](duration: DurationT) -> DurationT:
     """Return the length of a deadline in this process, in the unit of `duration`."""
     return duration * get_deadline_scale()

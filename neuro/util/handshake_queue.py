@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from time import thread_time
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro.util.bounded_table import BoundedTable
 from neuro.util.client_networks import identify_client
@@ -82,34 +82,34 @@ class HandshakeQueue:
         return self._known_lane if self.is_known(host) else self._other_lane
 
 
-class OpenHandshakes(Generic[_T]):
+class OpenHandshakes[T]:
     """The unfinished handshakes of a port. Beyond a limit, the host that has the most loses one."""
 
     def __init__(self, queue: HandshakeQueue) -> None:
         self._queue = queue
-        self._hosts: dict[_T, str] = {}
-        self._started_s: dict[str, dict[_T, float]] = {}
+        self._hosts: dict[T, str] = {}
+        self._started_s: dict[str, dict[T, float]] = {}
 
-    def __iter__(self) -> Iterator[_T]:
+    def __iter__(self) -> Iterator[T]:
         return iter(self._hosts)
 
     def __len__(self) -> int:
         return len(self._hosts)
 
-    def add(self, handshake: _T, host: str) -> None:
+    def add(self, handshake: T, host: str) -> None:
         """Register a new handshake of the client at an IP address."""
         host = self._queue.identify(host)
         self._hosts[handshake] = host
         self._started_s.setdefault(host, {})[handshake] = asyncio.get_running_loop().time()
 
-    def discard(self, handshake: _T) -> None:
+    def discard(self, handshake: T) -> None:
         """Unregister a handshake, if it is registered."""
         if (host := self._hosts.pop(handshake, None)) is not None:
             del self._started_s[host][handshake]
             if not self._started_s[host]:
                 del self._started_s[host]
 
-    def pop_excess(self, count_max: int) -> _T | None:
+    def pop_excess(self, count_max: int) -> T | None:
         """Unregister and return the handshake to abort, if there are more than `count_max`."""
         if len(self) <= count_max:
             return None

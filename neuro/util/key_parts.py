@@ -7,7 +7,7 @@ it too. Clients choose keys, so it accepts any input.
 from __future__ import annotations
 
 import re
-from typing import Any, AnyStr, Final, Generic, NamedTuple
+from typing import Any, AnyStr, Final, NamedTuple
 
 _PATTERN: Final = r"((?:(https?)://([^/]*))?)(.*)"
 _BY_TYPE: Final[dict[type, re.Pattern[Any]]] = {
@@ -16,7 +16,7 @@ _BY_TYPE: Final[dict[type, re.Pattern[Any]]] = {
 }
 
 
-class KeyParts(NamedTuple, Generic[AnyStr]):
+class KeyParts[AnyStr: (bytes, str)](NamedTuple):
     """The parts of a key, which equals `base + target`. Any of them can be empty."""
 
     base: AnyStr
@@ -28,7 +28,7 @@ class KeyParts(NamedTuple, Generic[AnyStr]):
     """The path and query, with the key's suffix if it has one."""
 
 
-def split_key(key: AnyStr) -> KeyParts[AnyStr]:
+def split_key[AnyStr: (bytes, str)](key: AnyStr) -> KeyParts[AnyStr]:
     """Split a site's primary cache key, its URL or a prefix. Any other key has only a target."""
     match = _BY_TYPE[type(key)].match(key)
     assert match is not None

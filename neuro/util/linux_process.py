@@ -93,7 +93,7 @@ def list_children(pid: int) -> list[int]:
     """Return the children of a process's main thread, oldest first; none if it has exited."""
     try:
         return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split()))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
 
 

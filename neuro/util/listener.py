@@ -126,7 +126,7 @@ class Listener:
         for _ in range(ACCEPTS_PER_ITERATION):
             try:
                 client, address = self._listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError:  # Out of file descriptors. Pause, or the loop would spin.
                 self._pause_accepting()

@@ -10,12 +10,11 @@ from __future__ import annotations
 import dataclasses
 import struct
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-T = TypeVar("T")
 
 WAYS: Final = 32
 """A full bucket evicts its oldest record. That is rare until the table is 2/3 full."""
@@ -25,7 +24,7 @@ _KEY_MASK: Final = (1 << 64) - 1
 _GOLDEN_RATIO: Final = 0x9E3779B97F4A7C15  # Spreads consecutive keys over the buckets.
 
 
-class RecordTable(Generic[T]):
+class RecordTable[T]:
     """Maps 64-bit hashes to records. It returns copies, so store a record again after a change."""
 
     def __init__(self, kind: type[T], count_max: int) -> None:

@@ -10,13 +10,12 @@ import contextlib
 import logging
 import math
 from time import monotonic, thread_time
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
 
 _log = logging.getLogger("neuro")
-_T = TypeVar("_T")
 
 _POLL_S: Final = 0.02
 _ROUNDING_S: Final = 0.002
@@ -71,7 +70,7 @@ async def run_in_slices(
         await asyncio.sleep(0)
 
 
-async def finish_in_thread(call: Callable[[], _T]) -> _T:
+async def finish_in_thread[T](call: Callable[[], T]) -> T:
     """Run `call` in a thread like `asyncio.to_thread`, but wait for it to finish if canceled.
 
     The caller can then safely close the resources that `call` uses once the task has ended.

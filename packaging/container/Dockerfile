@@ -4,7 +4,8 @@ RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
     && rm -rf /var/lib/apt/lists/*
 
 FROM base AS build
-RUN apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl
+RUN apt-get update && apt-get install -y binutils git make curl
+COPY --from=docker.io/mambaorg/micromamba:2 /bin/micromamba /usr/local/bin/
 WORKDIR /src
 COPY . .
 # The bundle is a link into the build cache, which the next stage does not have.

@@ -12,6 +12,7 @@ from importlib import metadata
 from pathlib import Path
 
 import pytest
+import runtime
 from packaging.requirements import Requirement
 
 import python_packages
@@ -28,12 +29,13 @@ def test_lock_satisfies_every_direct_and_indirect_requirement(group: str) -> Non
             assert pins[python_packages.parse_name(needed.name)].version in needed.specifier
 
 
-def test_lock_has_the_cpu_build_of_torch_for_every_platform() -> None:
-    pin = python_packages.read_lock()["torch"]
-    assert [f"{each}+cpu" for each in python_packages.read_groups()["train"]] == [
-        f"torch=={pin.version}"
-    ]
-    assert pin.text.count("--hash") >= 4
+def test_locks_have_one_version_of_torch_and_no_cuda_libraries() -> None:
+    pins = python_packages.read_lock()
+    wheel = f"torch=={pins['torch'].version}"
+    assert python_packages.read_groups()["train"] == [wheel]
+    conda_packages = tomllib.loads(runtime.LOCK.read_text())[runtime.TORCH_MACHINE]["torch"]
+    assert any(each.startswith(f"py{wheel}=cpu_") for each in conda_packages)
+    assert not [name for name in pins if name.startswith(("nvidia", "cuda", "triton"))]
 
 
 def test_uv_sync_is_constrained_to_the_locked_versions() -> None:

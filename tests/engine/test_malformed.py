@@ -180,7 +180,7 @@ def test_split_at_every_offset_gives_the_same_response(driver: EngineDriver, dat
         try:
             client.send(data[offset:])
             response = client.read_response()
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             # Only an invalid request may be rejected before the rest is sent.
             assert expected.status == 400
             continue

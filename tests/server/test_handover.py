@@ -149,7 +149,7 @@ def load_http2(node: ServedNode, is_done: Callable[[], bool]) -> None:
                 previous_s, sent_s = sent_s, time.monotonic()
                 try:
                     response = client.fetch("/page")
-                except (ConnectionError, AssertionError):  # As in `load_http1`.
+                except ConnectionError, AssertionError:  # As in `load_http1`.
                     assert time.monotonic() - previous_s > 0.5
                     break
                 assert (response.status, response.body) == (200, PAGE)

@@ -116,7 +116,7 @@ def test_ten_crashes_under_load_refuse_no_connection(
         while not done.wait(0.002):
             try:
                 assert node.get("/page")[0] == 200
-            except (ConnectionResetError, BrokenPipeError):  # The crashed worker had accepted it.
+            except ConnectionResetError, BrokenPipeError:  # The crashed worker had accepted it.
                 lost += 1
         return lost
 

@@ -109,7 +109,7 @@ class Run:
             response = connection.getresponse()
             lines = {name.lower(): value for name, value in response.getheaders()}
             return response.status, lines, response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return status, {}, b""
         finally:
             connection.close()

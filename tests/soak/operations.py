@@ -125,7 +125,7 @@ class Run:
             connection.request(method, path, body, headers)
             response = connection.getresponse()
             return Reply(response.status, response.read())
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return Reply(0, b"")
         finally:
             connection.close()

@@ -86,9 +86,7 @@ def _strip_parameters(node_id: str) -> str:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(
-    item: pytest.Item, nextitem: pytest.Item | None
-) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
     """Attach a test's CPU time to the report of its last case, which the main process receives."""
     try:
         return (yield)

@@ -192,7 +192,7 @@ class Edge:
         """
         try:
             reply = await self.get(target, *lines)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return b""
         assert not reply.is_whole
         return reply.body

@@ -1,12 +1,9 @@
 """Entry and exit of services whose lifetimes do not nest, such as members that a test restarts."""
 
 from contextlib import AbstractAsyncContextManager
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-async def enter_service(service: AbstractAsyncContextManager[_T]) -> _T:
+async def enter_service[T](service: AbstractAsyncContextManager[T]) -> T:
     return await service.__aenter__()
 
 

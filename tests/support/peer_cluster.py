@@ -175,7 +175,7 @@ async def exchange_bytes(member: Member, request: bytes, **options: Any) -> byte
     try:
         writer.write(request)
         return await asyncio.wait_for(reader.read(), 60)
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return b""
     finally:
         writer.transport.abort()

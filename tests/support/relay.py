@@ -80,7 +80,7 @@ class Relay:
             upstream_reader, upstream = await asyncio.open_connection(*self.target)
             self._writers.add(upstream)
             await asyncio.gather(self._pump(reader, upstream), self._pump(upstream_reader, writer))
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             for end in (writer, upstream):

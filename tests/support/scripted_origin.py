@@ -138,7 +138,7 @@ class ScriptedOrigin:
         self._writers.add(writer)
         try:
             await script(reader, writer)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             self._writers.discard(writer)

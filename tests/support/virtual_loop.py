@@ -57,7 +57,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return job
 
     async def shutdown_default_executor(self, *args: Any) -> None:
-        # Python 3.13 limits this wait with a timer, which a jump of the clock would fire at once.
+        # asyncio limits this wait with a timer, which a jump of the clock would fire at once.
         job = self.create_task(super().shutdown_default_executor(*args))
         self._stop_clock_during(job)
         await job

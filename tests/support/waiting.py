@@ -6,14 +6,14 @@ import asyncio
 import select
 import socket
 from collections.abc import Callable
-from typing import TypeVar
 
 DEADLINE_S = 60.0
 """Long enough to expire only on a real failure, even on a busy host."""
-FoundT = TypeVar("FoundT")
 
 
-async def wait_for(find: Callable[[], FoundT | None], deadline_s: float = DEADLINE_S) -> FoundT:
+async def wait_for[FoundT](
+    find: Callable[[], FoundT | None], deadline_s: float = DEADLINE_S
+) -> FoundT:
     """Poll `find` until its result is truthy, and return that result."""
     async with asyncio.timeout(deadline_s):
         while not (found := find()):

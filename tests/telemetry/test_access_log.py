@@ -270,6 +270,7 @@ async def test_reload_leaves_a_frozen_disk_and_fails_to_move_to_one(
         await reconfigure(log, LogConfig(access=True, access_file=frozen))
         disk.thawed.clear()
         log.reopen()
+        await poll_until(lambda: disk.calls == ["open", "open"])
         await reconfigure(log, LogConfig(access=True, access_file=healthy))
         healthy.unlink()
         log.reopen()

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
 
-async def send(*blocks: str, error: str = "") -> AsyncGenerator[str, None]:
+async def send(*blocks: str, error: str = "") -> AsyncGenerator[str]:
     for block in blocks:
         yield block
     if error:

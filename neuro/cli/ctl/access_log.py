@@ -110,7 +110,7 @@ def follow_log(
     *,
     all_nodes: bool,
     deadline_s: float | None = None,
-) -> "Iterator[LogLine]":
+) -> Iterator[LogLine]:
     """Yield log entries, until a monotonic deadline if one is given.
 
     With `all_nodes`, `node` merges the logs of all members, and each entry has the field `node`.
@@ -134,7 +134,7 @@ def follow_log(
             event = ""
 
 
-def format_entry(entry: "LogLine") -> str:
+def format_entry(entry: LogLine) -> str:
     """Format a log entry as one line of text, with control characters escaped."""
     cells = (entry["ts"], entry["cache"], entry["reason"], entry["status"], entry["method"])
     url = f"{entry['host']}{entry['target']}"

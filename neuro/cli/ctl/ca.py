@@ -106,7 +106,7 @@ def issue(
     print_one(output, ("ca", "certificate", "key"), row)
 
 
-def _issue_managed(cluster: ClusterOptions, name: str, role: str, out: Path) -> "TlsFiles":
+def _issue_managed(cluster: ClusterOptions, name: str, role: str, out: Path) -> TlsFiles:
     """Generate a client key, and have the cluster sign and list it."""
     from cryptography.hazmat.primitives.asymmetric import ec
 

@@ -61,7 +61,7 @@ def reload(
         raise typer.Exit(exit_codes.USAGE)
 
 
-def _print_report(report: "Reload", *, is_dry_run: bool) -> None:
+def _print_report(report: Reload, *, is_dry_run: bool) -> None:
     print_warnings(report.get("warnings", ()))
     if report["errors"]:
         # Errors come with a warning only if the node settings were reloaded.

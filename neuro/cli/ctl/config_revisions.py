@@ -124,7 +124,7 @@ def to_seconds(canary_ms: int) -> int:
 
 
 def roll_out(
-    node: AdminClient, output: str, endpoint: "Endpoint[Pushed]", request: dict[str, Any]
+    node: AdminClient, output: str, endpoint: Endpoint[Pushed], request: dict[str, Any]
 ) -> None:
     """Submit a revision, and print its diff and the progress of its rollout."""
     response = submit(node, output, endpoint, request)
@@ -251,13 +251,11 @@ def roll_back(
     _follow_rollout(node, output, created, is_stopped=bool(stop))
 
 
-def _fetch_revision(node: AdminClient, number: int) -> "RevisionText":
+def _fetch_revision(node: AdminClient, number: int) -> RevisionText:
     return node.get(admin_endpoints.CONFIG_REVISION.with_query(number=number))
 
 
-def submit(
-    node: AdminClient, output: str, endpoint: "Endpoint[Pushed]", request: object
-) -> "Pushed":
+def submit(node: AdminClient, output: str, endpoint: Endpoint[Pushed], request: object) -> Pushed:
     """Send a revision or its dry run, and print the diff unless `output` is JSON."""
     patient = dataclasses.replace(node, timeout_ms=max(node.timeout_ms, SUBMIT_TIMEOUT_MS))
     response = patient.post(endpoint, request)
@@ -298,9 +296,7 @@ def _follow_rollout(
         time.sleep(POLL_S)
 
 
-def _report_result(
-    output: str, history: "Revisions", row: "RevisionRow", *, is_stopped: bool
-) -> None:
+def _report_result(output: str, history: Revisions, row: RevisionRow, *, is_stopped: bool) -> None:
     number, is_accepted = row["number"], row["state"] != "aborted"
     if output in _JSON:
         print_json(output, history)
@@ -322,7 +318,7 @@ def _report_result(
         raise typer.Exit(exit_codes.FAILED)
 
 
-def _warn_about_nodes(history: "Revisions") -> None:
+def _warn_about_nodes(history: Revisions) -> None:
     print_warnings(
         f"node {node} is down: it applies the active revision when it returns"
         for node in history.get("down_nodes", ())

@@ -115,7 +115,7 @@ def uses_cluster_config(node: AdminClient) -> bool:
 
 
 def summarize(
-    url: str, response: "ExplainResponse", *, has_cluster_config: bool = False
+    url: str, response: ExplainResponse, *, has_cluster_config: bool = False
 ) -> Iterator[str]:
     """Format the decision, the rules that make it, the stored response and the advice."""
     yield f"{_escape(url)} on node {response['node']}"
@@ -130,7 +130,7 @@ def summarize(
 
 
 def describe(
-    url: str, response: "ExplainResponse", *, has_cluster_config: bool = False
+    url: str, response: ExplainResponse, *, has_cluster_config: bool = False
 ) -> Iterator[str]:
     """Format a complete explanation. Values from clients and origins are escaped."""
     yield f"{_escape(url)} on node {response['node']}"
@@ -166,11 +166,11 @@ def _escape(value: object) -> str:
 def _format_time(seconds: int) -> str:
     try:
         return datetime.fromtimestamp(seconds, UTC).isoformat().replace("+00:00", "Z")
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return f"{seconds} s"
 
 
-def _describe_decision(response: "ExplainResponse") -> list[str]:
+def _describe_decision(response: ExplainResponse) -> list[str]:
     """Describe the decision. For a miss, lead with why the last response was not stored."""
     decision, last = response["decision"], response.get("storability")
     status = f" (status {decision['status']})" if decision.get("status") else ""
@@ -196,7 +196,7 @@ def _describe_decision(response: "ExplainResponse") -> list[str]:
     return lines
 
 
-def _describe_advice(response: "ExplainResponse", *, has_cluster_config: bool) -> list[str]:
+def _describe_advice(response: ExplainResponse, *, has_cluster_config: bool) -> list[str]:
     advice = response.get("advice")
     if not advice:
         return []
@@ -208,14 +208,14 @@ def _describe_advice(response: "ExplainResponse", *, has_cluster_config: bool) -
     return lines
 
 
-def _is_deciding(rule: "ExplainedRule") -> bool:
+def _is_deciding(rule: ExplainedRule) -> bool:
     """Whether a rule responds, keeps the request from the cache, or has set the stored TTL."""
     if rule["table"] == "ttl":
         return (rule["note"] or "").startswith("applies")
     return rule["responds"] or rule["table"] in _DECIDING_TABLES
 
 
-def _summarize_stored(response: "ExplainResponse") -> list[str]:
+def _summarize_stored(response: ExplainResponse) -> list[str]:
     stored, freshness = response.get("stored"), response.get("freshness")
     if stored is None:
         has_variants = "key" in response and response["key"].get("variants_known")
@@ -228,7 +228,7 @@ def _summarize_stored(response: "ExplainResponse") -> list[str]:
     return [f"{_describe_body(stored)}, {state}", *headers]
 
 
-def _describe_body(stored: "StoredObject") -> str:
+def _describe_body(stored: StoredObject) -> str:
     size = "length not yet known" if stored["bytes"] is None else f"{stored['bytes']} bytes"
     return (
         f"status {stored['status']}, {size}, {stored['age_s']} s old"
@@ -237,13 +237,13 @@ def _describe_body(stored: "StoredObject") -> str:
     )
 
 
-def _describe_variant(variant: "StoredVariant") -> str:
+def _describe_variant(variant: StoredVariant) -> str:
     headers = "; ".join(f"{name}: {value}" for name, value in variant["headers"])
     state = f"fresh for {variant['ttl_s']} s" if variant["ttl_s"] > 0 else "stale"
     return f"{_escape(headers)}; status {variant['status']}, {variant['bytes']} bytes, {state}"
 
 
-def _describe_site(site: "ExplainedSite | None") -> list[str]:
+def _describe_site(site: ExplainedSite | None) -> list[str]:
     if site is None:
         return []
     rules = [*map(_describe_rule, site["rules"])] or ["no rule matches this request"]
@@ -260,14 +260,14 @@ def _describe_site(site: "ExplainedSite | None") -> list[str]:
     ]
 
 
-def _describe_rule(rule: "ExplainedRule") -> str:
+def _describe_rule(rule: ExplainedRule) -> str:
     note = "; ".join(filter(None, ("responds" if rule["responds"] else "", rule["note"])))
     text = rule["name"] + (f" at {rule['location']}" if rule["location"] else "")
     text += f": {rule['summary']}" if rule["summary"] else ""
     return _escape(f"{text} ({note})" if note else text)
 
 
-def _describe_key(key: "ExplainedKey") -> list[str]:
+def _describe_key(key: ExplainedKey) -> list[str]:
     lines = [f"primary  {_escape(key['primary'])}"]
     if key.get("has_implicit_vary"):
         lines.append("implicit Vary: an XHR, JSON or prefetch request, cached separately")
@@ -288,7 +288,7 @@ def _describe_key(key: "ExplainedKey") -> list[str]:
     return lines
 
 
-def _describe_stored(response: "ExplainResponse") -> list[str]:
+def _describe_stored(response: ExplainResponse) -> list[str]:
     stored = response.get("stored")
     if stored is None and "key" in response and (count := response["key"].get("variants_known")):
         return [
@@ -310,7 +310,7 @@ def _describe_stored(response: "ExplainResponse") -> list[str]:
     return lines
 
 
-def _describe_freshness(freshness: "Freshness | None") -> list[str]:
+def _describe_freshness(freshness: Freshness | None) -> list[str]:
     if freshness is None:
         return []
     lines = ["fresh" if freshness["is_fresh"] else "not fresh"]
@@ -322,7 +322,7 @@ def _describe_freshness(freshness: "Freshness | None") -> list[str]:
     return lines
 
 
-def _describe_check(check: "PageCheck | None") -> list[str]:
+def _describe_check(check: PageCheck | None) -> list[str]:
     if check is None:
         return []
     if not check["is_checked"]:
@@ -337,7 +337,7 @@ def _describe_check(check: "PageCheck | None") -> list[str]:
     return lines
 
 
-def _describe_state(response: "ExplainResponse") -> list[str]:
+def _describe_state(response: ExplainResponse) -> list[str]:
     fetch, purge, holders = response["fetch"], response["purge"], response["holders"]
     storability = response["storability"]
     lines = []
@@ -373,7 +373,7 @@ def _describe_state(response: "ExplainResponse") -> list[str]:
     return lines
 
 
-def _describe_eviction(state: "EvictionState") -> list[str]:
+def _describe_eviction(state: EvictionState) -> list[str]:
     fetch_ms, lease = state["fetch_time_ms"], state["lease"]
     fetch_time = "none, because it was uploaded" if fetch_ms is None else f"{fetch_ms:g} ms"
     if state["is_released"]:
@@ -389,7 +389,7 @@ def _describe_eviction(state: "EvictionState") -> list[str]:
     ]
 
 
-def _describe_event(event: "CacheEvent") -> str:
+def _describe_event(event: CacheEvent) -> str:
     origin = f" from {event['origin']}" if event["origin"] else ""
     status = f" {event['status']}" if event["status"] else ""
     causes = f" ({_escape(', '.join(event['causes']))})" if event["causes"] else ""

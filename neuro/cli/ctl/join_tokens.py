@@ -33,7 +33,7 @@ app = App()
 tokens = app.group("join-token", "Create and revoke tokens that let new nodes join the cluster.")
 
 
-def create_token(client: "BlockingClient", **arguments: int) -> "JoinToken":
+def create_token(client: BlockingClient, **arguments: int) -> JoinToken:
     """Register a new join token; `arguments` are those of the `join_token_create` operation."""
     from neuro.cluster.join import join_token as token  # noqa: PLC0415 (imports cryptography)
 
@@ -42,12 +42,12 @@ def create_token(client: "BlockingClient", **arguments: int) -> "JoinToken":
     return token.JoinToken.from_registration(secret, made)
 
 
-def format_expiry(token: "JoinToken") -> str:
+def format_expiry(token: JoinToken) -> str:
     """Format the time at which a token expires."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(token.expires_at_s))
 
 
-def print_join_command(output: str, token: "JoinToken", *, region: str | None = None) -> None:
+def print_join_command(output: str, token: JoinToken, *, region: str | None = None) -> None:
     """Print the command for the new host on stdout, and the instructions on stderr."""
     if output in ("json", "jsonl"):
         print_one(

@@ -79,7 +79,7 @@ class ClusterOptions:
     tls: TlsOption = None
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS
 
-    def connect(self) -> "BlockingClient":
+    def connect(self) -> BlockingClient:
         """Return a client for the selected members."""
         # `ctl health` and `--help` do not need asyncio or the native library.
         from neuro.kvstore.client.blocking import BlockingClient  # noqa: PLC0415

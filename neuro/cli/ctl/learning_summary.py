@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.stats import Analytics
 
 
-def summarize(analytics: "Analytics", prediction: "Prediction", policy: "Policy") -> Iterator[str]:
+def summarize(analytics: Analytics, prediction: Prediction, policy: Policy) -> Iterator[str]:
     """Format the gains, then the models' results and any problems, as lines of text."""
     yield from _describe_gains(analytics)
     yield ""
@@ -30,7 +30,7 @@ def summarize(analytics: "Analytics", prediction: "Prediction", policy: "Policy"
     yield from _list_problems(prediction)
 
 
-def _describe_gains(analytics: "Analytics") -> Iterator[str]:
+def _describe_gains(analytics: Analytics) -> Iterator[str]:
     savings = analytics["savings"]
     missing = ", ".join(str(gap["node"]) for gap in analytics["gaps"])
     scope = f"without node {missing}" if missing else "on all nodes"
@@ -48,7 +48,7 @@ def _describe_gains(analytics: "Analytics") -> Iterator[str]:
     yield f"    by prediction: {early_avoided:,}; its origin requests: {early_requests:,}"
 
 
-def _describe_accuracy(accuracy: "Next") -> Iterator[str]:
+def _describe_accuracy(accuracy: Next) -> Iterator[str]:
     model = accuracy["model"]
     yield "which page will a visitor open next? (this node, since it started)"
     yield f"  GPT-2 model: {model['name'] or 'none, so a hand-written rule predicts'}"
@@ -77,7 +77,7 @@ def _describe_accuracy(accuracy: "Next") -> Iterator[str]:
     )
 
 
-def _describe_decisions(rows: "list[DecisionSavings]") -> Iterator[str]:
+def _describe_decisions(rows: list[DecisionSavings]) -> Iterator[str]:
     yield "time that learned policies (PPO) saved over fixed rules (this node, estimated)"
     for row in rows:
         result = f"{row['saved_s']:+,.1f} s in {row['decisions']:,} decisions"
@@ -86,7 +86,7 @@ def _describe_decisions(rows: "list[DecisionSavings]") -> Iterator[str]:
         yield f"  {row['title'].lower()}: {result}; {decider}{note}"
 
 
-def _list_problems(prediction: "Prediction") -> Iterator[str]:
+def _list_problems(prediction: Prediction) -> Iterator[str]:
     if "cpu" in prediction and (sites := prediction["cpu"]["sites"]):
         yield f"warning: sites with simpler predictions, to save CPU time: {len(sites):,}"
     if paused := [each for each in prediction["queue"]["origins"] if each["paused_for_s"]]:

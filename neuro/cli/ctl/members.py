@@ -68,7 +68,7 @@ def list_members(*, cluster: Cluster, output: Output) -> None:
     print_rows(output, (*MEMBER, "state", "term", "applied_index", "alarms"), rows)
 
 
-def _describe_member(client: "BlockingClient", member: dict[str, Any]) -> dict[str, Any]:
+def _describe_member(client: BlockingClient, member: dict[str, Any]) -> dict[str, Any]:
     """Add the status that a member reports about itself to its entry in the member list."""
     # A member without a client address may be the one that the client is connected to.
     address = member["client_address"]
@@ -228,7 +228,7 @@ def transfer(*, node: NodeId, cluster: Cluster, output: Output) -> None:
     print_one(output, ("leader",), cluster.connect().call("transfer", target=node))
 
 
-def _read_local_status(cluster: ClusterOptions) -> "Status | None":
+def _read_local_status(cluster: ClusterOptions) -> Status | None:
     """Return the status document of the node on this host, or None if it cannot be read."""
     if (admin := cluster.find_own_admin_address()) is None:
         return None
@@ -274,7 +274,7 @@ class NotCaughtUp(ClientError):
 class _Replacement:
     """Moves a vote to a new member only after it has the log. Every step is safe to repeat."""
 
-    client: "BlockingClient"
+    client: BlockingClient
     old: int
     new: int
     address: str
@@ -344,7 +344,7 @@ class _Replacement:
                 )
             time.sleep(POLL_S)
 
-    def _get_leader_status(self) -> "MemberStatus | None":
+    def _get_leader_status(self) -> MemberStatus | None:
         """Return the status that includes each member's progress; None if the request fails."""
         try:
             status = self.client.read_status()

@@ -182,7 +182,7 @@ def restart(*, node: Node, output: Output) -> None:
     fail("the node has restarted, but is not ready", "neurocache ctl health", exit_codes.UNHEALTHY)
 
 
-def _read_status(node: AdminClient) -> "Status | None":
+def _read_status(node: AdminClient) -> Status | None:
     """Return a restarting node's status, or None if the old process closed the connection."""
     try:
         return node.get(admin_endpoints.STATUS)

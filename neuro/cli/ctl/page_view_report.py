@@ -15,7 +15,7 @@ _EVIDENCE: Final = {
 }
 
 
-def describe(report: "PageViewReport", now_s: float) -> Iterator[str]:
+def describe(report: PageViewReport, now_s: float) -> Iterator[str]:
     """Format the most viewed sites as lines of text. `now_s` is the Unix time."""
     yield "anonymous page views, on all nodes" + ("" if report["sites"] else ": none so far")
     for row in report["sites"][:_SHOWN_MAX]:
@@ -44,7 +44,7 @@ def _describe_views(views: int, without_wait: int) -> str:
     return _count(views, "view") + share
 
 
-def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
+def _describe_checks(checks: SiteChecks, now_s: float) -> Iterator[str]:
     state = checks["state"].replace("_", " ")
     cached = f"{checks['cached']:,} of {_count(checks['pages'], 'page')} cached"
     yield f"    background checks: {state}, {cached}, {_count(checks['due'], 'check')} due"
@@ -64,13 +64,13 @@ def _describe_checks(checks: "SiteChecks", now_s: float) -> Iterator[str]:
     yield f"    sitemap: {checks['sitemap']}. {checks['sitemap_detail']}".rstrip()
 
 
-def _describe_delay(checks: "SiteChecks") -> str:
+def _describe_delay(checks: SiteChecks) -> str:
     delay_s, reason = checks["delay_s"], checks["delay_reason"]
     limit = "in no fixed time" if delay_s is None else f"within {delay_s:,.0f} s"
     return f"a change appears {limit}" + (f": {reason}" if reason else "")
 
 
-def _describe_changes(checks: "SiteChecks", now_s: float) -> Iterator[str]:
+def _describe_changes(checks: SiteChecks, now_s: float) -> Iterator[str]:
     # The count starts again with each watcher, but the list does not.
     yield f"    changes found: {max(checks['change_count'], len(checks['changes'])):,}"
     for change in checks["changes"][:_DETAILS_MAX]:
@@ -80,7 +80,7 @@ def _describe_changes(checks: "SiteChecks", now_s: float) -> Iterator[str]:
         yield f"      {age}: {pages}, shown by {_EVIDENCE[change['evidence']]}{url}"
 
 
-def _describe_skipped(checks: "SiteChecks") -> Iterator[str]:
+def _describe_skipped(checks: SiteChecks) -> Iterator[str]:
     if not (count := checks["skipped_count"]):
         return
     more = "; `-o json` lists up to 20" if count > _DETAILS_MAX else ""

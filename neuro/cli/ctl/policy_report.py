@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _CURVE_COLUMNS: Final = 6
 
 
-def describe(state: "Policy", *, has_cluster_config: bool = False) -> Iterator[str]:
+def describe(state: Policy, *, has_cluster_config: bool = False) -> Iterator[str]:
     """Format the policy status as lines of text."""
     yield f"goal: {state['goal']}"
     yield f"origin cost: {state['origin_cost']}"
@@ -27,7 +27,7 @@ def describe(state: "Policy", *, has_cluster_config: bool = False) -> Iterator[s
         yield from _describe_stale(state["stale"], command)
 
 
-def _describe_learning(learning: "Learning") -> Iterator[str]:
+def _describe_learning(learning: Learning) -> Iterator[str]:
     yield "policies that PPO trains; reward is misses avoided, minus their cost"
     if not learning["is_on"]:
         yield "  `policy.online_learning` is off, so they are neither trained nor used"
@@ -51,7 +51,7 @@ def _describe_learning(learning: "Learning") -> Iterator[str]:
     yield "  For sites without a staleness budget, the rewards of `duration` are projections."
 
 
-def _compute_gains(curve: "list[LearningCurvePoint]") -> Iterator[float]:
+def _compute_gains(curve: list[LearningCurvePoint]) -> Iterator[float]:
     """Yield the learned policy's lead per 100 outcomes in consecutive parts of a learning curve."""
     leads = [(0, 0.0), *((each["samples"], each["learned"] - each["baseline"]) for each in curve)]
     ends = sorted({len(curve) * part // _CURVE_COLUMNS for part in range(_CURVE_COLUMNS + 1)})
@@ -59,7 +59,7 @@ def _compute_gains(curve: "list[LearningCurvePoint]") -> Iterator[float]:
         yield 100 * (after - before) / (last - first)
 
 
-def _describe_stale(stale: "Stale", command: str) -> Iterator[str]:
+def _describe_stale(stale: Stale, command: str) -> Iterator[str]:
     """Describe the effect of each staleness budget, or its projected effect if it is disabled."""
     yield "staleness budget"
     for row in stale["budgets"]:
@@ -82,5 +82,5 @@ def _describe_stale(stale: "Stale", command: str) -> Iterator[str]:
         yield f"  disabled; almost none of the {requests:,} cacheable requests would have benefited"
 
 
-def _compute_stale_percent(row: "StaleTally") -> int:
+def _compute_stale_percent(row: StaleTally) -> int:
     return min(100, round(100 * int(row["served_stale"]) / max(1, int(row["requests"]))))

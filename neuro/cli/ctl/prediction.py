@@ -101,12 +101,12 @@ def list_successors(
         print_rows(output, _COLUMNS, map(_make_row, response["successors"]))
 
 
-def _make_row(successor: "Successor") -> dict[str, str]:
+def _make_row(successor: Successor) -> dict[str, str]:
     state = successor["state"] + ("" if successor["may_fetch"] else ", too few clients to prefetch")
     return {"share": f"{successor['share']:.0%}", "state": state, "url": successor["url"]}
 
 
-def describe(state: "Prediction") -> Iterator[str]:
+def describe(state: Prediction) -> Iterator[str]:
     """Format the details that `learning_summary` omits as lines of text."""
     if not state["enabled"]:
         return
@@ -142,7 +142,7 @@ def describe(state: "Prediction") -> Iterator[str]:
         yield f"  {origin['url']}: concurrency limit {origin['window']}{pause}"
 
 
-def _describe_training(tasks: "list[Training]") -> Iterator[str]:
+def _describe_training(tasks: list[Training]) -> Iterator[str]:
     if tasks:
         yield "automatic training"
     for task in tasks:
@@ -152,7 +152,7 @@ def _describe_training(tasks: "list[Training]") -> Iterator[str]:
             yield f"    next job in {ceil(wait_s / 60)} min at the earliest"
 
 
-def _describe_load(cpu: "LearningCpu") -> Iterator[str]:
+def _describe_load(cpu: LearningCpu) -> Iterator[str]:
     if cpu["is_saturated"]:
         yield "    the engine is saturated, so nothing is prefetched until it has time again"
     if not cpu["sites"]:
@@ -165,13 +165,13 @@ def _describe_load(cpu: "LearningCpu") -> Iterator[str]:
             yield f"    high load for {each['site']}: predicting per page instead of per visitor"
 
 
-def _describe_model(from_model: "Outcomes") -> Iterator[str]:
+def _describe_model(from_model: Outcomes) -> Iterator[str]:
     if from_model["fetched"]:
         results = ", ".join(f"{name}: {from_model[name]}" for name in ("fetched", "used", "wasted"))
         yield f"next pages that GPT-2 chose; {results}"
 
 
-def _describe_outcomes(text: str, outcomes: "Outcomes") -> Iterator[str]:
+def _describe_outcomes(text: str, outcomes: Outcomes) -> Iterator[str]:
     size = format_size_rounded
     yield text
     confirmed = f", {outcomes['confirmed']} of them not modified (304)"

@@ -171,7 +171,7 @@ def forget(
         print_detail("the deletion did not reach the other nodes; run the command again")
 
 
-def _upload(node: AdminClient, data: bytes, *, activate: bool) -> "KnownModel":
+def _upload(node: AdminClient, data: bytes, *, activate: bool) -> KnownModel:
     return node.request(admin_endpoints.MODEL_UPLOAD.with_query(activate=int(activate)), data)
 
 
@@ -193,7 +193,7 @@ def _find_directory() -> Path:
     return default_data_home(os.environ) / "models"
 
 
-def _make_row(model: "KnownModel") -> dict[str, object]:
+def _make_row(model: KnownModel) -> dict[str, object]:
     return {
         "model": model["model"],
         "active": model["active"],

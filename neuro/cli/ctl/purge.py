@@ -88,7 +88,7 @@ def purge(
         raise typer.Exit(exit_codes.PARTIAL)
 
 
-def _print_result(output: str, response: "PurgeReport") -> None:
+def _print_result(output: str, response: PurgeReport) -> None:
     if output in ("json", "jsonl"):
         print_json(output, response)
         return
@@ -109,7 +109,7 @@ def _print_result(output: str, response: "PurgeReport") -> None:
         print(f"purge {response['sequence']}: {what} {verb}{_describe_nodes(response['nodes'])}")
 
 
-def _describe_nodes(nodes: "PurgeNodes | None") -> str:
+def _describe_nodes(nodes: PurgeNodes | None) -> str:
     """Describe which nodes have applied the purge. The object count is only this node's."""
     count = 0 if nodes is None else len(nodes["applied"] + nodes["pending"] + nodes["down"])
     if nodes is None or count < 2:

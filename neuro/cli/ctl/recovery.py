@@ -174,7 +174,7 @@ def restore(
         print(f"Restored {file} to {data_dir} as node {node}. Start the node as usual.")
 
 
-def _check_restorable(config: "Config") -> None:
+def _check_restorable(config: Config) -> None:
     cluster = config.cluster
     if not cluster.enabled or cluster.control_plane:
         fail("this node has no Raft log", "remove `--no-cluster` and `cluster.control_plane`")
@@ -229,7 +229,7 @@ def force_new(
     print_one(output, ("cluster_id", "node"), row)
 
 
-def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
+def _open_disk(directory: Path, *, must_exist: bool = True) -> RealDisk:
     from neuro.engine.storage.data_format import check_data_format
     from neuro.kvstore.log.filesystem_interface import RealDisk
 

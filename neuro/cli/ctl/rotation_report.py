@@ -14,7 +14,7 @@ _NAMES_SHOWN_MAX: Final = 10
 _RETRY_S: Final = 0.2
 
 
-def describe_secrets(client: "BlockingClient", node: int) -> list[str]:
+def describe_secrets(client: BlockingClient, node: int) -> list[str]:
     """Return the lines that name the secrets on a member's disk. Call it before the removal."""
     try:
         held = client.call("secret_names")
@@ -43,7 +43,7 @@ def describe_clients(held: dict[str, Any]) -> list[str]:
     return [f"A new CA invalidates the client certificates of {_join(held['clients'])}. {fix}"]
 
 
-def finish_removal(client: "BlockingClient", node: int, secrets: list[str]) -> None:
+def finish_removal(client: BlockingClient, node: int, secrets: list[str]) -> None:
     """Wait for the rotation that follows a removal, and print its result and `secrets`."""
     try:
         result = rotate(client, if_due=True)
@@ -54,7 +54,7 @@ def finish_removal(client: "BlockingClient", node: int, secrets: list[str]) -> N
     print_report([f"Node {node} was removed. {outcome}", *secrets])
 
 
-def rotate(client: "BlockingClient", *, if_due: bool) -> dict[str, Any]:
+def rotate(client: BlockingClient, *, if_due: bool) -> dict[str, Any]:
     """Run the `rotate` operation, retrying while a membership change is in progress."""
     deadline_s = time.monotonic() + client.timeout_ms / 1_000
     while True:

@@ -69,7 +69,7 @@ def show_status(
         print(*page_view_report.describe(report, time.time()), sep="\n")
 
 
-def _format_site(site: "Site") -> dict[str, str]:
+def _format_site(site: Site) -> dict[str, str]:
     return {
         "name": site["name"],
         "hosts": ",".join(site["hosts"]),
@@ -78,7 +78,7 @@ def _format_site(site: "Site") -> dict[str, str]:
     }
 
 
-def _fetch_sites(node: AdminClient, contains: str) -> Iterator["Site"]:
+def _fetch_sites(node: AdminClient, contains: str) -> Iterator[Site]:
     first = 0
     while page := node.get(admin_endpoints.SITES.with_query(contains=contains, first=first))[
         "sites"
@@ -168,7 +168,7 @@ def _add_settings(site: dict[str, Any], settings: dict[str, Any]) -> None:
             site[name] = value
 
 
-def _run_site_test(node: AdminClient, site: dict[str, Any], recipe: str) -> "SiteTest":
+def _run_site_test(node: AdminClient, site: dict[str, Any], recipe: str) -> SiteTest:
     patient = replace(node, timeout_ms=node.timeout_ms + _SITE_TEST_MS)
     request = {"hosts": site["hosts"], "origin": site["origins"][0], "recipe": recipe}
     return patient.post(admin_endpoints.SITE_TEST, request)

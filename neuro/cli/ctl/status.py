@@ -128,7 +128,7 @@ def _find_token_file(ctx: typer.Context, token_file: str | None) -> str | None:
 
 def _connect_node(
     cluster: ClusterOptions, admin: Address | None, node_id: int | None, token_file: str | None
-) -> "AdminClient":
+) -> AdminClient:
     return connect_node(
         admin=admin,
         node_id=node_id,
@@ -138,7 +138,7 @@ def _connect_node(
     )
 
 
-def _connect_each(cluster: ClusterOptions, *, all_members: bool) -> list["BlockingClient"]:
+def _connect_each(cluster: ClusterOptions, *, all_members: bool) -> list[BlockingClient]:
     """Return one client for each given endpoint, or for each member that has not left."""
     client = cluster.connect()
     if not all_members:
@@ -155,7 +155,7 @@ def _connect_each(cluster: ClusterOptions, *, all_members: bool) -> list["Blocki
     return [client.at(parse_address(address)) for address in addresses if address]
 
 
-def _print_member_status(clients: list["BlockingClient"], output: str) -> None:
+def _print_member_status(clients: list[BlockingClient], output: str) -> None:
     rows, are_reachable = list[dict[str, object]](), True
     for client in clients:
         endpoint = str(client.endpoints[0])
@@ -172,7 +172,7 @@ def _print_member_status(clients: list["BlockingClient"], output: str) -> None:
         raise typer.Exit(exit_codes.UNREACHABLE)
 
 
-def _check_members(clients: list["BlockingClient"], output: str, *, is_strict: bool) -> None:
+def _check_members(clients: list[BlockingClient], output: str, *, is_strict: bool) -> None:
     rows = []
     for client in clients:
         row = {"endpoint": str(client.endpoints[0]), "healthy": True, "reason": ""}
@@ -187,7 +187,7 @@ def _check_members(clients: list["BlockingClient"], output: str, *, is_strict: b
         raise typer.Exit(exit_codes.UNHEALTHY)
 
 
-def _print_summary(address: Address, document: "Status") -> None:
+def _print_summary(address: Address, document: Status) -> None:
     """Print the overall health, the members, the alerts and the node's own counts."""
     members, alerts = document["members"], document["alerts"]
     health = _describe_health(document)
@@ -211,7 +211,7 @@ def _print_summary(address: Address, document: "Status") -> None:
         print(f"{name:<9}{text}")
 
 
-def _describe_health(document: "Status") -> str:
+def _describe_health(document: Status) -> str:
     if not document["ready"]:
         return f"not ready ({', '.join(document['reasons'])})"
     if document["problems"]:
@@ -221,7 +221,7 @@ def _describe_health(document: "Status") -> str:
     return "healthy"
 
 
-def _format_member(member: "MemberHealth") -> dict[str, object]:
+def _format_member(member: MemberHealth) -> dict[str, object]:
     seen_s = member["last_seen_s"]
     return {
         **{name: member[name] or "-" for name in ("node", "state", "role", "region", "version")},
@@ -230,7 +230,7 @@ def _format_member(member: "MemberHealth") -> dict[str, object]:
     }
 
 
-def _describe_node(address: Address, document: "Status") -> dict[str, str]:
+def _describe_node(address: Address, document: Status) -> dict[str, str]:
     cache, slab = document["cache"], document["slab"]
     edge, origins = document["edge"], document["origins"]
     size, ratio = format_size_rounded, cache["hit_ratio"]

@@ -56,7 +56,7 @@ class Window:
         self.body_bytes = 0
         self._durations_s: list[float] = []
 
-    def add(self, entry: "LogLine") -> None:
+    def add(self, entry: LogLine) -> None:
         """Count one access log entry, unless it is for one of the node's own responses."""
         if entry["reason"] in _OWN_REASONS:
             return

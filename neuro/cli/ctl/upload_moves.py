@@ -3,17 +3,16 @@
 import sys
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from neuro.cli import exit_codes
 from neuro.cli.typer_extensions import fail
 from neuro.errors import NeuroCacheError
 
 TIMEOUT_S: Final = 600
-_Result = TypeVar("_Result")
 
 
-def repeat_until_moved(send: Callable[[], _Result]) -> _Result:
+def repeat_until_moved[Result](send: Callable[[], Result]) -> Result:
     """Return the result of `send`, which waits in the node, and print the progress meanwhile."""
     deadline_s, reported = time.monotonic() + TIMEOUT_S, ""
     while True:

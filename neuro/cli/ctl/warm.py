@@ -90,7 +90,7 @@ def warm(
 
 def _warm_all(
     node: AdminClient, urls: Sequence[str], concurrency: int
-) -> Iterator[tuple[str, "WarmResult"]]:
+) -> Iterator[tuple[str, WarmResult]]:
     """Yield each URL with its result, as it completes. An error of the admin API ends the run."""
     pending = iter(urls)
     done: queue.SimpleQueue[tuple[str, WarmResult] | Exception] = queue.SimpleQueue()
@@ -111,7 +111,7 @@ def _warm_all(
         yield item
 
 
-def _warm_one(node: AdminClient, url: str) -> "WarmResult":
+def _warm_one(node: AdminClient, url: str) -> WarmResult:
     if len(url) > _URL_LENGTH_MAX:
         return {"result": "failed", "reason": "URL too long"}
     try:
@@ -123,8 +123,8 @@ def _warm_one(node: AdminClient, url: str) -> "WarmResult":
 
 
 def _show_progress(
-    results: Iterator[tuple[str, "WarmResult"]], total: int
-) -> Iterator[tuple[str, "WarmResult"]]:
+    results: Iterator[tuple[str, WarmResult]], total: int
+) -> Iterator[tuple[str, WarmResult]]:
     if not sys.stderr.isatty():
         yield from results
         return

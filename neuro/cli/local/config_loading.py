@@ -94,7 +94,7 @@ def load_running(args: Sequence[str]) -> RunningConfig:
         return RunningConfig(loaded, _DENIED, given, is_complete=False)
     except ConfigError:
         return RunningConfig(loaded, _INCOMPLETE, given, is_complete=False)
-    except (AdminError, ValueError, KeyError, TypeError):
+    except AdminError, ValueError, KeyError, TypeError:
         return RunningConfig(loaded, "no file, all defaults", given)
     own = found.describe()
     if any(path not in own or text == HIDDEN != own[path] for path, text in running.items()):

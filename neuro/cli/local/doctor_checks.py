@@ -248,7 +248,7 @@ def _is_disk_unwritable(config: Config) -> bool:
     try:
         status = _fetch_status(config)
         return bool(status["slab"]["disk_frozen"] or status["slab"]["disk_read_only"])
-    except (AdminError, ValueError, KeyError, TypeError):
+    except AdminError, ValueError, KeyError, TypeError:
         return False
 
 
@@ -266,7 +266,7 @@ def check_node(config: Config) -> CheckResult | None:
         return CheckResult("fail", "node", f"no response at {address}", fix)
     except AdminError:
         return None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return CheckResult(
             "fail",
             "node",
@@ -354,7 +354,7 @@ def check_cache(config: Config) -> Iterator[CheckResult]:
             cache_sizing.CapacityWarning(one["code"], one["text"], one["fix"])
             for one in slab["warnings"]
         ]
-    except (AdminError, ValueError, KeyError, TypeError):
+    except AdminError, ValueError, KeyError, TypeError:
         size, requested = config.node.cache_size_bytes, config.node.memory_bytes
         memory = cache_sizing.choose_memory_bytes(
             size, requested, cache_sizing.read_memory_limit_bytes()
@@ -531,7 +531,7 @@ def check_members(config: Config) -> Iterator[CheckResult]:
         ]
         builds = status["store"]["members"] if status["store"] else ()
         versions = {int(member["node"]): int(member["version"]) for member in builds}
-    except (AdminError, ValueError, KeyError, TypeError, AttributeError):
+    except AdminError, ValueError, KeyError, TypeError, AttributeError:
         return
     if len(members) > 1:
         up_count = sum(each["state"] not in ("down", "unknown") for each in members)
@@ -555,7 +555,7 @@ def check_zone(config: Config) -> Iterator[CheckResult]:
         if dns is None:
             return
         zone, nodes = dns["zone"], dns["nodes"]
-    except (AdminError, ValueError, KeyError, TypeError):
+    except AdminError, ValueError, KeyError, TypeError:
         return
     from neuro.cli.local import dns_delegation  # noqa: PLC0415  (dnspython is slow to import)
 
@@ -641,7 +641,7 @@ def _check_acme(config: Config) -> Iterator[CheckResult]:
     try:
         https = _fetch_status(config)["https"]
         names = (https["acme"] if https else None) or ()
-    except (AdminError, ValueError, KeyError, TypeError):
+    except AdminError, ValueError, KeyError, TypeError:
         return
     for name in names:
         if name["has_certificate"] and not name["failures"]:

@@ -114,7 +114,7 @@ class Service:
         try:
             status = node.get(admin_endpoints.STATUS)
             return status if status["id"] == str(self.values["node.id"]) else None
-        except (AdminError, ValueError, KeyError, TypeError):
+        except AdminError, ValueError, KeyError, TypeError:
             return None
 
     def wait_for(self, condition: Callable[[Status], object], seconds: float) -> Status | None:

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Generic, ParamSpec
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 _log = logging.getLogger("neuro.cluster")
-Arguments = ParamSpec("Arguments")
 
 
-class Signal(Generic[Arguments]):
+class Signal[**Arguments]:
     """List of callbacks. Calling it calls each of them in registration order."""
 
     def __init__(self) -> None:

@@ -30,10 +30,11 @@ from typing import (
     Union,
     get_args,
     get_origin,
+    get_type_hints,
+    is_typeddict,
 )
 
 import msgpack
-from typing_extensions import get_type_hints, is_typeddict
 
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.framing import HEADER_BYTES, FrameDecoder

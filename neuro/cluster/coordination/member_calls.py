@@ -19,7 +19,7 @@ import contextlib
 import logging
 from collections import defaultdict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from neuro.cluster.coordination.call_codec import MessageInvalid, decode, encode
 from neuro.cluster.coordination.responsiveness import Link
@@ -55,7 +55,7 @@ class CallFailed(NeuroCacheError):
 
 
 @dataclass(frozen=True)
-class Procedure(Generic[Request, Reply]):
+class Procedure[Request, Reply]:
     """The declaration of a call, which the caller and the handler share."""
 
     name: str
@@ -71,7 +71,7 @@ PROBE: Final[Procedure[None, None]] = Procedure("probe", None, None)
 
 
 @dataclass
-class Replies(Generic[Reply]):
+class Replies[Reply]:
     """The outcome of a call to several members, by node ID."""
 
     results: dict[int, Reply] = field(default_factory=dict)

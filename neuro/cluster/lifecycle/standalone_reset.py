@@ -47,7 +47,7 @@ def has_unused_log(data_dir: Path, file_digest: str = "") -> bool:
             if not offline_recovery.has_always_been_alone(disk):
                 return False
             offline_recovery.replay(disk, state)
-    except (OSError, ValueError, NeuroCacheError):
+    except OSError, ValueError, NeuroCacheError:
         return False
     system = state.metadata.system
     if state.keys.key_count or any(system.items(owner.prefix) for owner in _SECRET_OWNERS):

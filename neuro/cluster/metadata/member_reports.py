@@ -50,7 +50,7 @@ class MemberRecord:
         try:
             fields = json.loads(data)
             values = {name: fields[name] for name in types.keys() & fields.keys()}
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             return None
         is_valid = all(type(value) is types[name] for name, value in values.items())
         return cls(**values) if is_valid else None

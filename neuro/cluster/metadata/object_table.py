@@ -404,7 +404,7 @@ def _pack(values: Sequence[object]) -> bytes:
 def _unpack(message: bytes) -> object:
     try:
         return msgpack.unpackb(message, use_list=False, max_map_len=0, max_ext_len=0)
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         return None
 
 

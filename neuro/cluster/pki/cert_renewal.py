@@ -59,7 +59,7 @@ def read_validity_periods(files: Iterable[Path]) -> dict[Path, tuple[datetime, d
             relevant = certificates[0]
             if _is_ca(relevant):
                 relevant = max(certificates, key=lambda each: each.not_valid_after_utc)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         found[file] = (relevant.not_valid_before_utc, relevant.not_valid_after_utc)
     return found

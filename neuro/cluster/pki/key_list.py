@@ -238,7 +238,7 @@ def _verify(signer: CaLink, signature: str | bytes, data: bytes) -> bool:
         if not isinstance(key, ec.EllipticCurvePublicKey):
             return False
         key.verify(base64.b64decode(signature), data, _ECDSA)
-    except (ValueError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 

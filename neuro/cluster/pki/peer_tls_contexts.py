@@ -147,8 +147,8 @@ class CertificateWatch(Service):
         readable without changing.
         """
         try:
-            for reload in self._reloads:
-                reload()
+            for callback in self._reloads:
+                callback()
         except CertificateError as error:
             if error.message != self._last_error:
                 _log.warning("cluster certificate reload failed", extra={"reason": error.message})

@@ -1,10 +1,6 @@
 """The results of admin endpoints. They do not need FastAPI; see `lazy_app`."""
 
-from typing import Generic, TypeVar
-
 from starlette.responses import JSONResponse
-
-_Document = TypeVar("_Document")
 
 
 class ApiError(Exception):
@@ -15,8 +11,8 @@ class ApiError(Exception):
         self.status, self.code = status, code
 
 
-class Json(JSONResponse, Generic[_Document]):
+class Json[Document](JSONResponse):
     """A JSON response, with the type of its body for mypy and OpenAPI."""
 
-    def __init__(self, document: _Document, status_code: int = 200) -> None:
+    def __init__(self, document: Document, status_code: int = 200) -> None:
         super().__init__(document, status_code)

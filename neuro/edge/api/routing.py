@@ -19,7 +19,7 @@ from collections.abc import (
     Sequence,
 )
 from enum import Enum
-from typing import Annotated, Any, Final, Generic, Literal, Protocol, TypeVar
+from typing import Annotated, Any, Final, Literal, Protocol, TypeVar
 
 from fastapi import Body, Depends, Request, Response
 from fastapi.exceptions import RequestValidationError
@@ -58,7 +58,6 @@ _LOGIN: Final = ("POST", "/api/v1/session")
 """The only endpoint that never needs a session or a token. Its login code is the credential."""
 _RAW_TYPE: Final = "application/octet-stream"
 
-_Document = TypeVar("_Document")
 _Endpoint = TypeVar("_Endpoint", bound=Callable[..., Awaitable[Response]])
 OnResponse = Callable[[Request, Response], None]
 
@@ -87,19 +86,19 @@ class RequestModel(BaseModel):
         return value
 
 
-class EventStream(StreamingResponse, Generic[_Document]):
+class EventStream[Document](StreamingResponse):
     """A stream of server-sent events, with the type of their data for OpenAPI."""
 
     media_type = EVENT_STREAM_TYPE
 
-    def __init__(self, events: AsyncGenerator[str, None]) -> None:
+    def __init__(self, events: AsyncGenerator[str]) -> None:
         super().__init__(events)
         self._events = events
 
     def limit_to(self, is_authorized: Callable[[], bool]) -> None:
         """End the stream before the first event for which the client is no longer authorized."""
 
-        async def relay() -> AsyncGenerator[str, None]:
+        async def relay() -> AsyncGenerator[str]:
             async with contextlib.aclosing(self._events):
                 async for event in self._events:
                     if not is_authorized():

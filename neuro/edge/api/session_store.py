@@ -215,5 +215,5 @@ def _decode(entry: bytes) -> Mapping[str, Login]:
     """Parse the table's entry. One that is missing or damaged has no logins."""
     try:
         return {digest: Login(*row) for digest, row in json.loads(entry).items()}
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return {}

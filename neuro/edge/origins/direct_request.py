@@ -98,9 +98,7 @@ async def _connect(origin: OriginSettings) -> tuple[asyncio.StreamReader, asynci
 
 def _verify_like_the_engine(tls: ssl.SSLObject, origin: OriginSettings) -> None:
     """Raise `ssl.SSLError` unless the engine would trust the origin's certificate."""
-    # `SSLObject` has a public method for this only from Python 3.13.
-    received = tls._sslobj.get_unverified_chain()  # type: ignore[attr-defined]
-    chain = [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in received or ()]
+    chain = tls.get_unverified_chain()
     name = origin.server_name.encode("idna")
     file = os.fsencode(origin.tls_ca_file) if origin.tls_ca_file else None
     if (reason := call_caching_rule("find_origin_distrust", chain, name, file)) is not None:

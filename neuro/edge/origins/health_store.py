@@ -167,5 +167,5 @@ def _read(file: Path) -> dict[_Key, HealthSnapshot]:
             if all(0 <= number <= _NUMBER_MAX for number in state)
             and all(isinstance(number, int) for number in state[:4])
         }
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return {}

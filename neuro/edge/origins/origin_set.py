@@ -221,7 +221,7 @@ async def _check_health(pool: OriginPool, config: HealthConfig, host: bytes) -> 
         async with asyncio.timeout(config.timeout_ms / 1_000):
             with await pool.open(b"GET", path, headers, needs_slot=False) as response:
                 await _discard_body(response)
-    except (UpstreamTimeout, TimeoutError):
+    except UpstreamTimeout, TimeoutError:
         return Health.HUNG
     except UpstreamError:
         return Health.DOWN

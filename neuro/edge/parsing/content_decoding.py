@@ -23,6 +23,6 @@ def decode_start(data: bytes, coding: bytes | None, bytes_max: int) -> bytes:
         if coding == b"zstd":
             decoder = zstandard.ZstdDecompressor(max_window_size=1 << _ZSTD_WINDOW_LOG_MAX)
             return decoder.stream_reader(data).read(bytes_max)
-    except (zlib.error, brotli.error, zstandard.ZstdError):
+    except zlib.error, brotli.error, zstandard.ZstdError:
         return b""
     return data[:bytes_max] if coding is None else b""

@@ -40,7 +40,7 @@ def read_manifest(url: str, text: bytes) -> list[list[str]]:
             chains = list(_read_dash(url, text.decode()))
         else:
             return []
-    except (ValueError, LookupError, ElementTree.ParseError):
+    except ValueError, LookupError, ElementTree.ParseError:
         return []
     site = split_key(url).base + "/"
 

@@ -130,7 +130,7 @@ class Parser(Service):
             cpu_s = min(cpu_s, max(0.0, used_s))
         except WorkerUnavailable:
             raise
-        except (OSError, TypeError, ValueError):
+        except OSError, TypeError, ValueError:
             value = "parsing exceeded the limit on time or memory"
         self._cpu.charge(cpu_s)
         if isinstance(value, str):

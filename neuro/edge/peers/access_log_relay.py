@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
     from neuro.edge.peers.service import PeerService
 
-    FollowLog = Callable[[Mapping[str, str]], AsyncGenerator[str, None]]
+    FollowLog = Callable[[Mapping[str, str]], AsyncGenerator[str]]
 
 KEEPALIVE_S: Final = TIMEOUTS.between_bytes_ms / 3_000
 """Silence after which a padding byte is sent, because the engine closes a silent connection."""
 _PADDING: Final = b"\0"
 
 
-async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes, None]:
+async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes]:
     """Yield the reply to a peer's log request. `follow_log` opens this node's event stream."""
     events = follow_log(dict(parse_qsl(query.decode("latin-1"))))
     async with aclosing(events):
@@ -53,7 +53,7 @@ async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes
 
 async def follow_peer_log(
     peers: PeerService | None, node: int, filters: Mapping[str, str]
-) -> AsyncGenerator[str, None]:
+) -> AsyncGenerator[str]:
     """Yield an empty string once connected, then a peer's events until the connection ends.
 
     Raises:

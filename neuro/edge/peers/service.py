@@ -102,7 +102,7 @@ class PeerServiceParts:
     get_unready_reasons: Callable[[], Sequence[str]] = tuple
     read_reports: Callable[[Iterable[int]], Mapping[int, MemberReport]] = lambda _: {}
     """Returns the current health reports of the given nodes."""
-    log_source: Callable[[bytes], AsyncGenerator[bytes, None]] | None = None
+    log_source: Callable[[bytes], AsyncGenerator[bytes]] | None = None
     """Yields the reply to a request for the access log; see `access_log_relay`."""
 
 
@@ -439,9 +439,7 @@ class PeerService(Service):
         else:
             await self._stream_log(exchange, self._parts.log_source(query))
 
-    async def _stream_log(
-        self, exchange: ClientExchange, blocks: AsyncGenerator[bytes, None]
-    ) -> None:
+    async def _stream_log(self, exchange: ClientExchange, blocks: AsyncGenerator[bytes]) -> None:
         self._log_streams.add(exchange)
         try:
             exchange.start(200, Headers(), length=None, outcome=Outcome.BYPASS)

@@ -6,7 +6,7 @@ in zig/src/rules/site_table.zig.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from neuro.edge.sites.condition_encoding import encode_networks
 from neuro.engine.abi_constants import Encoded, encode
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from neuro.config.sites.site_value_types import Network
     from neuro.edge.sites.site_rules import SiteRules
 
-T = TypeVar("T")
 
 _FORMAT_VERSION: Final = 7
 ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_response_counters.zig
@@ -30,7 +29,7 @@ def host_of(authority: bytes) -> bytes:
     return authority.partition(b":")[0]
 
 
-class HostTable(Generic[T]):
+class HostTable[T]:
     """Immutable map from host patterns (`example.com`, `*.example.com` or `*`) to values."""
 
     def __init__(self, entries: Iterable[tuple[str, T]]) -> None:

@@ -126,7 +126,7 @@ def is_resident(stored: Object, offset: int, length: int) -> bool:
     """Whether a range of a stored body is verified and readable without blocking."""
     try:
         stored.load(offset, length, may_wait=False)
-    except (BlockingIOError, ObjectCorrupt):
+    except BlockingIOError, ObjectCorrupt:
         return False
     return True
 

@@ -91,7 +91,7 @@ def try_recipes(site: Site, samples: Sequence[Sample], now_s: int) -> Sequence[S
     for name in list_candidates(suggested):
         try:
             trial = Trial(site.rules.config, site.policy, now_s).with_recipe(name)
-        except (ConfigError, OSError):
+        except ConfigError, OSError:
             return samples
         tried = [_try_sample(trial, name, sample) for sample in samples]
         if any(each.observation.recipe for each in tried if each.observation.kind == "pages"):

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
-
-from typing_extensions import TypedDict
+from typing import Annotated, Any, Literal, TypedDict
 
 from neuro.telemetry.schemas.request_history import HistoryGap
 

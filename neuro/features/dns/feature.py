@@ -80,7 +80,7 @@ def parse_report(data: bytes) -> Report | None:
             ipaddress.ip_address(str(address))
         numbers = report.host.node, report.port, report.challenges_revision
         is_valid = all(type(each) is int for each in numbers + report.reached + report.unreached)
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return None
     return report if is_valid and 0 <= report.port <= _PORT_MAX else None
 

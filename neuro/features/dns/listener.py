@@ -38,7 +38,7 @@ STREAM_QUERIES_MAX: Final = 256
 """
 _BACKLOG: Final = 128
 _PKTINFO_OPTIONS: Final = {
-    socket.AF_INET: (socket.IPPROTO_IP, 8),  # IP_PKTINFO, which Python defines only from 3.12 on.
+    socket.AF_INET: (socket.IPPROTO_IP, socket.IP_PKTINFO),
     socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO),
 }
 _ANCILLARY_BYTES: Final = socket.CMSG_SPACE(20)

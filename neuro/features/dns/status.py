@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import collections
-from typing import Annotated, NotRequired
-
-from typing_extensions import TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from neuro.telemetry.stat_declarations import (
     Counter,

@@ -101,7 +101,7 @@ def _copy_head(pinned: Object | None) -> LookupResult | None:
         return None
     try:
         return LookupResult(StoredResponse.from_object(pinned), None, pinned.state == "filling")
-    except (EntryMalformed, InvalidHeaderError):
+    except EntryMalformed, InvalidHeaderError:
         return None
     finally:
         pinned.release()

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import inf
-from typing import Annotated, Literal, get_args
-
-from typing_extensions import TypedDict
+from typing import Annotated, Literal, TypedDict, get_args
 
 from neuro.telemetry.schemas.request_history import HistoryGap
 from neuro.telemetry.site_metrics import SITES_MAX

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Awaitable, Iterable
 from datetime import UTC, datetime
 from itertools import chain, islice
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 from urllib.parse import quote
 
 from fastapi import Query
@@ -37,7 +37,6 @@ PATTERNS_SKIP_MAX: Final = 1_000_000
 _OFF: Final = "next-request prediction is disabled on this node; check the `[prediction]` settings"
 _ERRORS: Final = {409: "Prediction is disabled"}
 
-_T = TypeVar("_T")
 
 router = Router("prediction_invalid")
 
@@ -149,13 +148,13 @@ def _describe_pattern(pattern: AccessPattern) -> Pattern:
     }
 
 
-def _require_enabled(value: _T | None) -> _T:
+def _require_enabled[T](value: T | None) -> T:
     if value is None:
         raise ApiError(409, _OFF, "prediction_off")
     return value
 
 
-async def _respond(result: Awaitable[_T | None]) -> Json[_T]:
+async def _respond[T](result: Awaitable[T | None]) -> Json[T]:
     try:
         return Json(_require_enabled(await result))
     except ExplainInvalid as error:

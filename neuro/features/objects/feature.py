@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Annotated, Final
-
-from typing_extensions import TypedDict
+from typing import TYPE_CHECKING, Annotated, Final, TypedDict
 
 from neuro.cluster.coordination.upload_moves import move_uploads
 from neuro.edge.feature import Feature

@@ -198,7 +198,7 @@ class ClusterPurges(Service):
                 await self._report_failure(error)
                 await self._wait_before_retry()
                 continue
-            except (PurgeRejected, PurgeUncertain):
+            except PurgeRejected, PurgeUncertain:
                 await self._wait_before_retry()
                 continue
             if self._shared.has_left:

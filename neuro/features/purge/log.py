@@ -73,7 +73,7 @@ class LocalPurgeLog:
         for record in self._journal.records:
             try:
                 self._load_record(record)
-            except (PurgeInvalid, struct.error):
+            except PurgeInvalid, struct.error:
                 is_damaged = True
         if is_damaged:
             self._recover_from_corruption()

@@ -218,6 +218,6 @@ def _read_snapshot(path: Path) -> list[_Entry]:
             match row:
                 case [str(actor), str(kind), bytes(text)]:
                     entries.append(_Entry(actor, Selector(SelectorKind(kind), text)))
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         _log.error("pending purges unreadable", extra={"file": str(path)})
     return entries

@@ -66,7 +66,9 @@ def _count_between(
     for title in later.rows if titles is None else titles:
         now, then = _count_responses(later, title), _count_responses(earlier, title)
         if now.requests > then.requests:
-            found[title] = SiteResponseCounts(*(max(0, each) for each in map(sub, now, then)))
+            found[title] = SiteResponseCounts(
+                *(max(0, each) for each in map(sub, now, then, strict=True))
+            )
     return found
 
 

@@ -285,7 +285,7 @@ def _digest_file(file: Path) -> str | None:
     try:
         with file.open(encoding="utf-8", newline="") as stream:
             return digest_settings(extract_shared(stream.read(revisions.TEXT_BYTES_MAX))[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -349,7 +349,7 @@ def _decode_files(files: dict[str, str]) -> dict[str, bytes]:
 
 
 @contextmanager
-def _use_revisions(services: FeatureServices) -> Iterator["RevisionCommands"]:
+def _use_revisions(services: FeatureServices) -> Iterator[RevisionCommands]:
     """Provide the revision commands, and convert their errors to responses."""
     if (commands := services.features[RolloutFeature].commands) is None:
         text = (

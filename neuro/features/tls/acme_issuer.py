@@ -18,7 +18,7 @@ import threading
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from cryptography import x509
@@ -60,7 +60,6 @@ _TABLE_RETRY_S_MAX: Final = 8.0
 _PUBLISH_TIMEOUT_S: Final = 30.0
 _REASON_LENGTH_MAX: Final = 1_000
 _log = logging.getLogger("neuro.server")
-T = TypeVar("T")
 JITTER: Final = 0.02
 """Random delay of a renewal as a share of the validity, 1.8 of 90 days. Keeps nodes that were set
 up together from renewing at once.
@@ -427,7 +426,7 @@ def _format(time: datetime) -> str | None:
     return None if time.year == 1 else time.isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-async def _run_in_daemon_thread(work: Callable[[], T]) -> T:
+async def _run_in_daemon_thread[T](work: Callable[[], T]) -> T:
     """Run a long blocking call in a daemon thread, so that shutdown does not wait for it."""
     loop = asyncio.get_running_loop()
     done: asyncio.Future[T] = loop.create_future()

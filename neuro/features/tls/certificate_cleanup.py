@@ -73,7 +73,7 @@ class CertificateCleanup:
                 leaf = x509.load_pem_x509_certificate(value)
                 return leaf.not_valid_after_utc.timestamp() < time.time()
             return owner is ACME_FAILURES and int(value.split()[1]) < time.time()
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return True
 
     async def run(self, table: SystemTable) -> None:

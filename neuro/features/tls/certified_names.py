@@ -22,7 +22,7 @@ def read_names(data_dir: Path) -> set[str]:
     """Return the saved names, or none if they are unreadable."""
     try:
         return set((data_dir / FILE_NAME).read_text("utf-8").split())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return set()
 
 

@@ -217,7 +217,7 @@ def _list_record_names(listed: Sequence[Server], name: str, errors: list[str]) -
 def _find_alias(resolver: dns.resolver.Resolver, name: str) -> str | None:
     try:
         return str(resolver.resolve(name, "CNAME")[0])
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+    except dns.resolver.NXDOMAIN, dns.resolver.NoAnswer:
         return None
 
 

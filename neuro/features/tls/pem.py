@@ -346,7 +346,11 @@ def _restore(block: _Block, row: object) -> _Certificate | _Key | None:
     """Convert a row of the index. Return None if it is malformed."""
     is_key = "PRIVATE KEY" in block.label
     types = (bytes,) if is_key else _CERTIFICATE_ROW_TYPES
-    if not isinstance(row, tuple) or len(row) != len(types) or not all(map(isinstance, row, types)):
+    if (
+        not isinstance(row, tuple)
+        or len(row) != len(types)
+        or not all(map(isinstance, row, types, strict=True))
+    ):
         return None
     if is_key:
         return _Key(block.pem, *row)
@@ -608,7 +612,7 @@ def _has_issued(issuer: _Certificate, certificate: _Certificate) -> bool:
     signed, signer = (x509.load_pem_x509_certificate(each.pem) for each in (certificate, issuer))
     try:
         signed.verify_directly_issued_by(signer)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -38,7 +38,7 @@ def read_index(file: Path) -> Rows:
         return {}
     try:
         rows = msgpack.unpackb(packed, use_list=False, timestamp=3)  # 3 selects `datetime`.
-    except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
+    except ValueError, TypeError, OverflowError, msgpack.UnpackException:
         return {}
     return rows if isinstance(rows, dict) else {}
 

@@ -233,7 +233,7 @@ def find_leader(error: ClientError) -> Address | None:
     leader = error.details.get("leader")
     try:
         return parse_address(str(leader["address"])) if isinstance(leader, dict) else None
-    except (KeyError, UnitError):
+    except KeyError, UnitError:
         return None
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import Generic, TypeVar
 
 from neuro.kvstore.replica.feature_versions import VERSION
 from neuro.kvstore.replica.interfaces import CONTROL_MARK, StateMachine
@@ -16,10 +15,8 @@ from neuro.kvstore.replica.system_state import HASH_INTERVAL, HashCheck, SystemS
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
 from neuro.util.invariants import check
 
-ResultT = TypeVar("ResultT")
 
-
-class Applier(Generic[ResultT]):
+class Applier[ResultT]:
     """Applies committed entries to a member's state machine and its `SystemState`."""
 
     def __init__(self, machine: StateMachine[ResultT], known_version: int = VERSION) -> None:

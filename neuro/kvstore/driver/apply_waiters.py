@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import Applied, OutcomeUnknown, Waiter
@@ -28,14 +28,13 @@ from neuro.raft import (
 )
 from neuro.util.bounded_table import BoundedTable
 
-ResultT = TypeVar("ResultT")
 RECENT_COUNT_MAX: Final = 8_192
 """Recent results kept for forwarded commands that are applied before their index is known."""
 FINISHED_COUNT_MIN: Final = 32
 """Minimum number of waiting batches before abandoned ones are swept."""
 
 
-class _Placed(Generic[ResultT]):
+class _Placed[ResultT]:
     """Waiters for consecutive log entries starting at index `first`."""
 
     __slots__ = ("first", "is_local", "term", "waiters")
@@ -54,7 +53,7 @@ class _Placed(Generic[ResultT]):
         return self.first + len(self.waiters)
 
 
-class Waiters(Generic[ResultT]):
+class Waiters[ResultT]:
     """Matches applied entries and read indices to a member's waiting client requests."""
 
     def __init__(self) -> None:
@@ -223,7 +222,7 @@ def _is_awaited(waiters: Sequence[Waiter[Any]]) -> bool:
     return not all(waiter.done() for waiter in waiters)
 
 
-def _settle_run(
+def _settle_run[ResultT](
     placed: _Placed[ResultT], first: LogIndex, term: Term, results: Sequence[ResultT | None]
 ) -> None:
     """Complete the waiters in `placed` whose entries are in the batch starting at `first`."""
@@ -235,7 +234,7 @@ def _settle_run(
         _settle(index, term, results[index - first], placed.term, placed.is_local, future)
 
 
-def _settle(
+def _settle[ResultT](
     index: LogIndex,
     term: Term,
     result: ResultT | None,

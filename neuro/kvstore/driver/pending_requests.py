@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.driver.apply_waiters import Waiters
@@ -22,7 +22,7 @@ OVERHEAD_BYTES: Final = 256
 """Memory charged to each command in addition to its payload."""
 
 
-class Submission(Generic[ResultT]):
+class Submission[ResultT]:
     """One in-flight request. `payload` is None for a read and for a completed command."""
 
     __slots__ = ("_is_done", "_pending", "_waiter", "payload", "timeout_ms")
@@ -201,10 +201,9 @@ class PendingRequests:
 
 
 Command = Submission[Applied[ResultT]]
-CommandT = TypeVar("CommandT", bound=Submission[Any])
 
 
-def split_batches(
+def split_batches[CommandT: Submission[Any]](
     commands: list[CommandT], bytes_max: int
 ) -> Iterator[tuple[list[bytes], list[CommandT]]]:
     """Yield (payloads, commands) batches of about `bytes_max`, skipping abandoned commands."""
@@ -233,7 +232,7 @@ def fail_all(submissions: Iterable[Waiter[Any]], error: NeuroCacheError) -> None
 # -- Batching of reads and commands on their way to the Raft core.
 
 
-class Intake(Generic[ResultT]):
+class Intake[ResultT]:
     """Buffer of client requests that have not been passed to the Raft core yet."""
 
     def __init__(self, node: Node, waiters: Waiters[ResultT]) -> None:

@@ -15,7 +15,7 @@ import random
 import secrets
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.driver.applier import Applier
@@ -83,7 +83,6 @@ from neuro.util.tasks import Changes
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-ResultT = TypeVar("ResultT")
 COMMIT_DELAY_MS = 10
 """Delay before a leader sends a commit index on its own. Longer than a write, so that under load
 appends carry it, but too short to be noticed by a watch on a follower.
@@ -102,7 +101,7 @@ SOLE_MEMBER_TICK_MS = 1_000
 """A leader without peers sends no heartbeats, so its timer shares the wake-ups of other tasks."""
 
 
-class Driver(Service, Generic[ResultT]):
+class Driver[ResultT](Service):
     """A Raft member, created by `open`. `Replica` documents the client methods."""
 
     def __init__(

@@ -25,7 +25,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from neuro.errors import NeuroCacheError
 from neuro.native import crc32c, encode_entries
@@ -88,7 +88,7 @@ class SegmentHead:
     hard_state: HardState
 
 
-Record: TypeAlias = Entry | HardState | Reset | Base | SegmentHead
+Record = Entry | HardState | Reset | Base | SegmentHead
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
@@ -98,7 +98,7 @@ class Alarm:
 
 
 @value(frozen=True, slots=True)
-class Applied(Generic[ResultT_co]):
+class Applied[ResultT_co]:
     """The log position of an applied command and the state machine's result for it."""
 
     index: LogIndex

@@ -125,7 +125,7 @@ class SystemState:
         """
         try:
             return self._apply(json.loads(payload[1:]))
-        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+        except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
             # The entry is permanent, so failing here would stop every member at every start.
             return False
 

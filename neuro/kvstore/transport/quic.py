@@ -19,7 +19,6 @@ from collections.abc import Callable
 from time import thread_time
 from typing import Any, Final, Protocol, cast
 
-from aioquic import tls
 from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.asyncio.server import QuicServer
 from aioquic.quic import events
@@ -237,25 +236,21 @@ class QuicChannelFactory:
         if kept is not None and kept[1] is connection:
             del self._pool[connection.peer]
 
-    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> NodeId:
-        """Verify the peer's certificate, and return its node ID.
+    def read_peer(self, quic: QuicConnection) -> NodeId:
+        """Check the peer's certificate against the trust store, and return its node ID.
 
-        As with TCP, the chain is verified once, and only the trust store is checked again later.
+        As with TCP, the handshake has verified the chain, and only this check is repeated later.
 
         Raises:
             PeerRejected: The certificate is missing, untrusted or not a node certificate.
         """
-        certificate = quic.tls._peer_certificate
-        if certificate is None:
+        if not (certificates := quic.tls.peer_certificates):
             raise PeerRejected("the peer presented no certificate", reason="certificate")
         try:
-            der = certificate.public_bytes(Encoding.DER)
-            self._trust.check(der)  # This comes first, because a forged chain can be slow to read.
-            if is_new:
-                chain = quic.tls._peer_certificate_chain
-                tls.verify_certificate(certificate=certificate, chain=chain, cadata=self._ca)
+            der = certificates[0].public_bytes(Encoding.DER)
+            self._trust.check(der)
             identity = read_identity(der)
-        except (tls.Alert, CertificateError) as error:
+        except CertificateError as error:
             raise PeerRejected(f"certificate rejected: {error}", reason="certificate") from error
         if not identity.node:
             raise PeerRejected(
@@ -312,7 +307,7 @@ class QuicChannelFactory:
             max_data=WINDOW_BYTES,
             max_stream_data=WINDOW_BYTES,
             max_datagram_size=DATAGRAM_BYTES,
-            verify_mode=ssl.CERT_REQUIRED,
+            verify_mode=ssl.CERT_REQUIRED,  # A server then requires a certificate too.
             cadata=self._ca,
         )
         configuration.load_cert_chain(self._files.certificate, self._files.key)
@@ -345,7 +340,7 @@ class ConnectionHost(Protocol):
     queue: HandshakeQueue
     handshakes: OpenHandshakes[MemberConnection]
 
-    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> NodeId:
+    def read_peer(self, quic: QuicConnection) -> NodeId:
         """Return the peer's verified node ID, or raise `PeerRejected`."""
 
     def accept(self, channel: QuicChannel) -> ChannelOwner:
@@ -436,8 +431,6 @@ class MemberConnection(QuicConnectionProtocol):
         self._is_new_inbound = not quic.configuration.is_client
         self._ping_timer: asyncio.TimerHandle | None = None
         self.endpoint: asyncio.DatagramTransport | None = None
-        if not quic.configuration.is_client:
-            _request_client_certificate(quic)
         factory.connections.add(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -492,7 +485,7 @@ class MemberConnection(QuicConnectionProtocol):
             self._timer.cancel()
         self._connection_terminated_handler()
         self._terminate("too many handshakes")
-        self._free_state()
+        self._loop.call_soon(self._free_state)  # aioquic may have scheduled a callback too.
 
     def _free_state(self) -> None:
         """Break aioquic's reference cycles. Collecting those of a flood takes more than 100 ms."""
@@ -505,9 +498,6 @@ class MemberConnection(QuicConnectionProtocol):
             self._quic.close(error_code=QuicErrorCode.INTERNAL_ERROR, reason_phrase=self.rejection)
             self._process_events()
             self._terminate(self.rejection)
-            waiter, self._connected_waiter = self._connected_waiter, None
-            if waiter is not None and not waiter.done():
-                waiter.set_exception(ConnectionRefusedError(self.rejection))
 
     def open_channel(self, owner: ChannelOwner) -> QuicChannel:
         """Open a new stream as a channel that delivers to `owner`."""
@@ -555,8 +545,6 @@ class MemberConnection(QuicConnectionProtocol):
 
     def end(self, reason: str) -> None:
         """Close the connection and all its channels."""
-        # The handshake's waiter has given up and would never retrieve an exception.
-        self._connected_waiter = None
         if not self.is_over:
             self.close(error_code=QuicErrorCode.NO_ERROR, reason_phrase=reason)
             self._terminate(reason)
@@ -564,7 +552,7 @@ class MemberConnection(QuicConnectionProtocol):
     def identify(self) -> None:
         """Authenticate the peer, and close the connection if its certificate is not trusted."""
         try:
-            self.peer = self._factory.read_peer(self._quic, is_new=not self.peer)
+            self.peer = self._factory.read_peer(self._quic)
         except PeerRejected as error:
             self.rejection = error.message
             self.is_untrusted = True
@@ -629,14 +617,3 @@ class _ConnectedEndpoint(asyncio.DatagramTransport):
         del addr
         if not self._endpoint.is_closing():
             self._endpoint.sendto(data)
-
-
-def _request_client_certificate(quic: QuicConnection) -> None:
-    """Makes the accepting side request the client's certificate once its TLS state exists."""
-    initialize = quic._initialize
-
-    def initialize_and_request(peer_cid: bytes) -> None:
-        initialize(peer_cid)
-        quic.tls._request_client_certificate = True
-
-    setattr(quic, "_initialize", initialize_and_request)  # noqa: B010 (a method, for one instance)

@@ -63,7 +63,7 @@ async def stream_log(
     }
     filters, own = {name: text for name, text in given.items() if text}, services.identity.id
 
-    def follow(member: int) -> AsyncGenerator[str, None]:
+    def follow(member: int) -> AsyncGenerator[str]:
         if member == own:
             return services.access_log.follow(filters)
         return follow_peer_log(services.edge.peers, member, filters)

@@ -29,7 +29,7 @@ class LiveFeed:
         self._next: asyncio.Future[str] | None = None
         self.subscribers = 0
 
-    async def subscribe(self) -> AsyncGenerator[str, None]:
+    async def subscribe(self) -> AsyncGenerator[str]:
         """Yield server-sent events indefinitely: one immediately, then one per second."""
         self.subscribers += 1
         try:

@@ -1,10 +1,9 @@
 """Admin endpoints that read, write and delete keys of the KV store, on Raft and on etcd."""
 
-from typing import Annotated, Any, Final, NotRequired
+from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from fastapi import Query
 from pydantic import Field
-from typing_extensions import TypedDict
 
 from neuro.edge.api.routing import Access, ApiError, Json, RequestModel, Router
 from neuro.errors import NeuroCacheError

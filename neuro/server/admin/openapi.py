@@ -6,14 +6,13 @@ are in the return annotations of the endpoints.
 
 from collections.abc import Iterator
 from functools import cache
-from typing import Annotated, Final, NotRequired, get_args, get_origin, get_type_hints
+from typing import Annotated, Final, NotRequired, TypedDict, get_args, get_origin, get_type_hints
 
 from fastapi import FastAPI
 from fastapi.openapi.utils import get_openapi
 from pydantic import TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core.core_schema import TypedDictSchema
-from typing_extensions import TypedDict
 
 import neuro
 from neuro.edge.api.routing import Access, AdminRoute, Json

@@ -10,9 +10,7 @@ import ipaddress
 import os
 import socket
 import sys
-from typing import Annotated, Final
-
-from typing_extensions import TypedDict
+from typing import Annotated, Final, TypedDict
 
 from neuro.config import Config
 from neuro.config.sections.https import (

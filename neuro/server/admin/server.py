@@ -223,7 +223,7 @@ class _EmbeddedServer(uvicorn.Server):
         self.listening.set()
 
     @contextlib.contextmanager
-    def capture_signals(self) -> Generator[None, None, None]:
+    def capture_signals(self) -> Generator[None]:
         """Leave the process's signal handlers unchanged."""
         yield
 

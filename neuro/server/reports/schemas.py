@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, NotRequired
-
-from typing_extensions import TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from neuro.server.cache_sharing_status import Shared
 from neuro.telemetry.schemas.kv_stats import Store

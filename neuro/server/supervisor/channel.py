@@ -131,7 +131,7 @@ class Channel:
             raise EOFError
         try:
             fields = json.loads(data)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             fields = None
         return Message(fields if isinstance(fields, dict) else {}, fds)
 

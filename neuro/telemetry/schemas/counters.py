@@ -7,9 +7,7 @@ from C structs.
 from __future__ import annotations
 
 from functools import reduce
-from typing import Annotated
-
-from typing_extensions import TypedDict
+from typing import Annotated, TypedDict
 
 from neuro.telemetry.schemas.node_stats import EdgeCounters, SizeClass, SlabCounters
 from neuro.telemetry.stat_declarations import (

@@ -6,9 +6,7 @@ The OpenAPI schema and the Prometheus metrics are derived from these classes; se
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
-
-from typing_extensions import TypedDict
+from typing import Annotated, Literal, TypedDict
 
 from neuro.kvstore.client_protocol.member_status import Alarm
 from neuro.telemetry.stat_declarations import (

@@ -5,9 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal, NotRequired, get_args
-
-from typing_extensions import TypedDict
+from typing import Annotated, Final, Literal, NotRequired, TypedDict, get_args
 
 from neuro.telemetry.stat_declarations import (
     Gauge,

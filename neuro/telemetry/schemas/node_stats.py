@@ -6,9 +6,7 @@ see `neuro.telemetry.stat_declarations`. Class docstrings appear in the admin AP
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
-
-from typing_extensions import TypedDict
+from typing import Annotated, Literal, TypedDict
 
 from neuro.telemetry.stat_declarations import Counter, Gauge
 

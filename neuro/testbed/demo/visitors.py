@@ -122,7 +122,7 @@ class _Visitor:
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
                     return await self._exchange(path, {"Host": self._host} | _BROWSER | headers)
-            except (OSError, h11.ProtocolError):
+            except OSError, h11.ProtocolError:
                 self.close()
                 self._ports = [*self._ports[1:], self._ports[0]]
         return None

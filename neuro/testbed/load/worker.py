@@ -104,7 +104,7 @@ class _Connection(asyncio.Protocol):
             return
         try:
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             self.finish("invalid")
         if self._status >= 200:  # An interim response, such as 103, does not end the request.
             self.finish("status" if self._status >= 400 else "")

@@ -119,7 +119,7 @@ async def _sample_forever(location: ClusterLocation, interval_s: float) -> None:
                 row["rss_bytes"] = _read_resident(row["pid"])
             summary.add(rows)
             _write(location, rows, summary)
-        except (LocalClusterError, FileNotFoundError):
+        except LocalClusterError, FileNotFoundError:
             return  # The cluster was stopped and its directory deleted.
         await asyncio.sleep(max(0.0, interval_s - (time.monotonic() - started_s)))
 

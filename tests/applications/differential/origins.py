@@ -119,7 +119,7 @@ class Origins:
             types=" ".join(f"{name} {extension};" for extension, name in TYPES.items()),
             text_types=" ".join(TEXT_TYPES.values()),
             ports=self.ports["nginx"],
-            locations="\n".join(map(_format_location, POLICIES, POLICIES.values())),
+            locations="\n".join(map(_format_location, POLICIES, POLICIES.values(), strict=True)),
         )
 
 

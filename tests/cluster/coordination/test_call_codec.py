@@ -9,13 +9,23 @@ import random
 from dataclasses import dataclass
 from enum import Enum, IntEnum
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, NamedTuple, NotRequired, Union, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    NamedTuple,
+    NotRequired,
+    TypedDict,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from typing_extensions import TypedDict, get_type_hints
 
 from neuro.cluster.coordination.call_codec import (
     MESSAGE_BYTES_MAX,

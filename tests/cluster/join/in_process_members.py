@@ -64,7 +64,7 @@ class Host:
         )
         write(self.files.ca, response.ca_certificate.public_bytes(Encoding.PEM))
         write(self.files.certificate, response.fields["certificate"].encode())
-        self.node = response.fields["node"]
+        self.node = int(response.fields["node"])
         self.peers = f"{self.node}={self.raft}/{self.join_address.port}"
         return self.node
 

@@ -96,7 +96,7 @@ async def open_raft(cluster: InProcessMembers, host: Host) -> OutboundHandshake 
     channel = OutboundHandshake(transport, 1, on_writable=lambda: None, on_end=lambda *_: None)
     try:
         await channel.open(str(cluster.first.raft), ChannelType.SNAPSHOT)
-    except (OSError, TransportError):
+    except OSError, TransportError:
         return None
     return channel
 

@@ -24,7 +24,7 @@ async def fetch_error(edge: Edge, method: bytes = b"GET") -> str:
     """Return the node's Proxy-Status error type, or `aborted` if it cuts the response short."""
     try:
         reply = await edge.request(method, b"/")
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         return "aborted"
     if not reply.is_whole:
         return "aborted"

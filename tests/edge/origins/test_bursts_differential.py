@@ -115,7 +115,7 @@ async def is_served(port: int, visit: Visit) -> bool:
             body = b"form" if visit.method == b"POST" else b""
             client.send(visit.method, visit.target, BROWSER, body)
             reply = await client.read()
-    except (ConnectionError, asyncio.IncompleteReadError):
+    except ConnectionError, asyncio.IncompleteReadError:
         return False
     return (reply.status, reply.body) == (200, visit.target)
 

@@ -89,7 +89,7 @@ async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(
         origin.says(bytes(response), close=True)
         try:
             reply = await edge.get(b"/")
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             continue
         assert reply.status != 503 or b" 503" in response
         if not reply.is_whole or reply.get(b"proxy-status"):

@@ -122,7 +122,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
 def is_complete(node: ServedNode, path: str, headers: dict[str, str]) -> bool:
     try:
         status, received, body = request(node.edge, "GET", path, headers=headers)
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     if status == 200:
         assert (gzip.decompress(body) if "content-encoding" in received else body) == TEXT

@@ -20,7 +20,7 @@ async def test_silence_is_padded_and_the_reader_sees_only_events(
     monkeypatch.setattr(access_log_relay, "KEEPALIVE_S", 0.001)
     has_event = asyncio.Event()
 
-    async def follow(_: Mapping[str, str]) -> AsyncGenerator[str, None]:
+    async def follow(_: Mapping[str, str]) -> AsyncGenerator[str]:
         yield ""
         await has_event.wait()
         yield "event"

@@ -144,7 +144,7 @@ async def test_revocation_ends_transfers_in_both_directions(
     ca.init_ca(tmp_path)
     files = {node: ca.issue_node(tmp_path, node) for node in (1, 2)}
     trust = {node: TrustStore(each) for node, each in files.items()}
-    options = tls_options(files, trust) | {"rules": COPIES_ONLY_POPULAR}
+    options: dict[str, Any] = tls_options(files, trust) | {"rules": COPIES_ONLY_POPULAR}
     async with run_cluster(start_edge, origin.url, **options) as cluster:
         cluster[1].set_route(PeerRoute((2,)))
         with contextlib.closing(await cluster[1].edge.connect()) as client:

@@ -70,7 +70,11 @@ async def test_a_request_keeps_its_rules_across_reloads(edge: Edge, origin: Scri
     assert values == [b"0" * 100, b"1" * 100, b"2" * 100]
 
 
-async def test_the_largest_added_headers_fit_beside_large_heads(origin: ScriptedOrigin) -> None:
+async def test_the_largest_added_headers_fit_beside_large_heads(
+    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # aioquic accepts 64 KiB of headers. Chrome accepts 256 KiB.
+    monkeypatch.setattr("aioquic.h3.connection.MAX_FIELD_SECTION_SIZE", 256 << 10)
     added = ", ".join(f'X-Added-{number:02} = "{"a" * 1_009}"' for number in range(32))
     text = f'response_headers = [{{ set = {{ {added} }} }}]\ncors.origins = ["https://*.a.test"]\n'
     text += 'redirect = [{ path = "/old/*", to = "/$1$1$1" }]'

@@ -87,7 +87,7 @@ def origin_port() -> Iterator[int]:
 def is_open(port: int) -> bool:
     try:
         request(Address("127.0.0.1", port), "GET", "/first")
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     return True
 

@@ -546,7 +546,7 @@ async def test_recipe_makes_no_site_worse(
     results = await play(origin, resources, steps, f'recipe = "{recipe}"', node_count)
 
     histories: dict[Resource, list[Exchange]] = defaultdict(list)
-    for each in map(Exchange, steps, plain, results):
+    for each in map(Exchange, steps, plain, results, strict=True):
         histories[each.step.resource].append(each)
     violations = {}
     for check, history in itertools.product(INVARIANTS, histories.values()):

@@ -60,7 +60,7 @@ def test_8246_2_immutable_does_not_prolong_freshness_and_stays_in_the_response()
 
 
 def digest(body: bytes, algorithm: str = "sha-256") -> str:
-    value = hashlib.new(algorithm.replace("-", ""), body).digest()
+    value = hashlib.new(str(algorithm).replace("-", ""), body).digest()
     return f"{algorithm}=:{base64.b64encode(value).decode()}:"
 
 
@@ -69,7 +69,7 @@ def holds(status: int, body: bytes, *lines: tuple[str, str]) -> bool | None:
     if found is None:
         return None
     algorithm, stated = found
-    return hashlib.new(algorithm.replace("-", ""), body).digest() == bytes(stated)
+    return hashlib.new(str(algorithm).replace("-", ""), body).digest() == bytes(stated)
 
 
 def test_9530_2_content_digest_covers_the_message_content() -> None:

@@ -106,7 +106,7 @@ def read_code(client: QuicClient) -> int:
     """Return the connection or stream error code. A server may use either (RFC 9114 section 8)."""
 
     def codes() -> list[int]:
-        end = client.quic._close_event
+        end = client.quic.closing_event
         resets = [event.error_code for event in client.events if isinstance(event, StreamReset)]
         return [*resets, end.error_code] if end else resets
 

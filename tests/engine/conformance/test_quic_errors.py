@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 
 import pytest
-from aioquic._buffer import Buffer
+from aioquic.buffer import Buffer
 from aioquic.tls import ClientHello, Epoch
 
 from tests.engine.engine_driver import HOST, EngineDriver

@@ -43,7 +43,8 @@ def compute_freshness(
     headers: Headers, now_s: int, *, status: int = 200, delay_s: int = 0, **settings: Any
 ) -> Freshness:
     """Return the freshness of a response that took `delay_s`. The heuristic is off by default."""
-    policy = SharedCachePolicy(**{"heuristic": None, **settings})
+    settings.setdefault("heuristic", None)
+    policy = SharedCachePolicy(**settings)
     request = (b"http://h/", Headers(), False, False, 0.0, b"none")
     response = (status, headers, None, now_s - delay_s, now_s)
     return Freshness(*call_caching_rule("compute_freshness", request, response, policy.native))

@@ -15,9 +15,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from aioquic import tls
-from aioquic._buffer import Buffer
-from aioquic.buffer import encode_uint_var
-from aioquic.h3.connection import H3Connection, H3Stream, HeadersState, encode_frame
+from aioquic.buffer import BufferWriter, encode_uint_var
+from aioquic.h3.connection import H3Connection, H3Stream, encode_frame
 from aioquic.h3.events import DataReceived, H3Event, HeadersReceived
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
@@ -88,16 +87,6 @@ class Http(H3Connection):
         super().__init__(quic)
         self.bodiless: set[int] = set()
 
-    def _handle_request_or_push_frame(
-        self, frame_type: int, frame_data: bytes | None, stream: H3Stream, stream_ended: bool
-    ) -> list[H3Event]:
-        events = super()._handle_request_or_push_frame(frame_type, frame_data, stream, stream_ended)
-        # aioquic would take the headers after an interim response for trailers.
-        for event in events:
-            if isinstance(event, HeadersReceived) and event.headers[0][1].startswith(b"1"):
-                stream.headers_recv_state = HeadersState.INITIAL
-        return events
-
     def _check_content_length(self, stream: H3Stream) -> None:
         if stream.stream_id not in self.bodiless:
             super()._check_content_length(stream)
@@ -118,7 +107,7 @@ def hello_changed(change: Callable[[ClientHello], None]) -> Iterator[None]:
     """Apply `change` to the ClientHello of clients that connect inside the block."""
     push = tls.push_client_hello
 
-    def push_changed(buf: Buffer, hello: ClientHello) -> None:
+    def push_changed(buf: BufferWriter, hello: ClientHello) -> None:
         change(hello)
         push(buf, hello)
 
@@ -249,13 +238,16 @@ class QuicClient:
             head = bytes((0xC3 | kind << 4 | reserved_bits,)) + b"\0\0\0\x01" + names + token
             head += encode_uint_var(len(number) + len(frames) + TAG_BYTES)
         self.socket.send(keys.encrypt_packet(head + number, frames, quic._packet_number))
+        quic._spaces[
+            Epoch.ONE_RTT if epoch is Epoch.ZERO_RTT else epoch
+        ].largest_sent_packet = quic._packet_number
         quic._packet_number += 1
 
     def read_close(self) -> int:
         """Return the server's connection close code, without sending anything."""
-        self.listen(lambda: self.quic._close_event is not None)
-        assert self.quic._close_event is not None
-        return self.quic._close_event.error_code
+        self.listen(lambda: self.quic.closing_event is not None)
+        assert self.quic.closing_event is not None
+        return self.quic.closing_event.error_code
 
     def send(self) -> None:
         for data, _ in self.quic.datagrams_to_send(now=time.monotonic()):

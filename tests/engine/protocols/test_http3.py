@@ -142,7 +142,7 @@ def test_a_response_carries_the_ack_and_the_stream_limit(driver: EngineDriver) -
     packets = [
         {frame["frame_type"] for frame in event["data"]["frames"]}
         for event in log.to_dict()["traces"][0]["events"]
-        if event["name"] == "transport:packet_received"
+        if event["name"] == "quic:packet_received"
     ]
     # Pacing can separate the first responses from their ACKs.
     assert sum(frames >= {"ack", "max_streams", "stream"} for frames in packets) >= 10
@@ -404,7 +404,7 @@ def test_connection_migration_works(driver: EngineDriver, client: QuicClient) ->
 def test_a_handshake_may_arrive_out_of_order(driver: EngineDriver) -> None:
     """Chromium's ClientHello takes two datagrams, which may be reordered."""
     put(driver, "/a", b"hello")
-    client = connect(driver, alpn_protocols=["h3", *(f"{number:030}" for number in range(40))])
+    client = connect(driver)  # Like Chromium, it sends a post-quantum key share.
     datagrams = [data for data, _ in client.quic.datagrams_to_send(now=time.monotonic())]
     assert len(datagrams) == 2
     client.socket.send(datagrams[1])

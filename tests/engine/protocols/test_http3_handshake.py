@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
-from hashlib import sha256
 
 import pytest
-from aioquic._buffer import Buffer
 from aioquic.quic.packet import QuicStreamFrame
 from aioquic.tls import CipherSuite, ClientHello, Epoch, Group, SessionTicket
-from cryptography.hazmat.primitives import hashes
 
 from neuro.engine.settings import ClientVerification
 from tests.engine.engine_driver import HOST, EngineDriver
@@ -25,14 +22,11 @@ from tests.engine.protocols.tls_messages import (
     END_OF_EARLY_DATA,
     FINISHED,
     KEY_UPDATE,
-    MESSAGE_HASH,
     Messages,
     write,
 )
 from tests.support.certificates import make_certificate
 
-RETRY = sha256(b"HelloRetryRequest").digest()
-"""Replaces the server's random value (RFC 8446 section 4.1.3)."""
 UNEXPECTED_MESSAGE, MISSING_EXTENSION = 0x10A, 0x16D
 ILLEGAL_PARAMETER, CRYPTO_BUFFER_EXCEEDED = 0x12F, 0x0D
 BEHIND_THE_HANDSHAKE = {
@@ -81,31 +75,6 @@ def share_no_key(hello: ClientHello) -> None:
     hello.key_share = [(Group.GREASE, b"\0")]
 
 
-def hello_again(client: QuicClient) -> None:
-    """Make aioquic respond to a HelloRetryRequest, which it does not support (RFC 8446 section
-    4.4.1).
-    """
-    context = client.quic.tls
-    first = bytes(client.quic._crypto_streams[Epoch.INITIAL].sender._buffer)
-    handle = context._client_handle_hello
-
-    def say_again(input_buf: Buffer, output_buf: Buffer) -> None:
-        if input_buf.data_slice(6, 38) != RETRY:
-            handle(input_buf, output_buf)
-            return
-        request = input_buf.pull_bytes(input_buf.capacity)
-        context._client_send_hello(output_buf)
-        for suite in context._cipher_suites:
-            schedule = context._key_schedule_proxy.select(suite)  # type: ignore[union-attr]
-            schedule.hash = hashes.Hash(schedule.algorithm)
-            schedule.update_hash(first)
-            digest = schedule.hash.finalize()
-            schedule.hash = hashes.Hash(schedule.algorithm)
-            schedule.update_hash(write(MESSAGE_HASH, digest) + request + output_buf.data)
-
-    context._client_handle_hello = say_again  # type: ignore[method-assign]
-
-
 @pytest.mark.parametrize("name", BEHIND_THE_HANDSHAKE)
 def test_post_handshake_tls_messages_are_rejected(driver: EngineDriver, name: str) -> None:
     """RFC 9001 sections 4.4 and 6. QUIC signals key updates with a packet header bit."""
@@ -126,7 +95,7 @@ def say_oversized(client: QuicClient, epoch: Epoch, kind: int) -> None:
 def test_oversized_tls_message_is_rejected_before_its_end(driver: EngineDriver) -> None:
     with closing(QuicClient(driver.engine.port)) as client:
         say_oversized(client, Epoch.HANDSHAKE, FINISHED)
-        client.pump(lambda: client.quic._close_event is not None)
+        client.pump(lambda: client.quic.closing_event is not None)
         assert client.read_close() in (ILLEGAL_PARAMETER, CRYPTO_BUFFER_EXCEEDED)
 
 
@@ -148,10 +117,6 @@ def test_hello_retry_discards_early_data_and_completes(driver: EngineDriver) -> 
     with hello_changed(share_no_key):
         client = QuicClient(driver.engine.port, session_ticket=ticket)
     with closing(client):
-        hello_again(client)
-        # aioquic cannot compute a second binder, so the next ClientHello must not need one.
-        driver.engine.set_ticket_keys([bytes(48)])
-        client.quic.tls.session_ticket = None
         assert client.get("/a").body == b"hello"
         assert not client.quic.tls.early_data_accepted
         client.pump(lambda: bool(client.tickets))
@@ -162,10 +127,9 @@ def test_second_hello_must_keep_the_accepted_ticket(driver: EngineDriver) -> Non
     with hello_changed(share_no_key):
         client = QuicClient(driver.engine.port, session_ticket=ticket)
     with closing(client):
-        hello_again(client)
         client.quic.tls.session_ticket = None
         client.begin("/b")
-        client.pump(lambda: client.quic._close_event is not None)
+        client.pump(lambda: client.quic.closing_event is not None)
         assert client.read_close() == MISSING_EXTENSION
     driver.assert_not_forwarded()
 
@@ -189,9 +153,7 @@ def attack(port: int, messages: Messages, ticket: SessionTicket) -> None:
     with hello_changed(messages.change):
         client = QuicClient(port, **options)  # type: ignore[arg-type]
     with client.socket:
-        if draw.random() < 0.5:
-            hello_again(client)
-        elif draw.random() < 0.8:
+        if draw.random() < 0.4:
             say(client, Epoch.INITIAL, read_hello(port))
         for epoch in (Epoch.INITIAL, Epoch.HANDSHAKE):
             if draw.random() < 0.3:
@@ -203,7 +165,7 @@ def attack(port: int, messages: Messages, ticket: SessionTicket) -> None:
         for _ in range(draw.choice((1, 2, 4))):
             client.send()
             client.receive()
-            if client.quic._close_event:
+            if client.quic.closing_event:
                 return
             if draw.random() < 0.3:
                 say(client, draw.choice((Epoch.HANDSHAKE, Epoch.ONE_RTT)), messages.some())

@@ -98,7 +98,7 @@ def converse(driver: EngineDriver, client: QuicClient, streams: Streams) -> None
             quic.send_stream_data(6, streams.encoder())
             quic.send_stream_data(10, streams.decoder() if draw.random() < 0.3 else b"")
         client.turn()
-        if client.closed or quic._close_event:
+        if client.closed or quic.closing_event:
             return
         for event in driver.poll():
             if isinstance(event, RequestEvent) and draw.random() < 0.7:
@@ -138,7 +138,7 @@ def test_random_streams_end_their_connection_and_nothing_else(driver: EngineDriv
 def has_ended(client: QuicClient, stream: int) -> bool:
     response = client.responses[stream]
     return (
-        response.is_over or response.reset_code is not None or client.quic._close_event is not None
+        response.is_over or response.reset_code is not None or client.quic.closing_event is not None
     )
 
 
@@ -158,7 +158,7 @@ def test_rapid_reset_closes_the_connection(driver: EngineDriver, is_whole: bool)
         client.send()
         if number % 50 == 0:
             client.pump(partial(has_ended, client, stream))
-        if client.quic._close_event:
+        if client.quic.closing_event:
             break
     assert client.read_close() == EXCESSIVE_LOAD
     driver.wait_for_stat("connections_open", 0)

@@ -135,7 +135,7 @@ def send_pieces(client: QuicClient, pieces: list[Piece]) -> None:
 
 
 def find_result(client: QuicClient, stream: int) -> str | None:
-    if end := client.quic._close_event:
+    if end := client.quic.closing_event:
         return f"closed {end.error_code:#x}"
     received = b""
     for event in client.events:

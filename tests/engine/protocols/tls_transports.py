@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from aioquic import tls
-from aioquic._buffer import Buffer
+from aioquic.buffer import Buffer, BufferWriter
 from aioquic.tls import AlertDescription, Epoch, ServerHello, SignatureAlgorithm
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
@@ -124,11 +124,11 @@ class QuicConnection:
     def get(self, path: str = "/a") -> int:
         client, quic = self._client, self._client.quic
         response = client.responses[client.begin(path)]
-        client.pump(lambda: bool(quic._close_event or response.is_over))
-        client.pump(lambda: bool(quic._close_event or quic._handshake_confirmed))
-        if quic._close_event:
+        client.pump(lambda: bool(quic.closing_event or response.is_over))
+        client.pump(lambda: bool(quic.closing_event or quic._handshake_confirmed))
+        if quic.closing_event:
             assert not response.fields
-            raise Rejected(AlertDescription(quic._close_event.error_code - CRYPTO_ERROR).name)
+            raise Rejected(AlertDescription(quic.closing_event.error_code - CRYPTO_ERROR).name)
         peer = quic.tls._peer_certificate
         self.certificate = peer.public_bytes(Encoding.PEM) if peer else b""
         self.is_resumed = quic.tls.session_resumed
@@ -186,11 +186,11 @@ def exchange_hellos(
 def _read_quic_hello(client: QuicClient) -> ServerHello:
     hellos: list[ServerHello] = []
 
-    def record(input_buf: Buffer, output_buf: Buffer) -> None:
+    def record(input_buf: Buffer, output_buf: BufferWriter) -> None:
         hellos.append(tls.pull_server_hello(input_buf))
 
     client.quic.tls._client_handle_hello = record  # type: ignore[method-assign]
-    client.pump(lambda: bool(hellos or client.quic._close_event))
+    client.pump(lambda: bool(hellos or client.quic.closing_event))
     if not hellos:
         raise Rejected(AlertDescription(client.read_close() - CRYPTO_ERROR).name)
     return hellos[0]

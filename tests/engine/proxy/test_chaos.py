@@ -130,7 +130,7 @@ async def test_random_clients_and_a_failing_origin(start_edge: Any, origin: Any)
         for _ in range(ROUND_COUNT):
             try:
                 await request_once(edge, rng)
-            except (asyncio.IncompleteReadError, ConnectionResetError):
+            except asyncio.IncompleteReadError, ConnectionResetError:
                 cut_count += 1  # A fill failed before its reader's headers were sent.
 
     async with start_edge(origin.url, arena_bytes=12 * MIB, object_bytes_max=2 * MIB) as edge:

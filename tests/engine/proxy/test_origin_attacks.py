@@ -36,7 +36,7 @@ def try_get(target: Target, path: bytes) -> tuple[int, bytes, bool]:
                 body += client.read_exactly(size)
                 assert client.read_line() == b""
         return response.status, body, True
-    except (AssertionError, ConnectionError):
+    except AssertionError, ConnectionError:
         return 0, client.buffer, False
     finally:
         client.close()

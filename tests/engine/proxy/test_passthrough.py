@@ -354,7 +354,7 @@ async def test_unread_body_of_a_rejected_request_is_never_a_request(
         client.send(b"PUT", b"/cache/real", body=b"y")
         try:
             second = await client.read()
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             second = None  # Closing is as acceptable as draining.
         assert second is None or second.status == 201
         client.close()
@@ -410,7 +410,7 @@ async def test_odd_heads_are_served_or_a_502_and_never_a_500(edge: Any, origin: 
         heads[target] = end.join([b"HTTP/1.1 " + status, *lines, b"", b"hello"])
         try:
             reply = await edge.get(target)
-        except (EOFError, ConnectionError):  # The body was aborted before the headers were sent.
+        except EOFError, ConnectionError:  # The body was aborted before the headers were sent.
             continue
         finally:
             assert edge.service.stats()["handler_failures"] == 0, heads[target]

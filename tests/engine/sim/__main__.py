@@ -33,7 +33,7 @@ def name_unit(workload: str) -> str:
 
 def run_seeds(
     program: Path, workload: str, first_seed: int, count: int, mutant: str = ""
-) -> Generator[Result, None, None]:
+) -> Generator[Result]:
     """Run seeds on all CPUs and yield their results in order, up to `count` in total."""
     run = functools.partial(run_seed, program, workload=workload, mutant=mutant)
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:

@@ -62,7 +62,7 @@ async def propose(member: Member, payload: bytes) -> None:
     while True:
         try:
             await member.propose(payload)
-        except (Busy, OutcomeUnknown):
+        except Busy, OutcomeUnknown:
             await asyncio.sleep(0.01)
         else:
             return

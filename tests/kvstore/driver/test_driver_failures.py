@@ -50,7 +50,7 @@ async def write_until_failure(group: InMemoryCluster) -> list[bytes]:
             applied = await member.propose(b"%d" % number + b"x" * 200)
             acknowledged.append(applied.result[0])
         await member.take_snapshot()
-    except (OSError, NeuroCacheError):
+    except OSError, NeuroCacheError:
         pass
     return acknowledged
 

@@ -80,7 +80,7 @@ def test_generated_messages_and_their_mutations_decode_as_with_the_oracle() -> N
         damaged[chance.randrange(1, len(damaged))] = chance.randrange(0x80, 0xE1)
         try:
             expected = msgpack.unpackb(damaged)
-        except (ValueError, msgpack.UnpackException):
+        except ValueError, msgpack.UnpackException:
             expected = None
         if expected is not None and is_allowed(expected):
             assert repr(decode(bytes(damaged))) == repr(expected), damaged.hex()

@@ -7,7 +7,7 @@ Tracks calls that wait for a log index, for an entry to be applied or for a read
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from neuro.kvstore.state_machine import CommandResult
 from neuro.raft import Code, Entry, Node, ProposalState, RaftError, ReadState, Role
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from tests.kvstore.sim.monitor import Monitor
     from tests.kvstore.sim.shell import Shell
 
-Reply: TypeAlias = Callable[[str, Any], None]
+Reply = Callable[[str, Any], None]
 """Callback with a status ("ok", "refused", "unknown") and an `CommandResult` or the value read."""
 RECENT_COUNT_MAX: Final = 256
 

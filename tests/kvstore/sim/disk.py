@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from neuro.kvstore.log import wal_format
 from neuro.kvstore.log.filesystem_interface import DiskFull
@@ -56,8 +56,8 @@ class TakeSnapshot:
     file: SnapshotFile
 
 
-Take: TypeAlias = "Callable[[SnapshotMeta], tuple[SnapshotFile, SnapshotOffer]]"
-Record: TypeAlias = SnapshotFile | ResetLog | CompactLog | Entry | HardState
+type Take = Callable[[SnapshotMeta], tuple[SnapshotFile, SnapshotOffer]]
+Record = SnapshotFile | ResetLog | CompactLog | Entry | HardState
 
 
 @dataclass

@@ -328,7 +328,7 @@ class EtcdClient:
         with contextlib.suppress(EtcdCompacted):
             await self._call("/v3/kv/compaction", {"revision": str(revision)})
 
-    async def watch(self, key: bytes, end: bytes, start: int) -> AsyncGenerator[Events, None]:
+    async def watch(self, key: bytes, end: bytes, start: int) -> AsyncGenerator[Events]:
         """Yield the changes to a key range from revision `start`. The first batch is empty.
 
         A watch does not log in, because etcd reports an invalid token as a missing permission.
@@ -357,7 +357,7 @@ class EtcdClient:
             ):
                 if line:
                     yield _parse_events(_parse(line), start)
-        except (OutcomeUnknown, asyncio.CancelledError):
+        except OutcomeUnknown, asyncio.CancelledError:
             self._fail_over(endpoint)
             raise
         finally:

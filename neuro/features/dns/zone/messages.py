@@ -70,7 +70,7 @@ def read_edns(additional: bytes, count: int) -> Edns | None:
             status, subnet = BADVERS if ttl >> 16 & 0xFF else NOERROR, b""
             try:
                 subnet = b"" if status else _find_subnet(additional[at - length : at])
-            except (ValueError, struct.error):
+            except ValueError, struct.error:
                 status = FORMERR
             found = Edns(max(udp_payload_bytes, PLAIN_BYTES_MAX), status, ttl & _DNSSEC_OK, subnet)
     return found

@@ -123,7 +123,7 @@ class Responder:
             status, udp_payload_bytes, region, opt, opt_near = self._read_extras(
                 query[end:], extras
             )
-        except (ValueError, IndexError, struct.error):
+        except ValueError, IndexError, struct.error:
             status = m.NOTIMP if flags & m.OPCODE else m.FORMERR
             return HEADER.pack(query_id, flags | status, 0, 0, 0, 0)
         count, body, is_empty = 0, b"", False

@@ -190,7 +190,7 @@ class PageComparer(Service):
         try:
             result = await self._parser.run_task("compare", job.bodies, *job.arguments)
             return decode_comparison(result)
-        except (WorkerUnavailable, ValueError):
+        except WorkerUnavailable, ValueError:
             return None
 
     def _conclude(self, fetch: Fetch, comparison: Comparison | None) -> None:

@@ -8,7 +8,7 @@ then daily. It is forgotten if it fails that test. A phrase such as "5 minutes a
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.edge.parsing.page_regions import DIFFERENCES_MAX, TOKENS_MAX
 
@@ -25,8 +25,6 @@ SECOND_RENDERINGS_MAX: Final = 4
 CONFIRMATIONS_MAX: Final = 16
 """The same if an ignored region is not confirmed yet, and so may be hiding an edit."""
 PERIOD_S: Final = 300.0
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 
 class _Volatility(NamedTuple):
@@ -134,7 +132,7 @@ class VolatileRegions:
         put_newest(self._regions, difference.region, volatility, DIFFERENCES_MAX)
 
 
-def put_newest(table: dict[_Key, _Value], key: _Key, value: _Value, count_max: int) -> None:
+def put_newest[Key, Value](table: dict[Key, Value], key: Key, value: Value, count_max: int) -> None:
     """Set an entry, and drop the one that was set longest ago if the table is full."""
     table.pop(key, None)
     table[key] = value

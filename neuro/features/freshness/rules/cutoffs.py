@@ -30,4 +30,4 @@ class Cutoffs(NamedTuple):
 
     def merge(self, other: Cutoffs) -> Cutoffs:
         """Return the later of each pair of times."""
-        return Cutoffs(*map(max, self, other))
+        return Cutoffs(*map(max, self, other, strict=True))

@@ -18,7 +18,7 @@ import secrets
 from collections import defaultdict
 from functools import lru_cache
 from math import ceil
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 from neuro.cluster.coordination.call_codec import Require, Unsigned, at_most
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
@@ -113,7 +113,6 @@ class Message(NamedTuple):
 
 
 PASS_TO_OWNER: Final[Procedure[Message, None]] = Procedure("pass-to-owner", Message, None)
-_Offer = TypeVar("_Offer", Offer, PackedOffer)
 
 
 def _unpack_offer(offer: PackedOffer) -> Offer:
@@ -127,7 +126,7 @@ def _decode_headers(lines: bytes) -> Headers:
     return Headers.checked(Headers.from_bytes(lines))
 
 
-def _add_offer(offers: list[_Offer], offer: _Offer) -> None:
+def _add_offer[T: (Offer, PackedOffer)](offers: list[T], offer: T) -> None:
     """Insert a candidate into a sorted list that keeps the `ITEMS_MAX` likeliest."""
     bisect.insort(offers, offer, key=lambda each: -each.p)
     del offers[ITEMS_MAX:]

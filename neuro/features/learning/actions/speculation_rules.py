@@ -23,7 +23,7 @@ import time
 from collections import deque
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.edge.background_fetcher import name_of
@@ -68,7 +68,6 @@ MODEL_WAIT_S: Final = 3.0
 
 _QUERY: Final = struct.Struct("=QQ")
 """The hash of the client address, and the visitor's ID. The cache key of the page follows."""
-_Item = TypeVar("_Item")
 
 
 @dataclass(slots=True)
@@ -389,6 +388,6 @@ class SpeculationRules(Service):
         return None
 
 
-def _pop_batch(queue: deque[_Item]) -> list[_Item]:
+def _pop_batch[Item](queue: deque[Item]) -> list[Item]:
     count = min(BATCH_MAX, len(queue))
     return [queue.popleft() for _ in range(count)]

@@ -16,7 +16,7 @@ import re
 import struct
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro import native
 from neuro.engine.access_log_feed import RECORD_BYTES, RECORD_FLAGS_OFFSET, RECORD_HASH_OFFSET
@@ -55,7 +55,6 @@ _ADDRESS_SHIFT: Final = 32
 """Reduces a visitor's ID or the hash of its address to the part that they have in common."""
 _RECORD: Final = struct.Struct("=QQQQQQIHBBQ")
 _HASH: Final = struct.Struct("=Q")
-_Item = TypeVar("_Item")
 
 
 class _Record(NamedTuple):
@@ -281,9 +280,9 @@ def _has_left(visitor: _Visitor, now_us: int) -> bool:
     return abs(now_us - visitor.viewed_us) > _SESSION_GAP_US
 
 
-def _get_or_create(
-    table: BoundedTable[int, _Item], key: int, create: Callable[[], _Item], count_max: int
-) -> _Item:
+def _get_or_create[Item](
+    table: BoundedTable[int, Item], key: int, create: Callable[[], Item], count_max: int
+) -> Item:
     """Make an entry the newest one, and return it. In a full table, it replaces the oldest."""
     if (item := table.get(key)) is not None:
         table.move_to_end(key)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 import numpy as np
 
@@ -11,7 +11,7 @@ from neuro import native
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-REQUEST: Final = np.dtype(
+REQUEST: Final[np.dtype[np.void]] = np.dtype(
     [
         ("hash", "u8"),
         ("bytes", "u8"),
@@ -27,8 +27,8 @@ IS_PAGE: Final = 1
 HAS_QUERY: Final = 2
 """The bits of `kind`."""
 
-Goal: TypeAlias = Literal["hits", "bytes", "latency"]
-Trace: TypeAlias = "NDArray[np.void]"
+Goal = Literal["hits", "bytes", "latency"]
+type Trace = NDArray[np.void]
 """An array of `REQUEST`, in the order of time."""
 
 

@@ -28,7 +28,7 @@ ACTION_COUNT: Final = 5
 REVIEW_COST: Final = 0.0005
 """What a lease costs apart from its rent, in misses. It discourages needless reviews."""
 _STEPS_PER_REQUEST_MAX: Final = 6
-_STEP: Final = np.dtype(
+_STEP: Final[np.dtype[np.void]] = np.dtype(
     [("features", "f4", FEATURE_COUNT), ("reward", "f4"), ("action", "u4"), ("next", "i4")]
 )
 """Mirrors `nc_simulator_step` in zig/include/neurocache.h."""

@@ -97,7 +97,7 @@ def _decode(data: bytes) -> Model:
     text, _, weights = body.partition(b"\n")
     try:
         report = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         report = None
     if not isinstance(report, dict):
         raise ModelInvalid("the model file is corrupt: its report is not a JSON object")

@@ -72,7 +72,7 @@ class ModelStore:
         """Return the name of the active model, or "" if there is none."""
         try:
             name = (self.directory / _ACTIVE).read_text("ascii").strip()
-        except (FileNotFoundError, UnicodeDecodeError):
+        except FileNotFoundError, UnicodeDecodeError:
             return ""
         return name if _NAME.fullmatch(name) else ""
 

@@ -108,7 +108,7 @@ class AccessLogReader:
             self.lines += 1
             try:
                 yield self._parse(line)
-            except (ValueError, OverflowError, RecursionError):
+            except ValueError, OverflowError, RecursionError:
                 self.bad_lines += 1
 
     def _read_lines(self) -> Iterator[bytes]:

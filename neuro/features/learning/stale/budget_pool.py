@@ -160,7 +160,7 @@ class BudgetPool(Service):
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 return await peers.calls.call(node, procedure, request)
-        except (CallFailed, TimeoutError):
+        except CallFailed, TimeoutError:
             return None
 
     async def _read_balances(self, has_changed: bool) -> dict[str, Balance]:

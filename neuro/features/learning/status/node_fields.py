@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, NotRequired
-
-from typing_extensions import TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from neuro.features.learning.status.policy import EvictionPolicy, Policy
 from neuro.features.learning.status.prediction import PatternStats, Prediction

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NotRequired, get_args
-
-from typing_extensions import TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict, get_args
 
 from neuro.edge.parsing.status import Parsing
 from neuro.telemetry.schemas.node_stats import LearningCpu

@@ -189,7 +189,7 @@ def _read_rival(active_file: Path | None) -> Model:
         return pretrained
     try:
         return decode_model(active_file.read_bytes())
-    except (ModelInvalid, OSError):
+    except ModelInvalid, OSError:
         return pretrained
 
 

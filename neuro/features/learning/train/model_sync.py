@@ -147,7 +147,7 @@ class ModelSync(Service):
         """Activate a model on this node, and first write its file if that is missing or corrupt."""
         try:
             await asyncio.to_thread(self._model_store.activate, name)
-        except (ModelInvalid, FileNotFoundError):
+        except ModelInvalid, FileNotFoundError:
             await asyncio.to_thread(self._model_store.add, self._registry.read(name))
             await asyncio.to_thread(self._model_store.activate, name)
 

@@ -184,7 +184,7 @@ class Traffic:
         args = (self._nodes[node].admin, method, f"/api/v1/{name}", body, headers)
         try:
             status, _, text = await asyncio.to_thread(request, *args)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return 0, None
         return status, json.loads(text)
 
