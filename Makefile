@@ -32,7 +32,7 @@ TEST_PROCESSES ?= 3
 PYTEST = $(PYTHON) -m pytest --benchmark-disable --workers $(TEST_PROCESSES) $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
 # The engine's compiler and the sequence of installs take longest, so other jobs run at a lower priority.
 NICE := nice -n 10
-RUN_TESTS = packaging/make_venv.sh $(VENV); $(PYTHON) build/run_tests.py
+RUN_TESTS = packaging/make_venv.sh $(VENV) && $(PYTHON) build/run_tests.py
 
 # Only the command line selects a benchmark, a soak test or an origin. WSL, for example, exports NAME.
 NAME :=
@@ -93,7 +93,8 @@ $(PYTHON):
 	@packaging/make_venv.sh $(VENV)
 
 # Do not depend on pyproject.toml: it changes often, and requirements.lock pins all of its packages.
-$(ZIG_STAMP): requirements.lock | $(PYTHON)
+$(ZIG_STAMP): requirements.lock .python-version | $(PYTHON)
+	@packaging/make_venv.sh $(VENV)
 	@echo "setup: installing Zig"
 	@$(INSTALL) ziglang
 	@touch $@

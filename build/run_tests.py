@@ -4,7 +4,7 @@ Each suite is a list of steps, and each step is one call of make. A failed step 
 run. The run ends with one summary: the result, duration and CPU time of every step, the skipped
 tests grouped by reason, the failed tests, and what the suite leaves out.
 
-The runner uses only the standard library, because its first step creates the virtual environment.
+The runner uses only the standard library, because its first step installs the packages.
 """
 
 from __future__ import annotations

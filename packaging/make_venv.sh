@@ -38,6 +38,12 @@ TEXT
     "$python" -m venv --without-pip "$venv"
 }
 
+if found=$("$venv/bin/python" --version 2>/dev/null) && [[ $found != "Python $version."* ]]; then
+    echo "setup: $venv has $found, but the build needs Python $version" >&2
+    echo 'Delete that directory, and run `make` again' >&2
+    exit 1
+fi
+
 if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
     if [[ -z ${NEUROCACHE_PYTHON:-} ]] && command -v micromamba >/dev/null; then
         install_locked_python

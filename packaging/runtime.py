@@ -170,7 +170,7 @@ def _run_micromamba(action: str, root: str, *arguments: str) -> bytes:
     if result.returncode:
         sys.exit(
             f"{result.stdout.decode()}runtime: micromamba cannot get the packages of {LOCK.name}\n"
-            "Check its access to conda-forge, or remove it from PATH to use this host's Python"
+            "Check its access to conda-forge"
         )
     return result.stdout
 

@@ -28,6 +28,7 @@ from neuro.config.sections.https import ACME, AUTO, OFF
 from neuro.config.sites.schema import SITE_FILE_KEYS
 from neuro.config.sites.site_loader import FILE_KEY_PATTERN, split_sites
 from neuro.errors import ConfigError
+from neuro.util import file_status
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Mapping
@@ -357,8 +358,10 @@ def complete_files(
 
 def _list_files(path: Path) -> list[Path]:
     """List `path` itself or, for a directory of certificates, its files up to two levels deep."""
-    found = sorted((*path.glob("*"), *path.glob("*/*")), key=str) if path.is_dir() else [path]
-    return [file for file in found if file.is_file()]
+    found = [path]
+    if file_status.is_dir(path):
+        found = sorted((*path.glob("*"), *path.glob("*/*")), key=str)
+    return [file for file in found if file_status.is_file(file)]
 
 
 # -- The last stable revision, saved on the node's disk. The node starts with it even if the cluster
@@ -406,7 +409,7 @@ def load_saved_revision(data_dir: Path) -> SharedText | None:
     except ConfigError:
         return None
     shared = revision.to_shared_text(data_dir, f"revision {number}", number, hash_bytes(packed))
-    return shared if all(path.exists() for path in shared.local_paths.values()) else None
+    return shared if all(file_status.exists(path) for path in shared.local_paths.values()) else None
 
 
 def remove_other_files(data_dir: Path, used: SharedText) -> None:

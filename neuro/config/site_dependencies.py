@@ -25,6 +25,7 @@ from neuro.config.sites.conditions import GEO_SETTINGS, find_geo_conditions
 from neuro.config.sites.rules import ERROR_PAGE_BYTES_MAX
 from neuro.config.sites.schema import SITE_FILE_KEYS
 from neuro.errors import ConfigError
+from neuro.util import file_status
 from neuro.util.served_directory import ServedDirectory
 
 if TYPE_CHECKING:
@@ -181,7 +182,7 @@ def _check_error_page(file: Path) -> None:
 
 def check_ca_file(file: Path) -> None:
     """Raise `ConfigError` or `OSError` unless a file has certificates for verifying an origin."""
-    if not file.is_file():
+    if not file_status.is_file(file):
         raise ConfigError(f"`{file}` is not a file")
     if file.stat().st_size > CA_FILE_BYTES_MAX:
         raise ConfigError(f"`{file}` is larger than {CA_FILE_BYTES_MAX >> 20} MiB")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.config.secret import read_secret
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import StartError
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ def load_tokens(config: Config) -> NodeTokens:
 def _make_token(file: Path) -> None:
     """Create the token file unless it exists. Atomic, so that a crash leaves no empty file."""
     try:
-        if not file.exists():
+        if not file_status.exists(file):
             replace_file(file, f"{secrets.token_urlsafe(_TOKEN_BYTES)}\n".encode(), mode=0o600)
         if file.stat().st_mode & 0o777 != 0o600:
             file.chmod(0o600)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.config.site_dependencies import CA_FILE_BYTES_MAX, check_ca_file
 from neuro.config.sites.schema import SITE_FILE_KEYS
 from neuro.errors import ConfigError
+from neuro.util import file_status
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -82,7 +83,7 @@ def _digest_file(file: Path) -> bytes:
     """Return the SHA-256 of a file, or b"" if it is unreadable, too large or not a regular file."""
     try:
         # Reading a pipe would consume the secret in it.
-        if not file.is_file() or file.stat().st_size > CA_FILE_BYTES_MAX:
+        if not file_status.is_file(file) or file.stat().st_size > CA_FILE_BYTES_MAX:
             return b""
         with file.open("rb") as stream:
             return hashlib.file_digest(stream, "sha256").digest()

@@ -34,6 +34,7 @@ from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME
 from neuro.errors import SlabError, SlabFull, StartError
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.supervisor.channel import Channel, Kind
+from neuro.util import file_status
 from neuro.util.atomic_files import check_free_space, replace_file
 from neuro.util.deadlines import scale_deadline
 from neuro.util.fd_limits import (
@@ -143,7 +144,7 @@ class DataDirectory:
         try:
             return os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
-            if error.errno != errno.EROFS or not file.exists():
+            if error.errno != errno.EROFS or not file_status.exists(file):
                 raise
         self.is_read_only = True
         return os.open(file, os.O_RDONLY)
@@ -171,7 +172,7 @@ class DataDirectory:
         """
         file = self.path / NODE_NAME_FILE_NAME
         try:
-            name = file.read_text("ascii", "replace").strip() if file.exists() else ""
+            name = file.read_text("ascii", "replace").strip() if file_status.exists(file) else ""
             if re.fullmatch(r"neurocache-[0-9a-f]{16}", name) is None:
                 name = f"neurocache-{secrets.token_hex(8)}"
                 replace_file(file, f"{name}\n".encode(), is_durable=False)

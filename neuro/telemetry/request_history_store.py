@@ -28,6 +28,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from neuro.telemetry.site_metrics import REQUESTS, add_counts
+from neuro.util import file_status
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -184,7 +185,7 @@ class HistoryStore:
             table: self._unsaved.execute(f"SELECT * FROM {table}").fetchall()
             for table in _COUNT_COLUMNS
         }
-        if not (samples or durations or any(unsaved.values()) or self.file.exists()):
+        if not (samples or durations or any(unsaved.values()) or file_status.exists(self.file)):
             return
         with self._connect() as database:
             self._expire(database, now_s)
@@ -209,7 +210,7 @@ class HistoryStore:
 
     def query(self, selection: Selection) -> Tables:
         """Return the rankings of the selected requests, or their histogram."""
-        if not self.file.exists():
+        if not file_status.exists(self.file):
             return {}
         length_s = selection.until_s - selection.since_s
         period_s = next(
@@ -231,7 +232,7 @@ class HistoryStore:
         """
         tables, error = _read_counts(self._unsaved, selection), None
         try:
-            if self.file.exists() and self.file.stat().st_size:
+            if file_status.exists(self.file) and self.file.stat().st_size:
                 with self._connect() as database:
                     for name, rows in _read_counts(database, selection).items():
                         tables[name] += rows
@@ -249,7 +250,7 @@ class HistoryStore:
 
     def load_rates(self) -> list[tuple[float, ...]]:
         """Return the rows of the last `save_rates`."""
-        if not self.file.exists():
+        if not file_status.exists(self.file):
             return []
         with self._connect() as database:
             return database.execute("SELECT * FROM rates ORDER BY rowid").fetchall()
@@ -273,7 +274,7 @@ class HistoryStore:
 
     @contextlib.contextmanager
     def _connect(self) -> Iterator[sqlite3.Connection]:
-        if not self.file.exists():
+        if not file_status.exists(self.file):
             self.file.touch(mode=0o600)
         try:
             with contextlib.closing(sqlite3.connect(self.file)) as database:

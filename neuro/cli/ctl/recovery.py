@@ -27,6 +27,7 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.client_protocol.json_bytes import parse_bytes
+from neuro.util import file_status
 from neuro.util.atomic_files import replacing_file
 from neuro.util.units import format_size_rounded
 
@@ -233,9 +234,9 @@ def _open_disk(directory: Path, *, must_exist: bool = True) -> RealDisk:
     from neuro.engine.storage.data_format import check_data_format
     from neuro.kvstore.log.filesystem_interface import RealDisk
 
-    if (directory / "raft").is_dir():
+    if file_status.is_dir(directory / "raft"):
         fail(f"`{directory}` is a node's data directory", f"pass `{directory / 'raft'}`")
-    if must_exist and not directory.is_dir():
+    if must_exist and not file_status.is_dir(directory):
         raise ClientError(f"`{directory}` is not a directory: expected a member's `DATA/raft`")
     check_data_format(directory.resolve().parent)
     try:
@@ -250,7 +251,7 @@ def _purge_all(directory: Path) -> None:
     from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 
     path = directory.resolve().parent / PURGE_LOG_NAME
-    if path.exists():
+    if file_status.exists(path):
         with closing(LocalPurgeLog(path)) as log:
             log.purge_all("the cluster lost its log")
 

@@ -38,6 +38,7 @@ from neuro.config.sites.site_loader import DEFAULT_TITLE, join_sites
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
 from neuro.features.advice.site_test_output import choose_recipe, format_site_test
+from neuro.util import file_status
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -107,7 +108,7 @@ def init(
     args = list(args or ())
     has_file = bool(args) and (args[0] == "-" or not args[0].startswith("-"))
     file = Path(args.pop(0) if has_file else "neurocache.toml")
-    if file.exists():
+    if file_status.exists(file):
         fix = f"check it with `neurocache config validate {file}`, or run `mv {file} {file}.old`"
         fail(f"`{file}` already exists", fix, exit_codes.FAILED)
     if recipe is not None and render_sites(read_flags(args)[0]):

@@ -39,6 +39,7 @@ from neuro.errors import (
 )
 from neuro.server.reports.alerts import check_supervisor
 from neuro.server.reports.health import describe_member
+from neuro.util import file_status
 from neuro.util.fd_limits import count_wanted_fds
 from neuro.util.listener import is_local_address
 from neuro.util.units import format_age, format_size_rounded
@@ -307,7 +308,7 @@ def check_ports(config: Config) -> Iterator[CheckResult]:
 def check_data(config: Config) -> Iterator[CheckResult]:
     """Check the owner, permissions and free space of the data directory."""
     data = config.node.data_dir
-    existing = next(path for path in (data, *data.parents) if path.exists())
+    existing = next(path for path in (data, *data.parents) if file_status.exists(path))
     if os.statvfs(existing).f_flag & os.ST_RDONLY:
         fix = "repair the file system and mount it read-write, or choose another with `--data`"
         yield CheckResult("fail", "data", f"{existing} is on a read-only file system", fix)
@@ -316,7 +317,7 @@ def check_data(config: Config) -> Iterator[CheckResult]:
         fix = "run this command as the node's user, or choose another directory with `--data`"
         yield CheckResult("fail", "data", f"{existing} is not writable by this user", fix)
         return
-    if data.exists() and data.stat().st_mode & 0o077:
+    if file_status.exists(data) and data.stat().st_mode & 0o077:
         text = f"{data} is accessible to other users"
         is_shared = data.stat().st_uid != os.geteuid() or data.stat().st_mode & stat.S_ISVTX
         own = f"use a dedicated directory: `--data {data / 'neurocache'}`"
@@ -334,8 +335,8 @@ def check_data(config: Config) -> Iterator[CheckResult]:
 def _measure_space(config: Config) -> tuple[int, int]:
     """Return the free bytes on the disk and the bytes that the cache has yet to allocate."""
     arena = config.node.data_dir.absolute() / cache_sizing.ARENA_FILE_NAME
-    held = arena.stat().st_blocks * 512 if arena.exists() else 0
-    free = shutil.disk_usage(next(path for path in arena.parents if path.exists())).free
+    held = arena.stat().st_blocks * 512 if file_status.exists(arena) else 0
+    free = shutil.disk_usage(next(path for path in arena.parents if file_status.exists(path))).free
     return free, max(0, config.node.cache_size_bytes - held)
 
 
@@ -391,7 +392,7 @@ def check_files(config: Config) -> Iterator[CheckResult]:
 def check_disk(config: Config) -> Iterator[CheckResult]:
     """Measure the fsync latency of the disk that holds the data directory."""
     data = config.node.data_dir
-    existing = next(path for path in (data, *data.parents) if path.exists())
+    existing = next(path for path in (data, *data.parents) if file_status.exists(path))
     if not os.access(existing, os.W_OK):
         return
     times_ms = []

@@ -42,6 +42,5 @@ def list_locations(loaded: LoadedConfig) -> Iterator[CheckResult]:
 
 
 def _describe_path(subject: str, path: Path | str) -> CheckResult:
-    # Unlike `Path.exists`, this does not raise for the directory of another user.
-    note = "" if os.path.exists(path) else " (not found)"  # noqa: PTH110
+    note = "" if Path(path).exists() else " (not found)"
     return CheckResult("info", subject, f"{path}{note}")

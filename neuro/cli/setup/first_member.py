@@ -47,6 +47,7 @@ from neuro.kvstore.log import offline_recovery
 from neuro.kvstore.log.filesystem_interface import RealDisk
 from neuro.kvstore.replica.interfaces import format_member_address
 from neuro.kvstore.state_machine import make_recovery_payload
+from neuro.util import file_status
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:
@@ -119,7 +120,9 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
 def was_restored_from(data_dir: Path, backup: Path) -> bool:
     """Whether the node in `data_dir` was set up from this backup file."""
     marker = data_dir / _RESTORED_FILE_NAME
-    return marker.exists() and marker.read_text("ascii") == hash_bytes(backup.read_bytes())
+    if not file_status.exists(marker):
+        return False
+    return marker.read_text("ascii") == hash_bytes(backup.read_bytes())
 
 
 def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
@@ -159,7 +162,7 @@ def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
         if members:
             offline_recovery.force_new(disk, name, _format_own_address(home, host))
     # The log has a new identity, but a single node cannot have missed any of its purges.
-    if (path := config.node.data_dir / PURGE_LOG_NAME).exists():
+    if file_status.exists(path := config.node.data_dir / PURGE_LOG_NAME):
         with closing(LocalPurgeLog(path)) as purges:
             purges.forget_shared_log()
     mode = stat.S_IMODE(loaded.file.stat().st_mode) if loaded.file else 0o644
@@ -179,7 +182,7 @@ def _check_adoptable(loaded: LoadedConfig) -> None:
             "this node has certificates from your own CA, which `--adopt` would replace",
             hint="remove the `cluster.tls_*` settings, or set `cluster.managed_ca` instead",
         )
-    if not config.node.data_dir.is_dir():
+    if not file_status.is_dir(config.node.data_dir):
         raise StartError(
             f"there is no node to adopt: `{config.node.data_dir}` does not exist",
             hint="pass the same `--config` and `--data` as to `neurocache serve`",

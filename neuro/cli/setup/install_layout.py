@@ -32,6 +32,7 @@ from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
 from neuro.kvstore.mtls.certificates import TlsFiles
 from neuro.server.startup_resources import probe_address
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 from neuro.util.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
 from neuro.util.units import Address, format_address, parse_address
@@ -127,7 +128,7 @@ class Home:
             StartError: The files belong to another node. A configuration without sites, as
                 installed by the Debian package, does not count.
         """
-        if self.file.exists():
+        if file_status.exists(self.file):
             values = load_values(self.file, {})
             if values["cluster.managed_ca"]:
                 check_data_format(values["node.data_dir"])
@@ -141,7 +142,7 @@ class Home:
                 )
         check_data_format(self.data_dir)
         is_replaceable = is_joining and has_unused_log(self.data_dir)
-        if (self.data_dir / "raft").exists() and not is_replaceable:
+        if file_status.exists(self.data_dir / "raft") and not is_replaceable:
             raise StartError(
                 f"`{self.data_dir}` contains the data of another node",
                 hint=f"choose another directory with `--data {self.data_dir}-new`",
@@ -203,7 +204,7 @@ class Home:
             "cluster.tls_certificate_file": str(tls.certificate),
             "cluster.tls_key_file": str(tls.key),
         }
-        before = self.file.stat() if self.file.exists() else None
+        before = self.file.stat() if file_status.exists(self.file) else None
         if before is not None:
             backup = self.file.replace(self.file.with_name(f"{self.file.name}.before"))
             print(f"saved the previous configuration as {backup}")

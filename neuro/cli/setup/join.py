@@ -38,6 +38,7 @@ from neuro.config.revision import is_shared
 from neuro.edge.peers.round_trips import measure_round_trips
 from neuro.engine.settings import OriginSettings
 from neuro.raft import Options
+from neuro.util import file_status
 from neuro.util.deadlines import scale_deadline
 from neuro.util.units import format_address, parse_address
 
@@ -99,7 +100,8 @@ def _join(home: Home, host: str, token: JoinToken) -> None:
         replaces = _redeem(home, host, token)
     else:
         redeemed = values["cluster.tls_key_file"].with_name(_REDEEMED_FILE_NAME)
-        if not redeemed.exists() or redeemed.read_text("ascii") != derive_token_id(token.secret):
+        token_id = derive_token_id(token.secret)
+        if not file_status.exists(redeemed) or redeemed.read_text("ascii") != token_id:
             raise home.make_member_error(values, "use this join token on another host")
         home.resume(values, host)
     service = Service(home.file)
@@ -150,7 +152,7 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     """Redeem the token and write the node's files. Return the ID of the replaced node, or 0."""
     tls = home.tls
     home.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if not tls.key.exists():
+    if not file_status.exists(tls.key):
         homes.write_file(tls.key, encode_key(ec.generate_private_key(ec.SECP256R1())), 0o600)
     key = read_key(tls.key)
     seen = _send_join_request(token, key, op="inspect")

@@ -30,6 +30,7 @@ from neuro.cluster.pki.key_list import (
 from neuro.kvstore.client_protocol.errors import InvalidRequest
 from neuro.kvstore.client_protocol.permissions import ClientRole
 from neuro.kvstore.mtls.certificates import Identity, IdentityKind, make_client_identity
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ class ManagedCa:
             CertificateError: The CA files cannot be read.
         """
         await self._driver.read_barrier()
-        if self.find() is None and (self._directory / "ca.key").exists():
+        if self.find() is None and file_status.exists(self._directory / "ca.key"):
             certificate, key = ca.read_ca(self._directory)
             first = self._make_first_list(certificate)
             first = replace(first, serial=self._get_highest_serial(first) + 1)
@@ -119,10 +120,10 @@ class ManagedCa:
         state = self.find()
         if state is None or state.key_list != get_key_list(self._trust):
             return
-        if not file.exists() or ca.read_key(file).public_key() == state.key.public_key():
+        if not file_status.exists(file) or ca.read_key(file).public_key() == state.key.public_key():
             return
         original = file.with_name("ca.key.original")
-        if not original.exists():  # It may be the operator's only copy.
+        if not file_status.exists(original):  # It may be the operator's only copy.
             original.hardlink_to(file)
         replace_file(file, ca.encode_key(state.key), mode=0o600)
 

@@ -24,6 +24,7 @@ from neuro.cluster.pki.key_list import get_key_list_path
 from neuro.cluster.pki.peer_tls_contexts import find_tls_files
 from neuro.errors import StartError
 from neuro.kvstore.replica.interfaces import split_member_address
+from neuro.util import file_status
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ def find_peers_to_rejoin(config: Config, initial: Configuration) -> dict[NodeId,
         # `neurocache up` writes a record before the first start, so this is a later start.
         cluster = config.cluster
         tls = find_tls_files(config)
-        has_key_list = tls is not None and get_key_list_path(tls).exists()
+        has_key_list = tls is not None and file_status.exists(get_key_list_path(tls))
         return {} if cluster.managed_ca and has_key_list else None
     return None if record.allows_bootstrap(initial) else record.peers
 

@@ -20,6 +20,7 @@ from neuro.config.shared_sections import digest_settings
 from neuro.errors import NeuroCacheError, StartError
 from neuro.kvstore.log import offline_recovery
 from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.util import file_status
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -41,7 +42,7 @@ def has_unused_log(data_dir: Path, file_digest: str = "") -> bool:
     state = ReplicatedState()
     try:
         record = load_membership_record(data_dir)
-        if not directory.is_dir() or (record is not None and record.peers):
+        if not file_status.is_dir(directory) or (record is not None and record.peers):
             return False
         with closing(RealDisk(directory)) as disk:
             if not offline_recovery.has_always_been_alone(disk):

@@ -16,6 +16,7 @@ from neuro.cluster.pki.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.cluster.pki.cert_renewal import read_validity_periods
 from neuro.kvstore.mtls.certificates import CertificateError, TlsFiles, make_client_context, reload
 from neuro.kvstore.mtls.trust_store import TrustStore, get_revocation_path
+from neuro.util import file_status
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -162,7 +163,7 @@ class CertificateWatch(Service):
         """Return a fingerprint of the files' metadata, or () if a required file is missing."""
         try:
             stats = [file.stat() for file in self._files]
-            stats += [file.stat() for file in self._optional if file.exists()]
+            stats += [file.stat() for file in self._optional if file_status.exists(file)]
         except OSError:
             return ()
         return tuple((stat.st_mtime_ns, stat.st_ino, stat.st_size) for stat in stats)

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from neuro.cluster.pki.ca import ISSUED_NAME, append_line
 from neuro.kvstore.mtls.certificates import CertificateError, Identity, read_identity
 from neuro.kvstore.mtls.trust_store import REVOKED_NAME, has_signed, read_revoked
+from neuro.util import file_status
 
 
 def revoke(ca_dir: Path, identity: Identity) -> list[int]:
@@ -24,7 +25,7 @@ def revoke(ca_dir: Path, identity: Identity) -> list[int]:
     """
     stem = ca_dir / f"{identity.kind}-{identity.name}.pem"
     serials = _read_issued(ca_dir / ISSUED_NAME, identity)
-    if stem.exists():
+    if file_status.exists(stem):
         serials |= {read_certificate(stem).serial_number}
     if not serials:
         raise CertificateError(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.metadata.owners import OWNERS, Owner, get_owner, list_owners
 from neuro.cluster.system.table import SystemTable
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 from neuro.util.invariants import check
 
@@ -40,7 +41,7 @@ class LocalTable(SystemTable):
                 raise
         self._values: dict[Owner, dict[str, bytes]] = {owner: {} for owner in OWNERS}
         for file in sorted(self._root.rglob("*")):
-            if file.is_file() and not file.name.startswith(_TEMPORARY_PREFIX):
+            if file_status.is_file(file) and not file.name.startswith(_TEMPORARY_PREFIX):
                 name = str(file.relative_to(self._root))
                 self._values[get_owner(name)][name] = file.read_bytes()
 

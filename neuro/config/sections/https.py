@@ -164,8 +164,8 @@ class HttpsConfig:
     )
     acme_ca_file: Path | None = option(
         PATH,
-        "CA certificates for verifying a private ACME server. If unset, the system trust store is "
-        "used",
+        "CA certificates for verifying a private ACME server. They must have the `keyUsage` "
+        "extension (RFC 5280). If unset, the system trust store is used",
         file=FileUse("reload", is_secret=False),
         is_public=True,
     )

@@ -15,6 +15,7 @@ from neuro.config.sites.conditions import KeyProblem
 from neuro.config.sites.site_value_types import BUCKET_NAME, KEY_PREFIX, OBJECT_KEY
 from neuro.config.value_types import BOOLEAN, PATH
 from neuro.errors import ConfigError
+from neuro.util import file_status
 
 CREDENTIALS_BYTES_MAX: Final = 8_192
 _ASSIGNMENT: Final = re.compile(
@@ -104,7 +105,7 @@ def read_credentials(file: Path) -> Credentials:
         ConfigError: The file is unusable. The message never quotes its content.
     """
     try:
-        if not file.is_file():  # A pipe could not be read again.
+        if not file_status.is_file(file):  # A pipe could not be read again.
             raise ConfigError(f"`{file}` is not a file")
         with file.open("rb") as stream:
             data = stream.read(CREDENTIALS_BYTES_MAX + 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import StartError
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
@@ -27,9 +28,9 @@ def check_data_format(directory: Path) -> None:
     try:
         # In this order, because a starting node writes the format before the other two files.
         is_used = any(
-            (directory / name).is_file() for name in (LOCK_FILE_NAME, NODE_NAME_FILE_NAME)
+            file_status.is_file(directory / name) for name in (LOCK_FILE_NAME, NODE_NAME_FILE_NAME)
         )
-        found = file.read_text("ascii", "replace").strip() if file.is_file() else None
+        found = file.read_text("ascii", "replace").strip() if file_status.is_file(file) else None
     except OSError as error:
         raise StartError(
             f"cannot use the data directory `{directory}`: {error.strerror}",
@@ -53,5 +54,5 @@ def record_data_format(directory: Path) -> None:
         OSError: The file cannot be written.
     """
     check_data_format(directory)
-    if not (file := directory / FORMAT_FILE_NAME).exists():
+    if not file_status.exists(file := directory / FORMAT_FILE_NAME):
         replace_file(file, f"{FORMAT}\n".encode())

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import InvalidArgument, SlabFull
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file, sync_directory
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ class PurgeJournal:
         self.records: list[PurgeRecord] = []
         """The records that the file had when it was opened, until the first compaction."""
         self.is_damaged = False
-        self._size_bytes = self._load(path.read_bytes() if path.exists() else b"")
+        self._size_bytes = self._load(path.read_bytes() if file_status.exists(path) else b"")
         self._synced_sequence = self._next_sequence - 1
         try:
             if self._size_bytes == 0 and not self.is_damaged:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.errors import InvalidArgument
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 
 IDENTITY_SUFFIX = ".identity"
@@ -69,9 +70,9 @@ def claim_arena(path: Path, identity: bytes) -> bool:
             argument="identity",
         )
     identity_file = path.with_name(path.name + IDENTITY_SUFFIX)
-    if identity_file.exists() and identity_file.read_bytes() == identity:
+    if file_status.exists(identity_file) and identity_file.read_bytes() == identity:
         return True
-    was_there = path.exists()
+    was_there = file_status.exists(path)
     path.unlink(missing_ok=True)
     replace_file(identity_file, identity)
     return not was_there

@@ -17,6 +17,7 @@ from neuro.config.option_declaration import CacheEffect, select_by_effect
 from neuro.config.sites.schema import SiteConfig
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.engine.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ class PendingPurgeList:
         self._purger = purger
         self._hosts: list[str] = []
         self._is_due = False
-        if self._file.exists():
+        if file_status.exists(self._file):
             self._hosts = self._file.read_text("ascii").split()
             self.schedule_purge()
 

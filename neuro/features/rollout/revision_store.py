@@ -29,6 +29,7 @@ from neuro.features.rollout.state_machine import (
     State,
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
@@ -239,7 +240,7 @@ def write_files(revision: Revision, data_dir: Path, name: str) -> SharedText:
 
 
 def _write_private(file: Path, data: bytes) -> None:
-    if not file.exists():
+    if not file_status.exists(file):
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(file, data)
     if file.stat().st_mode & 0o077:

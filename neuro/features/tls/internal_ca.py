@@ -18,6 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from neuro.cluster.pki import ca
 from neuro.config.sections.https import LOCAL_CA_FILE
 from neuro.features.tls.pem import ServerCertificate, make_server_certificate
+from neuro.util import file_status
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -47,7 +48,7 @@ def ensure_local_ca(data_dir: Path) -> Path:
         CertificateError: The CA cannot be written.
     """
     ca_file = get_local_ca_path(data_dir)
-    if not ca_file.exists() or not ca_file.stat().st_size:
+    if not file_status.exists(ca_file) or not ca_file.stat().st_size:
         # Remove leftovers of a start that was interrupted or ran out of disk space.
         ca_file.unlink(missing_ok=True)
         ca_file.with_suffix(".key").unlink(missing_ok=True)

@@ -30,6 +30,7 @@ from neuro.engine.settings import Certificate
 from neuro.errors import ConfigError
 from neuro.features.tls.pem_index import Rows, read_index, write_index
 from neuro.native import call_caching_rule
+from neuro.util import file_status
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -244,11 +245,13 @@ def _list_files(path: Path, errors: list[str]) -> list[str]:
     if replayed := config_files.list_replayed(SNAPSHOT_GROUP, path):
         return replayed
     try:
-        if not path.is_dir():
+        if not file_status.is_dir(path):
             return [str(path)]
         inside = _scan(path)
         entries = [entry for entry in inside if _is_file(entry)]
-        directories = (each for each in inside if not _is_file(each) and Path(each).is_dir())
+        directories = (
+            each for each in inside if not _is_file(each) and file_status.is_dir(Path(each))
+        )
         entries += [entry for each in directories for entry in _scan(each)]
     except OSError as error:
         errors.append(f"cannot read `{error.filename or path}`: {error.strerror}")
