@@ -95,7 +95,7 @@ class Installation:
     def query(self, database: str, sql: str) -> list[object]:
         """Return the first column of a query of the application's SQLite database."""
         uri = f"file:{self.folder / database}?mode=ro"
-        with contextlib.closing(sqlite3.connect(uri, DEADLINE_S, uri=True)) as connection:
+        with contextlib.closing(sqlite3.connect(uri, timeout=DEADLINE_S, uri=True)) as connection:
             return [row[0] for row in connection.execute(sql)]
 
     def run(self, *command: str | Path, **variables: str) -> str:

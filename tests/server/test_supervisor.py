@@ -148,10 +148,11 @@ def test_ten_crashes_under_load_refuse_no_connection(
 @pytest.mark.slow
 def test_a_stack_overflow_in_a_thread_of_the_first_start_is_reported(tmp_path: Path) -> None:
     patch = """
-import json, threading
-sys.setrecursionlimit(1 << 30)
+import ctypes, threading
+def compile_pattern():  # Unlike Python's parsers, libc's does not check the depth of its stack.
+    ctypes.CDLL(None).regcomp(ctypes.create_string_buffer(1024), b"(" * 100_000, 1)
 def overflow():
-    threading.Thread(target=json.loads, args=("[" * 10_000_000,)).start()
+    threading.Thread(target=compile_pattern).start()
     time.sleep(600)
 threading.stack_size(1 << 17)
 """
@@ -162,7 +163,7 @@ threading.stack_size(1 << 17)
     finally:
         node.process.kill()
     (crash,) = node.find_all("worker crashed")
-    assert "#40 " in str(crash["backtrace"]) and "in raw_decode" in str(crash["backtrace"])
+    assert "#40 " in str(crash["backtrace"]) and "in compile_pattern" in str(crash["backtrace"])
 
 
 @pytest.mark.slow
