@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from aioquic import tls
 from aioquic.buffer import BufferWriter, encode_uint_var
 from aioquic.h3.connection import H3Connection, H3Stream, encode_frame
-from aioquic.h3.events import DataReceived, H3Event, HeadersReceived
+from aioquic.h3.events import DataReceived, H3Event, Headers, HeadersReceived
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 from aioquic.quic.events import ConnectionTerminated, QuicEvent, StopSendingReceived, StreamReset
@@ -81,11 +81,19 @@ class Http3Response:
 
 
 class Http(H3Connection):
-    """HTTP/3 layer that accepts `Content-Length` without a body in a HEAD response."""
+    """HTTP/3 layer that accepts `Content-Length` without a body in a HEAD response.
+
+    It also starts requests after a GOAWAY, like a client whose requests cross that frame.
+    """
 
     def __init__(self, quic: QuicConnection) -> None:
         super().__init__(quic)
         self.bodiless: set[int] = set()
+
+    def send_headers(self, stream_id: int, headers: Headers, end_stream: bool = False) -> None:
+        goaway_id, self._received_goaway_id = self._received_goaway_id, None
+        super().send_headers(stream_id, headers, end_stream)
+        self._received_goaway_id = goaway_id
 
     def _check_content_length(self, stream: H3Stream) -> None:
         if stream.stream_id not in self.bodiless:
