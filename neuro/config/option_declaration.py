@@ -44,7 +44,6 @@ COMMON: Final = {
     ),
 }
 """The options that have their own flag, by topic. All others are set with `--set`."""
-COMMON_PATHS: Final = tuple(path for paths in COMMON.values() for path in paths)
 HIDDEN: Final = "(hidden)"
 """The replacement of a value that is not public."""
 

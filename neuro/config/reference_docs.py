@@ -56,7 +56,7 @@ each with its file and line.
 
 | Command | Purpose |
 |---|---|
-| `neurocache config init` | Write a commented file with the common options |
+| `neurocache config init` | Write a short file with your sites and options |
 | `neurocache config validate FILE` | Check a file, and any options of `serve`, for errors |
 | `neurocache config show --effective` | Show the effective values and where they come from |
 

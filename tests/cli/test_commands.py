@@ -14,7 +14,7 @@ from neuro.cli import admin_client, exit_codes
 from neuro.cli.local.config import render_values
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
-from neuro.config.option_declaration import COMMON_PATHS
+from neuro.config.option_declaration import COMMON
 from neuro.errors import AdminError
 from neuro.util.units import Address
 from tests.cli.parsing import parse_context, unwrap
@@ -109,7 +109,8 @@ def test_serve_has_at_most_30_flags_and_hides_none(capsys: pytest.CaptureFixture
     assert main(["serve", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
     assert [flag for flag in flags if f"\n│ {flag} " not in text] == []
-    assert {option.path for option in OPTIONS if option.flag} == set(COMMON_PATHS)
+    common = {path for paths in COMMON.values() for path in paths}
+    assert {option.path for option in OPTIONS if option.flag} == common
 
 
 def test_the_help_names_each_variable_that_is_not_the_flag_in_capitals(

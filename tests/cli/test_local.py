@@ -15,7 +15,7 @@ import pytest
 
 from neuro.cli import admin_client, exit_codes
 from neuro.cli.local import config_loading, doctor_checks
-from neuro.cli.local.config import render_file
+from neuro.cli.local.config import render_all_options
 from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.doctor_checks import check_certificates, check_https
 from neuro.cli.main import main
@@ -246,7 +246,7 @@ def test_doctor_lists_paths(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
 
 
 def test_init_file_is_valid_commented_and_uncommented(tmp_path: Path) -> None:
-    text = render_file({}, wants_all=True)
+    text = render_all_options({})
     assert tomllib.loads(text) == {section: {} for section in {o.section for o in OPTIONS}}
     values = {
         line.removeprefix("# ")
@@ -279,6 +279,38 @@ def test_config_init_keeps_the_sites_of_the_running_node(
         assert run(capsys, "config", "init", "mine.toml", "--from-node", admin)[0] == 0
     sites = tomllib.loads(Path("mine.toml").read_text())["site"]
     assert sites == [{"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"]}]
+
+
+@pytest.mark.parametrize(
+    ("flags", "first_line"),
+    [
+        ("", "[node]"),
+        ("--origin http://127.0.0.1:9", "[origin]"),
+        ("--site a.test=127.0.0.1:9", "[[site]]"),
+        ("--for wordpress --origin http://127.0.0.1:9", "[[site]]"),
+    ],
+)
+def test_config_init_writes_a_short_file_that_starts_with_the_site(
+    capsys: pytest.CaptureFixture[str], flags: str, first_line: str
+) -> None:
+    assert run(capsys, "config", "init", *flags.split(), "--memory=64MiB")[0] == exit_codes.OK
+    lines = Path("neurocache.toml").read_text().splitlines()
+    assert len(lines) <= 30
+    assert next(line for line in lines if line.startswith("[")) == first_line
+    assert run(capsys, "config", "validate")[0] == exit_codes.OK
+
+
+def test_config_show_expands_a_recipe_only_on_request(capsys: pytest.CaptureFixture[str]) -> None:
+    site = '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:9"]\nrecipe = "website"\n'
+    Path("neurocache.toml").write_text(site + "predictive_delivery = false\ncors.origins = ['*']\n")
+    names = [line.split()[0] for line in run(capsys, "config", "show")[1].splitlines()[1:]]
+    assert {name.removeprefix("site.default.") for name in names} <= {
+        *("hosts", "origins", "recipe", "predictive_delivery", "cors.origins")
+    }
+    assert "site.default.cors.origins" in names
+    text = run(capsys, "config", "show", "--effective")[1]
+    assert "recipe website:" in text
+    assert len(next(line for line in text.splitlines() if "node.insecure" in line)) <= 100
 
 
 def test_config_init_does_not_warn_about_the_saved_revision(

@@ -30,7 +30,6 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.load import load_arguments
-from neuro.config.option_declaration import COMMON_PATHS
 from neuro.config.overrides import SITE_FLAG, render_sites
 from neuro.config.sites.recipe_merge import expand_site
 from neuro.config.sites.recipes import RECIPES, render_recipe_use
@@ -47,12 +46,18 @@ if TYPE_CHECKING:
 
 
 _HEADER: Final = """\
-# NeuroCache configuration. Commented-out settings show their default; uncomment one to change it.
-# Check this file with `neurocache config validate`, and list the effective settings with
-# `neurocache config show --effective`.
+# NeuroCache configuration. Check it with `neurocache config validate`.
+# `neurocache config init - --all` prints every option with its default and an explanation.
+"""
+_SAMPLE_SITE: Final = """
+# [[site]]
+# hosts = ["example.org"]
+# origins = ["http://127.0.0.1:9000"]
 """
 _DEFAULT_SITE: Final = f'\n# The site of `origin.url`.\n[[site]]\nname = "{DEFAULT_TITLE}"\n'
 _WIDTH: Final = 98
+_VALUE_WIDTH_MAX: Final = 32
+"""A longer value shifts the source in its own row, instead of widening every row."""
 
 app = App()
 config = app.group("config", "Create, show and validate a configuration file.")
@@ -78,7 +83,7 @@ def init(
         ),
     ] = None,
     wants_all: Annotated[
-        bool, typer.Option("--all", help="List every option, not only the common ones.")
+        bool, typer.Option("--all", help="Also list every other option, with its default.")
     ] = False,
     recipe: Annotated[
         str | None,
@@ -93,7 +98,7 @@ def init(
         ),
     ] = False,
 ) -> None:
-    """Write a commented configuration file.
+    """Write a configuration file.
 
     Accepts every option of `neurocache serve` and writes it to the file. An existing file is never
     overwritten. Without `--from-node`, the settings of other nodes on this host are not read.
@@ -124,10 +129,13 @@ def init(
     chosen = {item.option.path: item.value for item in values if item.source.startswith("--")}
     tests = _test_sites(running.loaded, chosen, recipe)
     if recipe:
-        test = tests[0] if tests else None
-        text = render_recipe(recipe, chosen, _render_public_url(test)) + _render_requirement(test)
+        text = _render_recipe(recipe, chosen, tests[0] if tests else None)
     else:
-        text = render_file(chosen, wants_all=wants_all) + _render_sites(running.flags, tests)
+        tables = _render_sites(running.flags, tests)
+        if not tables and "origin.url" not in chosen:
+            tables = _SAMPLE_SITE
+        options = render_all_options(chosen) if wants_all else _render_options(chosen)
+        text = _HEADER + tables + options
     if str(file) == "-":
         sys.stdout.write(text)
         return
@@ -203,8 +211,20 @@ def _adopt_hosts(value: str, test: SiteTest | None) -> str:
     return f"{','.join(test['adoption']['hosts'])}={value.partition('=')[2]}"
 
 
-def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
-    """Render a file that sets the `chosen` options and lists defaults as comments."""
+def _render_options(chosen: Mapping[str, object]) -> str:
+    """Render the tables of the `chosen` options. `[origin]` is first, as it describes a site."""
+    tables: dict[str, str] = {}
+    for option in sorted(OPTIONS, key=lambda option: option.section != "origin"):
+        if option.path in chosen:
+            tables.setdefault(option.section, f"\n[{option.section}]\n")
+            tables[option.section] += (
+                f"{option.key} = {_format_value(option, chosen[option.path])}\n"
+            )
+    return "".join(tables.values())
+
+
+def render_all_options(chosen: Mapping[str, object]) -> str:
+    """Render every option with its help: the `chosen` ones set, and the others as comments."""
     defaults = {value.option.path: value.value for value in load_arguments({}, {}).values}
     values: dict[str, Any] = {**defaults, **chosen}
     if "node.cache_size" not in chosen:
@@ -212,10 +232,8 @@ def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
     if values["node.memory"] is None:
         size = values["node.cache_size"]
         values["node.memory"] = choose_memory_bytes(size, None, read_memory_limit_bytes())
-    lines, section = [_HEADER], ""
+    lines, section = list[str](), ""
     for option in OPTIONS:
-        if not wants_all and option.path not in (*COMMON_PATHS, *chosen):
-            continue
         if option.section != section:
             section = option.section
             lines.append(f"\n[{section}]")
@@ -228,20 +246,16 @@ def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
     return "\n".join(lines)
 
 
-def render_recipe(name: str, chosen: Mapping[str, object], site_lines: str = "") -> str:
-    """Render a file with the site of a recipe, its further lines and the `chosen` options."""
+def _render_recipe(name: str, chosen: Mapping[str, object], test: SiteTest | None) -> str:
+    """Render a file with the site of a recipe, the results of its test and the `chosen` options."""
     site = {"origin.url": json.dumps(_SAMPLES["origin.url"])}
-    sections: dict[str, list[str]] = {}
     for option in OPTIONS:
         if option.path in chosen and option.path in _SITE_KEYS:
             site[option.path] = _format_value(option, chosen[option.path])
-        elif option.path in chosen:
-            line = f"{option.key} = {_format_value(option, chosen[option.path])}\n"
-            sections.setdefault(option.section, []).append(line)
-    tables = [f"[{section}]\n{''.join(lines)}" for section, lines in sections.items()]
     keys = "".join(f"{_SITE_KEYS[path].format(value)}\n" for path, value in site.items())
-    keys += site_lines
-    return "\n".join([*tables, f'[[site]]\nhosts = ["*"]\n{keys}{render_recipe_use(name)}'])
+    others = {path: value for path, value in chosen.items() if path not in _SITE_KEYS}
+    rules = _render_public_url(test) + render_recipe_use(name) + _render_requirement(test)
+    return f'[[site]]\nhosts = ["*"]\n{keys}{rules}{_render_options(others)}'
 
 
 _SITE_KEYS: Final = {
@@ -271,7 +285,7 @@ def show(
     ctx: typer.Context,
     *,
     effective: Annotated[
-        bool, typer.Option("--effective", help="Include options that have their default value.")
+        bool, typer.Option("--effective", help="Include defaults, and the settings of recipes.")
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
@@ -281,13 +295,11 @@ def show(
     such as `--config FILE` or `--id N`.
     """
     loaded = _load(ctx.args)
-    rows = [
-        (each.option.path, each.public_text, each.source)
-        for each in loaded.values
-        if effective or each.source != "default"
-    ]
+    rows = [(each.option.path, each.public_text, each.source) for each in loaded.values]
     if loaded.sites_text is not None:
         rows += loaded.describe_site_settings()
+    if not effective:
+        rows = [row for row in rows if row[2] != "default" and not row[2].startswith("recipe ")]
     if as_json:
         print(
             json.dumps({path: {"value": text, "source": by} for path, text, by in rows}, indent=2)
@@ -305,7 +317,7 @@ def render_values(
         is_terminal: Print the options that are not at their default in bold.
     """
     name_width = max((len(row[0]) for row in rows), default=0)
-    value_width = max((len(row[1]) for row in rows), default=0)
+    value_width = min(max((len(row[1]) for row in rows), default=0), _VALUE_WIDTH_MAX)
     lines = [f"{name:<{name_width}}  {text:<{value_width}}  {by}" for name, text, by in rows]
     if is_terminal:
         lines = [
