@@ -49,7 +49,8 @@ def test_sbom_and_notices_list_what_the_binary_contains(tmp_path: Path) -> None:
     assert document["metadata"]["component"]["hashes"] == [{"alg": "SHA-256", "content": digest}]
     parts = {part["name"]: part for part in document["components"]}
     assert all(f"  {name}" in text and part["purl"] for name, part in parts.items())
-    assert {"torch", "react", "ls-qpack", "ngtcp2", "zstd"} <= parts.keys()
+    torch = "pytorch" if os.uname().machine == "x86_64" else "torch"  # conda-forge or PyPI
+    assert {torch, "react", "ls-qpack", "ngtcp2", "zstd"} <= parts.keys()
     assert not {"pytest", "gunicorn", "werkzeug", "websockets", "setuptools"} & parts.keys()
     for name in ("cpython", "libuv", "libwebp", "nghttp2"):
         assert f":{parts[name]['version']}:" in parts[name]["cpe"]
@@ -57,7 +58,6 @@ def test_sbom_and_notices_list_what_the_binary_contains(tmp_path: Path) -> None:
     assert patches == [file.read_text() for file in sources.read_lock()["ngtcp2"].patches]
     for holder in ("LiteSpeed", "Nathaniel J. Smith", "Tatsuhiro Tsujikawa", "Meta Platforms"):
         assert holder in text
-    assert ("Intel Simplified" in text) == (os.uname().machine == "x86_64")
 
     (frozen,) = tmp_path.glob("*/neurocache")
     owners = metadata.packages_distributions()

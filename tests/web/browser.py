@@ -81,6 +81,9 @@ async def open_page(
     )
     page.set_default_timeout(_TIMEOUT_MS)
     expect.set_options(timeout=_TIMEOUT_MS)
+    # pytest shows these lines if a test fails.
+    page.on("requestfailed", lambda request: print(request.url, request.failure))
+    page.on("response", lambda response: response.ok or print(response.url, response.status))
     await page.goto(url)
     await page.wait_for_selector(shows)
     return page
