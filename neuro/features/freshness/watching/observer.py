@@ -103,12 +103,12 @@ class Observer:
                 title, Fetched(fetched.key, Outcome.UNUSABLE if is_gone else Outcome.FAILED)
             )
 
-    def list_related(self, authority: bytes) -> set[str]:
-        """Return the watched sites that a save at this host may have changed."""
+    def list_related(self, authority: bytes) -> list[str]:
+        """Return the watched sites that a save at this host may have changed, sorted."""
         titles = {self._edge.sites.find_title(authority)}
         for domain in _list_domains(authority.decode("latin-1").partition(":")[0]):
             titles.update(self._by_domain.get(domain, ()))
-        return titles & self._watched.keys()
+        return sorted(titles & self._watched.keys())
 
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:
         _, _, client, _, handle, _, _, outcome, flags, _ = RECORD.unpack_from(block, offset)

@@ -109,8 +109,8 @@ def _estimate_delay(watcher: SiteWatcher) -> tuple[float | None, str]:
     sweep_s = watcher.plan.pages.sweep_s + delays.shared_s
     probe_s = probes.interval_s + probes.duration_s
     gap_s = max(map(sweeps.get_gap_s, _CHANGE_CAUSES))
-    # A longer sweep may have to share its turns with the next one.
-    shared_s = max(0.0, sweep_s - SHORT_SWEEP_S)
+    # A longer sweep may share its turns with the next one, with probes and with viewed pages.
+    shared_s = 2 * max(0.0, sweep_s - SHORT_SWEEP_S)
     delay_s = ceil(max(probe_s, gap_s, SETTLE_S) + sweep_s + shared_s + REPLACEMENT_S)
     if delays.files_s:  # The first list after that time has the new cutoff.
         files_s = ceil(delays.files_s + probe_s + REPLACEMENT_S)

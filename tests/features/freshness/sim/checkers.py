@@ -56,8 +56,8 @@ _IGNORED_NOISES: Final = ("", "nonce", "clock")
 """The kinds of noise that never count as a change."""
 _CHECKED_AGE_S_MAX: Final = 10 * HOUR_S
 """The age up to which a checked page is served after its TTL."""
-_FIRST_LIST_S: Final = 2.0
-"""The time after its start in which a node may not know the listed pages yet."""
+_PAIR_GAP_S_MAX: Final = 5.0
+"""The time within which a page must be rendered again to show that a region always differs."""
 _FINAL_VIEWS_MAX: Final = 12
 _AUDITOR: Final = 60
 
@@ -252,10 +252,7 @@ class Checkers:
         is_changed = any(self._may_make_outdated(change, url) for change in promise.changes)
         if is_changed or scenario.lastmod == "regenerated" or not promise.is_checked(url):
             return False
-        if any(
-            fault.node == visit.node and visit.started_s < fault.ended_s + _FIRST_LIST_S
-            for fault in promise.list_faults(("restart", "crash"))
-        ):
+        if promise.may_be_reading_sitemap(visit.started_s):
             return False
         if scenario.has_translations and url not in self._world.origin.checked_urls:
             return False  # Until its first check, a visitor's variant may count as the checked one.
@@ -333,7 +330,10 @@ class Checkers:
             self.fail("noise", f"an idle site has caused {self._log_entry_count} log entries")
         if not (self._may_differ or self.promise.writes_s):
             self.origin.check_quiet_site()
-        if scenario.noise in (*_IGNORED_NOISES, "time version"):
+        # A second rendering is due after 1 s, and may wait for two turns of every site.
+        pair_gap_s = 1 + 2 * scenario.turn_s * (1 + scenario.neighbor_count)
+        is_learnable = not scenario.noise or pair_gap_s < _PAIR_GAP_S_MAX
+        if is_learnable and scenario.noise in (*_IGNORED_NOISES, "time version"):
             # Each node may need one difference to learn a region, and the sitemap reader one.
             allowed_count = scenario.node_count + (1 if scenario.lastmod == "regenerated" else 0)
             for _, status in self._list_statuses():

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 MINUTE_S: Final = 60.0
 SMALL_SWEEP_S: Final = 20.0
-"""A site whose sweep takes longer gets twice the excess in addition to the minute."""
+"""A site whose sweep takes longer gets three times the excess in addition to the minute."""
 SAVES_SHARE: Final = 0.65
 EVIDENCE_SHARE: Final = 0.5
 """The shares of the budget in the accounts for saves, and for changes that the probes find."""
@@ -38,7 +38,11 @@ OBSTACLE_S: Final = 120.0 - SMALL_SWEEP_S
 PROBE_INCOME_SHARE: Final = 0.5
 PROBE_SAVINGS_SHARE: Final = 0.09
 """Probes may exceed their share of the income by this share of the budget."""
+FIRST_LIST_S: Final = 2.0
+"""The time after its start in which a node may not have the list of a watcher yet."""
 NODE_FAILURES: Final = ("restart", "crash", "partition")
+WATCHER_CHANGES: Final = (*NODE_FAILURES, "reload")
+"""The faults that can give a site a new watcher."""
 
 
 class Visit(NamedTuple):
@@ -146,8 +150,9 @@ class Promise:
             return inf
         if change.has_stated_exception and self._may_look_like_counter(change, url):
             return inf
-        # The status does not allow for the checks of unlisted pages that are much slower.
-        least_s = MINUTE_S if "searches" in self._scenario.disruptions else 0.0
+        # The status does not allow for unlisted pages that are much slower, or not yet checked.
+        is_estimate = "searches" in self._scenario.disruptions or not self._scenario.has_sitemap
+        least_s = MINUTE_S if is_estimate else 0.0
         return self._add_faults(change, url.path, node, max(least_s, change.stated_s))
 
     def _is_exempt(self, change: Change, url: Url) -> bool:
@@ -175,7 +180,7 @@ class Promise:
         is_saved = change.is_saved and not self._are_writes_constant(change)
         if not self.is_sweep_complete(change.deficit_s, is_saved=is_saved):
             return inf
-        return MINUTE_S + 2 * max(0.0, self.sweep_s - SMALL_SWEEP_S)
+        return MINUTE_S + 3 * max(0.0, self.sweep_s - SMALL_SWEEP_S)
 
     def _find_wait_s(self, change: Change) -> float:
         """Return the time that the detection of a change may add, or infinity if there is none."""
@@ -248,7 +253,11 @@ class Promise:
             for other in self.changes
             if other.started_s - MINUTE_S < change.ended_s < other.ended_s + MINUTE_S
         )
-        return self._shows_in_sitemap(change) and not is_redated
+        is_forgotten = any(  # A new watcher has no earlier sitemap to compare with.
+            change.started_s <= fault.ended_s and fault.started_s < change.ended_s + MINUTE_S
+            for fault in self.list_faults(WATCHER_CHANGES)
+        )
+        return self._shows_in_sitemap(change) and not (is_redated or is_forgotten)
 
     # ------------------------------------------------------------- detection
 
@@ -298,6 +307,24 @@ class Promise:
 
     # ---------------------------------------------------------------- faults
 
+    @property
+    def _first_probe_s(self) -> float:
+        """The time in which a new watcher reads the sitemap, in turns with all other checks."""
+        scenario = self._scenario
+        request_count = scenario.file_count + 3  # With `robots.txt`, the index and the front page.
+        return 2 * request_count * scenario.turn_s * (1 + scenario.neighbor_count)
+
+    def may_be_reading_sitemap(self, at_s: float) -> bool:
+        """Whether a new watcher may not have read all files of the sitemap yet."""
+        for fault in self.list_faults(WATCHER_CHANGES):
+            until_s = fault.ended_s + max(FIRST_LIST_S, self._first_probe_s)
+            for failure in self.list_faults(("failing file",)):
+                if failure.started_s < until_s and failure.ended_s > fault.started_s:
+                    until_s = max(until_s, failure.ended_s + MINUTE_S)
+            if fault.started_s <= at_s < until_s:
+                return True
+        return False
+
     @staticmethod
     def _overlaps(fault: Fault, change: Change) -> bool:
         """Whether a fault or the recovery from it falls into a change or its minute."""
@@ -312,7 +339,7 @@ class Promise:
             if fault.started_s > since_s + delay_s:
                 break
             if fault.kind == "reload":
-                since_s = max(since_s, fault.ended_s)
+                since_s = max(since_s, fault.ended_s + self._first_probe_s)
             elif fault.kind in NODE_FAILURES:
                 is_own = fault.node == node or (change.is_saved and fault.kind == "partition")
                 resumed_s = fault.ended_s if is_own else min(fault.noticed_s, fault.ended_s)

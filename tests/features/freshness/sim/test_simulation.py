@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -123,9 +126,15 @@ def test_promise_holds_after_a_day() -> None:
 
 
 @pytest.mark.slow
-def test_seed_repeats_its_run() -> None:
-    first, second = simulate(178), simulate(178)
-    assert (first.events, first.origin.checks) == (second.events, second.origin.checks)
+@pytest.mark.parametrize("seed", [178, 4_248], ids=["failover", "related sites"])
+def test_seed_repeats_its_run_whatever_the_hash_seed(seed: int) -> None:
+    command = [sys.executable, "-m", __package__, f"--seed={seed}", "--trace"]
+    traces = {
+        subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": each}, text=True)
+        .rpartition(";")[0]  # Without the CPU time.
+        for each in "123"
+    }  # fmt: skip
+    assert len(traces) == 1
 
 
 def _do_nothing(*_: object) -> None:

@@ -149,7 +149,7 @@ async def account_of_saves_is_repaid_only_from_the_income(run: Run) -> None:
 @script(**SLOW)
 async def sweep_that_the_budget_pays_for_is_complete(run: Run) -> None:
     await run.start_and_settle()
-    assert 110 <= (run.status["delay_s"] or 0) <= 140, "each second beyond 20 counts twice"
+    assert 140 <= (run.status["delay_s"] or 0) <= 180, "each second beyond 20 counts three times"
     assert "a sweep of all pages takes" in run.status["delay_reason"]
     run.edit(run.posts[-1])
     run.save()
