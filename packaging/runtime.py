@@ -115,8 +115,8 @@ def install_torch() -> None:
         if not installed.issuperset(specifications):
             with tempfile.TemporaryDirectory() as root:
                 _run_micromamba("install", root, f"--prefix={prefix}", "--no-deps", *specifications)
-        # ONNX Runtime searches its own directory, and then the host's. If it loaded the host's older
-        # libstdc++, a later import of torch would fail in that process.
+        # ONNX Runtime searches its own directory, and then the host's. If it loaded the host's
+        # older libstdc++, a later import of torch would fail in that process.
         for directory in prefix.glob("lib/python3.*/site-packages/onnxruntime/capi"):
             if not (link := directory / "libstdc++.so.6").is_symlink():
                 link.symlink_to(os.path.relpath(prefix / "lib" / link.name, directory))

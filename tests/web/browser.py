@@ -83,7 +83,7 @@ async def open_page(
     expect.set_options(timeout=_TIMEOUT_MS)
     # pytest shows these lines if a test fails.
     page.on("requestfailed", lambda request: print(request.url, request.failure))
-    page.on("response", lambda response: response.ok or print(response.url, response.status))
+    page.on("response", lambda reply: None if reply.ok else print(reply.url, reply.status))
     await page.goto(url)
     await page.wait_for_selector(shows)
     return page
