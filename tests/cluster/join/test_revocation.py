@@ -27,7 +27,7 @@ from neuro.cluster.pki.key_list import (
     make_node_urn,
 )
 from neuro.cluster.pki.revocation_list import read_certificate
-from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError, KeyNotFound
 from neuro.kvstore.client_protocol.permissions import ClientRole
 from neuro.kvstore.mtls.certificates import make_client_context, make_client_identity
 from neuro.kvstore.mtls.trust_store import has_signed
@@ -167,6 +167,8 @@ async def test_member_returns_after_all_that_it_knew_was_replaced(
     await exit_service(group.running.pop(away.node))
     fourth, fifth = await group.grow(), await group.grow()
     await first.call(first, "transfer", target=fourth.node)
+    with pytest.raises(KeyNotFound):  # A read waits until the new leader has committed an entry.
+        await fourth.call(fourth, "get", key="missing")
     for count, old in enumerate((first, second), 1):
         await remove(group, old.node, fourth)
         await exit_service(group.running.pop(old.node))
