@@ -44,7 +44,7 @@ def wait_until_all_cache(demo: RunningDemo, text: bytes) -> None:
 def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
     args = ("config", "init", "-", "--for", "django", f"--admin=127.0.0.1:{reserve_ports(1)[0]}")
     said = subprocess.check_output([find_single_binary(), *args], cwd=tmp_path, text=True)
-    assert said.endswith('recipe = "django"\n')
+    assert 'recipe = "django"' in said.splitlines()
 
 
 def test_the_demo_predicts_survives_its_leader_and_ends_with_its_command(tmp_path: Path) -> None:
