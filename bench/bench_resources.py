@@ -1,6 +1,6 @@
 """Benchmarks of what the kernel charges to a node: memory, page cache and major page faults.
 
-These figures depend on the host, because a kernel may reclaim or merge pages at any time. Their
+These results depend on the host, because a kernel may reclaim or merge pages at any time. Their
 limits therefore apply only to `make bench`. The test suite runs each workload once without them.
 """
 

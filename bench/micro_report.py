@@ -103,17 +103,17 @@ def render_hot_path(results: list[Result]) -> str:
 
 
 def render_suite(results: list[Result]) -> str:
-    """Render the time of each case, and then the other figures that the cases have recorded."""
+    """Render the time of each case, and then the other metrics that the cases have recorded."""
     times = [[_name_case(each), _format_us(each), _format_spread(each)] for each in results]
-    figures = [
+    metrics = [
         [f"{_name_case(each)}, `{name}`", f"{value:,.0f}"]
         for each in results
         for name, value in each["extra_info"].items()
         if isinstance(value, int | float)
     ]
     tables = [render_table([["Case", "Median (µs)", "Spread (%)"], *times])]
-    if figures:
-        tables.append(render_table([["Case and figure", "Value"], *figures]))
+    if metrics:
+        tables.append(render_table([["Case and figure", "Value"], *metrics]))
     return "\n\n".join(tables)
 
 

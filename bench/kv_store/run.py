@@ -336,10 +336,10 @@ def to_markdown(summaries: list[Summary]) -> str:
     head += ["CPU time (µs)", "Leader's share (%)", "Disk sync, p50 (µs)"]
     rows = [head]
     for each in sorted(summaries, key=lambda each: (each.op != "put", each.clients)):
-        figures = [each.p50_us, each.p99_us, each.cpu_us_per_request]
-        figures += [100 * each.leader_cpu_share, each.sync_us_p50]
+        values = [each.p50_us, each.p99_us, each.cpu_us_per_request]
+        values += [100 * each.leader_cpu_share, each.sync_us_p50]
         rows.append([each.op, str(each.clients), each.store, f"{each.requests_per_s:,.0f}"])
-        rows[-1] += [format_range(each.rates, 0), *(f"{value:,.0f}" for value in figures)]
+        rows[-1] += [format_range(each.rates, 0), *(f"{value:,.0f}" for value in values)]
     return render_table(rows, 3)
 
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 _SETTINGS: Final = "neurocache.settings"
 """Key in `ctx.meta`: the settings on the command line, as the `flags` of `load_config`."""
 _METAVAR_LENGTH_MAX: Final = 14
-"""Longer ones move into the description; rich would shorten the flags to make room for them."""
+"""Longer ones move into the description; rich would shorten the flags to fit them."""
 
 app = App()
 

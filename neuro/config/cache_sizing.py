@@ -133,7 +133,7 @@ def choose_socket_bytes(root: Path = Path("/")) -> int:
     """Return the limit, in bytes, on what a node's TCP sockets hold in the kernel.
 
     All sockets of the host share `net.ipv4.tcp_mem` (tcp(7)). Its first value is the usage below
-    which the kernel restricts none of them. The limit is 2/3 of that, which leaves room for growth
+    which the kernel restricts none of them. The limit is 2/3 of that, which allows for growth
     between two measurements, and for other programs.
     """
     try:

@@ -178,7 +178,7 @@ class EdgeService(Service):
     def set_cookie_keys(self, keys: Sequence[bytes]) -> None:
         """Replace the secrets, newest first, that sign passes and peer redirects.
 
-        What the startup key has signed stays valid with the first secret, if the engine has room.
+        What the startup key has signed stays valid with the first secret, if the engine has space.
         """
         self._first_key = self._first_key or keys[0]
         kept = [self._startup_key] if self._first_key in keys else []

@@ -83,7 +83,7 @@ _ACCESS_TEXT_BYTES = 4 << 20
 queue is always allocated and the log can be enabled at any time.
 """
 _DASHBOARD_CONNECTIONS_MAX = 32
-"""Also limits the event streams. The admin port keeps room for `ctl` and for health checks."""
+"""Also limits the event streams. The admin port keeps slots for `ctl` and for health checks."""
 _DASHBOARD_TIMEOUTS = UpstreamTimeouts(
     first_byte_ms=360_000,  # The edit of a site waits up to 5 minutes for other rollouts.
     idle_ms=10_000,  # Half of the admin port's keep-alive timeout.

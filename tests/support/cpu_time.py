@@ -22,11 +22,11 @@ import pytest
 from tests.support.quick_suite import may_be_slow
 
 PRINTED_FILE_COUNT = 10
-"""The JUnit report has the figures of all tests, and `--verbose` prints those of all files."""
+"""The JUnit report has the times of all tests, and `--verbose` prints those of all files."""
 SLOW_CPU_S = 2.0
 SLOW_ELAPSED_S = 10.0
 """A test of the quick suite is listed if it exceeds either limit, with all its parameters. They
-leave room for a slow host, and for the imports of the first test that needs a module.
+allow for a slow host, and for the imports of the first test that needs a module.
 """
 _PROPERTY = "cpu_s"
 _STAT_TIMES = slice(11, 15)

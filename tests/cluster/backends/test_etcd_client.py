@@ -68,9 +68,9 @@ async def serving_response(response: bytes) -> AsyncIterator[Address]:
 @pytest.mark.slow
 @needs_etcd
 async def test_a_member_that_is_gone_or_silent_is_passed_over(server: EtcdServer) -> None:
-    nobody = Address("127.0.0.1", reserve_port())
+    unused = Address("127.0.0.1", reserve_port())
     async with serving_response(b"") as silent:
-        client = connect(nobody, silent, parse_address(server.address), timeout_s=3)
+        client = connect(unused, silent, parse_address(server.address), timeout_s=3)
         await client.check_version()
         assert client.endpoint == server.address
         await client.put(b"k", b"v")

@@ -107,11 +107,11 @@ def fan_out_resolver(port: int, proofs: list[bytes]) -> Iterator[str]:
 @pytest.mark.needs(*PROGRAMS)
 @pytest.mark.real_deadlines
 def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Path) -> None:
-    port, nobody = reserve_ports(2)
+    port, unused = reserve_ports(2)
     proofs: list[bytes] = []
     with (
         fan_out_resolver(port, proofs) as resolver,
-        running_pebble(tmp_path / "ca", http_port=nobody, tls_port=nobody, resolver=resolver) as ca,
+        running_pebble(tmp_path / "ca", http_port=unused, tls_port=unused, resolver=resolver) as ca,
         revision_cluster(tmp_path, 3) as cluster,
     ):
 

@@ -28,14 +28,14 @@ pytestmark = pytest.mark.needs(*PROGRAMS)
 
 
 def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: Path) -> None:
-    port, nobody = reserve_ports(2)
+    port, unused = reserve_ports(2)
     words = ["--edge", f"127.0.0.1:{port}", "--config", "neurocache.toml"]
     # This ACME server requires external account binding.
     key = base64.urlsafe_b64encode(b"a secret of 32 bytes, or of more").rstrip(b"=")
     write(tmp_path / "account.eab", b"customer-7 " + key + b"\n")
     with running_pebble(
         tmp_path / "pebble",
-        http_port=nobody,
+        http_port=unused,
         tls_port=port,
         account_keys={"customer-7": key.decode()},
     ) as pebble:

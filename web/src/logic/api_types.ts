@@ -2332,7 +2332,7 @@ export interface Training {
   title: string;
   /** `standby` means that this node does not train the model */
   state: "collecting" | "training" | "active" | "not_better" | "failed" | "unavailable" | "standby";
-  /** The progress, the figures of the last evaluation, or the reason */
+  /** The progress, the metrics of the last evaluation, or the reason */
   detail: string;
   /** Whether a trained model is in use, also during the next job */
   is_active: boolean;

@@ -225,7 +225,7 @@ class Training(TypedDict):
     name: str
     title: str
     state: Annotated[TrainingState, "`standby` means that this node does not train the model"]
-    detail: Annotated[str, "The progress, the figures of the last evaluation, or the reason"]
+    detail: Annotated[str, "The progress, the metrics of the last evaluation, or the reason"]
     is_active: Annotated[bool, "Whether a trained model is in use, also during the next job"]
     collected: Annotated[int, "Amount of training data"]
     required: Annotated[int, "Amount of training data from which a job starts"]

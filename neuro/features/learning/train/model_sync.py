@@ -250,7 +250,7 @@ class ModelRegistry:
 
 
 def _read_recall(report: dict[str, Any]) -> dict[str, float]:
-    """Return the valid figures of a report, which an operator may have uploaded."""
+    """Return the valid metrics of a report, which an operator may have uploaded."""
     recall = report.get("recall")
     if not isinstance(recall, dict):
         return {}

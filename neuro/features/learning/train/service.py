@@ -71,7 +71,7 @@ class TrainingResult(NamedTuple):
 
     is_better: bool
     summary: str
-    """One line with the figures. It is public, so it must not contain URLs."""
+    """One line with the metrics. It is public, so it must not contain URLs."""
 
 
 class TrainingTask(Protocol):

@@ -7,7 +7,7 @@ That is the origin's true pages and its log, the cached copies, what visitors ge
 3. `ttl`: any other change reaches visitors with the second view after the TTL.
 4. `hits`: the listed pages are cached, and nothing but a change makes their visitors wait.
 5. `origin`: the pace and the budget hold, and checks cause no visitor an error.
-6. `status`: no view is older than the status has said, and its other figures are true.
+6. `status`: no view is older than the status has said, and its other values are true.
 """
 
 from __future__ import annotations
