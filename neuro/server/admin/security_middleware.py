@@ -61,12 +61,15 @@ class SecurityMiddleware:
         headers = dict(scope["headers"])
         host = headers.get(b"host", b"").decode("latin-1")
         origin = headers.get(b"origin")
-        if origin is not None and origin.partition(b"://")[2].decode("latin-1") != host:
+        is_foreign = origin is not None and origin.partition(b"://")[2].decode("latin-1") != host
+        # The dashboard's script is public, and without it nothing could display the error below.
+        if is_foreign and not scope["path"].startswith("/assets/"):
             rejection = error_response(
                 403,
                 "cross_origin",
                 "cross-origin request rejected: the `Origin` header does not match the "
-                "`Host` header. Behind a reverse proxy, forward `Host` unchanged",
+                "`Host` header. Behind a reverse proxy, forward `Host` with its port: in nginx, "
+                "use `proxy_set_header Host $http_host`",
             )
             await rejection(scope, receive, send_with_headers)
             return

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -145,6 +146,15 @@ async def test_cross_origin_requests_are_rejected(admin: Admin) -> None:
     for origin in ("http://evil.example", "null", own.replace("http", "http://x@http"), own + "1"):
         assert (await admin.get("/api/v1/status", origin=origin)).status_code == 403
     assert (await admin.get("/api/v1/status", origin=own)).status_code == 200
+
+
+async def test_dashboard_loads_behind_a_proxy_that_drops_the_port(admin: Admin) -> None:
+    """Browsers send `Origin` for a module script, which must load to display the error."""
+    script = re.search(r'src="\.(/assets/.*?)"', (await admin.get("/")).text)
+    assert script is not None
+    proxied = {"host": "localhost", "origin": "https://localhost:8443"}
+    assert (await admin.get(script[1], **proxied)).status_code == 200
+    assert "Host $http_host" in (await admin.get("/api/v1/session", **proxied)).json()["error"]
 
 
 async def test_reload_requires_the_token(
