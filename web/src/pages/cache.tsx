@@ -32,9 +32,8 @@ export function Cache(props: PageProps) {
 
 function listTiles({ cache, slab }: Status): Tile[] {
   const tiles: Tile[] = [
-    ["Objects of all sites", count(cache.objects), slab.restoring ? "so far; the cache is being restored" : `including Vary markers; ${count(cache.evictions)} evicted`],
-    ["Cached bytes", bytes(cache.bytes), "response bodies"],
-    ["Capacity in use", percent(1 - slab.pages_free / slab.pages_total), `of ${bytes(slab.arena_bytes)}`],
+    ["Capacity in use", percent(1 - slab.pages_free / slab.pages_total), `of ${bytes(slab.arena_bytes)}, ${slab.restoring ? "while the cache is being restored" : "by all sites"}`],
+    ["Evictions", count(cache.evictions), "since the node started"],
   ];
   if (slab.arena_bytes <= slab.memory_bytes_max) return tiles;
   return [

@@ -10,12 +10,12 @@ import { useSession } from "../../logic/session.ts";
 import { quote } from "../../logic/shell_quote.ts";
 import { Command, LoginHint } from "../cli_command.tsx";
 import { ErrorNotice } from "../prose.tsx";
-import { listPlainHosts, useTop } from "../scope_selector.tsx";
+import { listPlainHosts, useSites, useTop } from "../scope_selector.tsx";
 import type { PageProps } from "../../pages/index.ts";
 
 const KINDS = {
-  urls: { title: "URLs", hint: "http://www.example.org/page", flag: "" },
-  prefixes: { title: "Prefix", hint: "http://www.example.org/img/", flag: "--prefix " },
+  urls: { title: "URLs", hint: "/news/", flag: "" },
+  prefixes: { title: "Prefix", hint: "/img/", flag: "--prefix " },
   hosts: { title: "Hosts", hint: "www.example.org", flag: "--host " },
   tags: { title: "Tags", hint: "article-42", flag: "--tag " },
   all: { title: "Everything", hint: "", flag: "--all" },
@@ -41,9 +41,12 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
   const [texts, setTexts] = useState<Partial<Record<Kind, string>>>(query.has("value") ? { [kind]: query.get("value") } : {});
   // Recent requests show the hosts behind a wildcard, and a port that is forwarded to the node.
   const top = useTop(site, SEEN_HOSTS_INTERVAL_MS).data;
-  const seen = site && top ? top.hosts.map(({ name }) => name) : [];
-  const hosts = [...new Set([...listPlainHosts(site), ...seen.map((name) => name.replace(/:\d+$/, ""))])];
-  const text = texts[kind] ?? (kind === "hosts" ? hosts.join("\n") : "");
+  const allSites = useSites();
+  const sites = site ? [site] : allSites;
+  // The list names the object API too, which has no host.
+  const seen = top?.hosts.map(({ name }) => name).filter((name) => !name.includes(" ")) ?? [];
+  const hosts = [...new Set([...sites.flatMap(listPlainHosts), ...seen.map((name) => name.replace(/:\d+$/, ""))])];
+  const text = texts[kind] ?? (kind === "hosts" && site ? hosts.join("\n") : "");
   const setText = (value: string) => setTexts({ ...texts, [kind]: value });
   const isUrl = kind === "urls" || kind === "prefixes";
   const [isSoft, setSoft] = useState(false);
@@ -54,7 +57,7 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
   // A dry run only counts objects on this node, but the purge applies to all nodes.
   const hasPeers = (live.status.shared?.nodes.length ?? 0) > 1;
 
-  const patterns = site?.hosts.filter((host) => host.includes("*")) ?? [];
+  const patterns = sites.flatMap((each) => each.hosts).filter((host) => host.includes("*"));
   const lines = text.split("\n").map((line) => line.trim()).filter(Boolean);
   const port = Number(live.status.edge.address.split(":").at(-1));
   const values = isUrl ? lines.flatMap((line) => expandPath(line, [...hosts, ...seen], [port])) : lines;
@@ -95,14 +98,14 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
           </div>
           {kind !== "all" && (
             <label className="block">
-              One per line{isUrl && (site ? ": a path that starts with /, or a complete URL" : ". To enter paths, select a site first")}{kind === "hosts" && site && ": the site's hosts"}
+              One per line{isUrl && `: a path that starts with /${site ? "" : " (on all sites)"}, or a complete URL`}{kind === "hosts" && site && ": the site's hosts"}
               <textarea
-                rows={4} value={text} placeholder={isUrl && site ? "/news/" : KINDS[kind].hint} spellCheck={false}
+                rows={4} value={text} placeholder={KINDS[kind].hint} spellCheck={false}
                 onChange={(event) => change(() => setText(event.target.value))}
               />
             </label>
           )}
-          {(kind === "hosts" || isUrl) && patterns.length > 0 && (
+          {(site ? kind === "hosts" || isUrl : isUrl && lines.some((line) => line.startsWith("/"))) && patterns.length > 0 && (
             <p className="muted">Purging does not support wildcard hosts. Recently requested hosts are included; list each other {isUrl ? "URL whose host" : "host that"} matches <code>{patterns.join(", ")}</code>.</p>
           )}
           <label className="check">

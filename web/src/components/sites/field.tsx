@@ -12,10 +12,12 @@ interface Props {
   path: string;
   label: string;
   help: string;
+  /** Further help, which is folded. */
+  details?: string;
   children: (attributes: { id: string; "aria-describedby": string; "aria-invalid": boolean }) => ReactNode;
 }
 
-export function Field({ path, label, help, children }: Props) {
+export function Field({ path, label, help, details, children }: Props) {
   const id = useId();
   const all = useContext(FormContext).errors;
   const errors = all.filter((error) => error.path === path);
@@ -29,11 +31,12 @@ export function Field({ path, label, help, children }: Props) {
         {errors.map(({ text }) => <p key={text} className="bad"><Prose text={capitalize(text)} /></p>)}
         <Prose text={help} />
       </div>
+      {details && <details className="help"><summary>Details</summary><Prose text={details} /></details>}
     </div>
   );
 }
 
 /** Turn a key such as `default_ttl` into a label. */
 export function formatKey(key: string): string {
-  return capitalize(key.replaceAll("_", " ").replace(/\b(ttl|tls|ca|cors|id|asn)(?=s?\b)/g, (word) => word.toUpperCase()));
+  return capitalize(key.replaceAll("_", " ").replace(/\b(url|ttl|tls|ca|cors|id|asn)(?=s?\b)/g, (word) => word.toUpperCase()));
 }

@@ -18,6 +18,11 @@ const SETTINGS_SHOWN = 2;
 const ROWS_MAX = 8;
 const NO_VALIDATOR: ValidatorType = { validateFormData: () => ({ errors: [], errorSchema: {} }), isValid: () => true, rawValidation: () => ({}) };
 const NO_DEFAULTS = { emptyObjectFields: "skipDefaults", arrayMinItems: { populate: "never" } } as const;
+/** The descriptions of these settings, which every site has, cover cases that few users need. They are folded. */
+const SHORT_HELP: Record<string, string> = {
+  origins: "The address of your application, such as `http://127.0.0.1:3000`. For load balancing, enter one per line.",
+  public_url: "The address at which visitors reach the site, such as `https://www.example.org`.",
+};
 const TEMPLATES = {
   FieldTemplate: ({ children }: FieldTemplateProps) => children,
   ObjectFieldTemplate: TableTemplate, ArrayFieldTemplate: RulesTemplate, ArrayFieldItemTemplate: RuleTemplate,
@@ -68,8 +73,10 @@ function SettingField({ schema: given, name, formData, fieldPathId: { path }, on
   const fallback = schema["x-default"] ? ` Default: ${schema["x-default"]}.` : "";
   const placeholder = (schema.items ?? schema)["x-expected"]?.replaceAll("`", "");
   const rows = Math.min(ROWS_MAX, text.split("\n").length);
+  const reference = `${schema.description}.${syntax}${fallback}`;
+  const shortHelp = SHORT_HELP[path.join(".")];
   return (
-    <Field path={path.join(".")} label={formatKey(name)} help={`${schema.description}.${syntax}${fallback}`}>
+    <Field path={path.join(".")} label={formatKey(name)} help={shortHelp ?? reference} details={shortHelp ? reference : ""}>
       {(attributes) => (
         <>
           {choices && <select {...attributes} {...input}><option value="">Not set</option>{choices.map((each) => <option key={each}>{each}</option>)}</select>}
