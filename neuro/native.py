@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from neuro._core.slab import *
     from neuro._core.wal_fsync_thread import *
 
-ABI_VERSION = 32
+ABI_VERSION = 33
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"

@@ -106,7 +106,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t bytes_sent, bytes_received
         # The Cython names become dictionary keys.
         uint64_t taken_from_clients "connections_preempted"
-        uint64_t miss_requests, client_responses
+        uint64_t miss_requests, background_requests, client_responses
         uint64_t first_byte_sum_us
         uint64_t status_class[6]
         uint64_t first_byte[27]

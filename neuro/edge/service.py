@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.edge.displayed_prefetches import DisplayedPrefetches
 from neuro.edge.engine_fetches import EngineFetches
 from neuro.edge.geo_databases import GeoDatabases
 from neuro.edge.origins.health_store import HealthStore
@@ -39,7 +40,6 @@ from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.engine.event_dispatcher import Dispatcher
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.synthetic_responses import text_headers
-from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.service import Service
 from neuro.util.tasks import wait_until
 
@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     )
     from neuro.engine.storage import ObjectStore
     from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
+    from neuro.telemetry.site_metrics import SiteCounts
     from neuro.util.clock import Clock
     from neuro.util.service import Commit
     from neuro.util.units import Address
@@ -117,6 +118,7 @@ class EdgeService(Service):
         self.engine = engine = _make_engine(store, settings.listen, inherited or {})
         self.sites = self._checked = SiteTable(self._open_site)
         self.compiled_site_count = 0
+        self.displayed_prefetches = DisplayedPrefetches(engine)
         self.costs, self.decisions = OriginCosts(clock), DecisionLog(clock)
         self.upstreams = Upstreams(engine)
         self.fetches = EngineFetches(
@@ -311,7 +313,7 @@ class EdgeService(Service):
     def stats(self) -> EdgeStats:
         """Return the engine's counters, merged with those kept in Python."""
         return {
-            **self.engine.stats(),
+            **self.displayed_prefetches.read_stats(),
             "buffer_bytes_max": self._buffer_monitor.budget_bytes,
             "handler_failures": self._dispatcher.count_failures(),
             "native_misses": self.fetches.count_served(),
@@ -321,8 +323,7 @@ class EdgeService(Service):
 
     def read_site_counts(self) -> SiteCounts:
         """Return the response counters of each site since startup."""
-        sites = self.sites
-        return SiteCounts(sites.rows, sites.titles, self.engine.read_site_counts(len(sites.rows)))
+        return self.displayed_prefetches.read_site_counts(self.sites)
 
     def upstream_stats(self) -> dict[str, OriginStats]:
         """Return the counters and state of each origin, by URL."""

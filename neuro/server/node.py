@@ -37,6 +37,7 @@ from neuro.server.reports.health import list_problems
 from neuro.server.reports.member_monitor import DnsStates, MemberMonitor
 from neuro.server.reports.node_status import describe_status, read_metrics
 from neuro.server.reports.readiness import ClusterServices, NodeReadiness
+from neuro.server.reports.request_summary import READ_RATES, read_own_history
 from neuro.server.reports.services import Identity, Monitors, NodeServices
 from neuro.server.reports.stats_sampler import StatsSampler
 from neuro.server.request_history import QUERY_HISTORY, RequestHistory
@@ -172,6 +173,8 @@ class Node(Service):
             await self._start_features(control, calls, preloaded)
             preloaded.clear()  # Later reloads replace this data.
             self.services = await self._start_monitors(control, calls, capacity, listener)
+            read_rates = partial(read_own_history, self.services)
+            self._service_stack.enter_context(calls.offer(READ_RATES, read_rates))
             await self._changes.repeat_drain(self.services.cluster.membership)
             admin = self._admin.serve(
                 listener, self.services, tokens.for_purges, lambda: self._admin_names

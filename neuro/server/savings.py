@@ -29,4 +29,8 @@ class SavingsCounter:
 
     def _count_origin_costs(self) -> dict[str, int]:
         totals = self._edge.upstreams.activity.read_totals()
-        return {"origin_requests": totals["requests"], "origin_bytes": totals["bytes_received"]}
+        return {
+            "origin_requests": totals["requests"],
+            "background_requests": totals["background_requests"],
+            "origin_bytes": totals["bytes_received"],
+        }

@@ -20,6 +20,7 @@ SYNTHETIC_REASONS: Final = (
     *("path-traversal", "no-route", "challenge"),
 )
 """Why the engine responded itself. Its access records hold an index into this tuple."""
+SPECULATIVE_FLAG: Final = 2  # NC_ACCESS_SPECULATIVE
 PAGE_VIEW_FLAG: Final = 4  # NC_ACCESS_PAGE_VIEW
 OPEN_FLAG: Final = 8  # NC_ACCESS_OPEN
 COOKIE_FLAG: Final = 16  # NC_ACCESS_COOKIE

@@ -4,7 +4,7 @@
 |---|---|
 | `requests`, `durations` | Sampled requests and latency histograms |
 | `totals`, `savings` | Exact counts by site, and of avoided misses, for each period of each span |
-| `rates` | The dashboard's request rates of the last day |
+| `rates` | The dashboard's request rates of the last hour |
 
 Exact counts first go to a database in memory, and move to the file with the next successful write.
 Queries read both, so the counts stay complete while the disk is full.
@@ -51,9 +51,11 @@ UNSAVED_ROWS_MAX: Final = 50_000
 """Rows of `totals` that stay in memory while the file cannot be written: about 5 MiB."""
 RATE_COLUMNS: Final = (
     *("time", "requests", "lookups", "hits", "errors", "sent_bytes"),
-    *("origin_requests", "origin_bytes", "p50_s", "p95_s", "p99_s"),
+    *("origin_requests", "background_requests", "origin_bytes", "p50_s", "p95_s", "p99_s"),
 )
 """The columns of a point: end of the interval (Unix seconds), rates per second, and latencies."""
+ORIGIN_COUNTS: Final = ("origin_requests", "background_requests", "origin_bytes")
+"""The rows of `savings` that are also reported for each period."""
 _COUNT_COLUMNS: Final = {
     "totals": (  # In the order of `Counts`.
         *("requests", "bytes", "hits", "lookups"),
@@ -226,8 +228,8 @@ class HistoryStore:
     def query_totals(self, selection: Selection) -> tuple[Tables, str | None]:
         """Return the exact counts, and an error if they lack the counts in the file.
 
-        The tables are `sites` and `savings`, by name, and `periods`, `origin_requests` and
-        `origin_bytes`, by start time. Only `periods` is restricted to the selected site. A name or
+        The tables are `sites` and `savings`, by name, and `periods` and those in `ORIGIN_COUNTS`,
+        by start time. Only `periods` is restricted to the selected site. A name or
         time can have several rows.
         """
         tables, error = _read_counts(self._unsaved, selection), None
@@ -336,8 +338,7 @@ def _read_counts(database: sqlite3.Connection, selection: Selection) -> Tables:
         "sites": _keep_busiest(read("totals", "name")),
         "periods": read("totals", "time_s", ":site IN ('', name)"),
         "savings": read("savings", "name"),
-        "origin_requests": read("savings", "time_s", "name = 'origin_requests'"),
-        "origin_bytes": read("savings", "time_s", "name = 'origin_bytes'"),
+        **{name: read("savings", "time_s", f"name = '{name}'") for name in ORIGIN_COUNTS},
     }
 
 

@@ -26,14 +26,17 @@ _ROW: Final = struct.Struct("=16Q32x")
 _PAGE_VIEWS: Final = struct.Struct("=128x4Q")
 """The traffic counters and the page views in one nc_site_counts."""
 REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 8, 9
+_VIEWS, _VIEWS_WITHOUT_WAIT = 16, 17
 TIME_BOUNDS_S: Final = tuple(4**index / 1_000 for index in range(6))
 SITES_MAX: Final = 100
 """Number of sites with their own label. The rest are combined."""
 
 
 class _Site(TypedDict):
-    requests: Annotated[int, Counter("site_requests", "Completed responses of the site")]
-    bytes: Annotated[int, Counter("site_body_bytes", "Response body bytes of the site")]
+    requests: Annotated[int, Counter("site_requests", "Completed responses to the site's visitors")]
+    bytes: Annotated[
+        int, Counter("site_body_bytes", "Response body bytes of the site, including prefetches")
+    ]
     lookups: Annotated[
         int,
         Counter(
@@ -125,6 +128,13 @@ class SiteCounts(NamedTuple):
 def add_counts(rows: Iterable[Counts]) -> Counts:
     """Sum rows of traffic counters element by element."""
     return tuple(map(sum, zip(_ROW.unpack(bytes(_ROW.size)), *rows, strict=True)))
+
+
+def add_page_hits(data: bytearray, row: int, count: int) -> None:
+    """Add page views that were hits with status 200 to a row of packed counters, in place."""
+    words = memoryview(data)[row * _ROW.size : (row + 1) * _ROW.size].cast("Q")
+    for index in (REQUESTS, HITS, LOOKUPS, STATUS_2XX, _VIEWS, _VIEWS_WITHOUT_WAIT):
+        words[index] += count
 
 
 def _name_counts(counts: Counts) -> _Site:

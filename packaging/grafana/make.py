@@ -51,8 +51,6 @@ def sites(expression: str) -> dict[str, str]:
 
 _HITS: Final = rate("requests_total", ',cache=~"hit|stale|prefetched"', "job")
 _LOOKUPS: Final = rate("requests_total", ',cache!~"bypass|error|object_api"', "job")
-_FETCHED: Final = rate("origin_received_bytes_total", by="job")
-_SENT: Final = rate("sent_bytes_total", by="job")
 _TIMES: Final = {
     f"p{round(100 * share)}": quantile(share, "request_duration_seconds")
     for share in (0.5, 0.95, 0.99)
@@ -93,18 +91,19 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         Panel(
             "Requests by cache status", "reqps", {"{{cache}}": rate("requests_total", by="cache")}
         ),
-        Panel(
-            "Hit ratio",
-            "percentunit",
-            {"requests": f"{_HITS} / {_LOOKUPS}", "bytes": f"1 - {_FETCHED} / {_SENT}"},
-        ),
+        Panel("Hit ratio", "percentunit", {"requests": f"{_HITS} / {_LOOKUPS}"}),
         Panel("Response time", "s", _TIMES),
         Panel("5xx responses", "reqps", nodes(rate("responses_total", ',status_class="5xx"'))),
         Panel("Bandwidth to clients", "Bps", nodes(rate("sent_bytes_total"))),
     ),
     "Origins": (
         Panel(
-            "Origin requests/s", "reqps", {"{{origin}}": rate("origin_requests_total", by="origin")}
+            "Origin requests/s",
+            "reqps",
+            {
+                "{{origin}}": rate("origin_requests_total", by="origin"),
+                "{{origin}}, background": rate("origin_background_requests_total", by="origin"),
+            },
         ),
         Panel("Origin errors", "reqps", {"{{origin}} {{code}}": _FAILURES}),
         Panel(

@@ -6,10 +6,6 @@ groups:
         expr: >
           sum by (instance) (rate(neurocache_requests_total{cache=~"hit|stale|prefetched"}[5m]))
           / sum by (instance) (rate(neurocache_requests_total{cache=~"hit|stale|prefetched|miss|revalidated|collapsed"}[5m]))
-      - record: instance:neurocache_byte_hit:ratio_rate5m
-        expr: >
-          1 - sum by (instance) (rate(neurocache_origin_received_bytes_total[5m]))
-          / sum by (instance) (rate(neurocache_sent_bytes_total[5m]))
       - record: instance:neurocache_server_error:ratio_rate5m
         expr: >
           sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m]))

@@ -128,7 +128,7 @@ async def feel_a_predicted_click(browser: Browser, demo: RunningDemo) -> None:
 
 async def see_chart_lines(page: Page) -> None:
     await web.navigate(page, "Traffic")
-    await expect(page.locator(".chart tbody tr:nth-child(2)")).to_have_count(4)
+    await expect(page.locator(".chart tbody tr:nth-child(2)")).to_have_count(5)
     await web.navigate(page, "Learning")
 
 

@@ -1,4 +1,4 @@
-"""Tests of the in-memory history of request rates, which covers a day and survives restarts."""
+"""Tests of the in-memory history of request rates, which covers an hour and survives restarts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WALL_S = 1_800_000_000.0
 
 
 def counters(requests: int, durations: tuple[int, ...] = (0,) * 24) -> RateCounters:
-    return RateCounters((requests, *[0] * 6), durations)
+    return RateCounters((requests, *[0] * 7), durations)
 
 
 def fill(history: RateHistory, seconds: int, start: int = 0) -> None:
@@ -27,32 +27,43 @@ def fill(history: RateHistory, seconds: int, start: int = 0) -> None:
         history.add(float(second), WALL_S + second, counters(10 * second))
 
 
-def test_each_resolution_has_its_points_and_no_more() -> None:
+def list_rates(history: RateHistory) -> list[tuple[float, float]]:
+    return [(point[0] - WALL_S, point[1]) for point in history.list_points(0)]
+
+
+def test_the_charts_have_a_point_every_5_s_of_the_last_hour() -> None:
     history = RateHistory()
     fill(history, 5_000)
-    tiers = history.describe()["tiers"]
-    assert [len(tier["points"]) for tier in tiers] == [300, 360, 83]
-    for tier in tiers:
-        first, second = tier["points"][:2]
-        assert second[0] - first[0] == tier["interval_s"]
-        assert second[1] == 10.0  # a rate, whatever the interval
-    assert history.newest()[0] == tiers[0]["points"][-1]
+    assert list_rates(history) == [(second, 10) for second in range(1_405, 5_001, 5)]
+    assert len(history.list_points(WALL_S + 4_990)) == 2
+    assert [point["requests"] for point in history.minutes()] == [10] * 3
 
 
-def test_a_late_reading_does_not_change_the_rate() -> None:
+def test_a_start_within_an_interval_changes_neither_its_time_nor_its_rate() -> None:
+    history = RateHistory()
+    fill(history, 9, start=3)
+    assert list_rates(history) == [(5, 10), (10, 10)]
+
+
+def test_a_stall_leaves_no_gap() -> None:
     history = RateHistory()
     history.add(0.0, WALL_S, counters(0))
-    history.add(1.25, WALL_S + 1.25, counters(100))
-    assert history.newest()[0] == (WALL_S + 1.2, 80.0, *[0.0] * 9)
+    history.add(16.0, WALL_S + 16, counters(160))
+    assert list_rates(history) == [(5, 10), (10, 10), (15, 10)]
 
 
-def test_an_origin_that_is_gone_makes_no_rate_below_nothing() -> None:
+def test_a_step_of_the_clock_invents_no_points() -> None:
+    history = RateHistory()
+    history.add(0.0, WALL_S, counters(0))
+    history.add(1.0, WALL_S + 600, counters(10))
+    assert list_rates(history) == [(600, 10)]
+
+
+def test_a_counter_that_falls_makes_no_negative_rate() -> None:
     history = RateHistory()
     history.add(0.0, WALL_S, counters(100))
-    history.add(1.0, WALL_S + 1, counters(40))
-    point = history.newest()[0]
-    assert point is not None
-    assert point[1] == 0.0
+    history.add(5.0, WALL_S + 5, counters(40))
+    assert list_rates(history) == [(5, 0)]
 
 
 def test_stored_points_are_restored_unless_they_have_expired(tmp_path: Path) -> None:
@@ -61,9 +72,8 @@ def test_stored_points_are_restored_unless_they_have_expired(tmp_path: Path) -> 
     with closing(HistoryStore(tmp_path, 1 << 20, None)) as store:
         for _ in range(2):
             store.save_rates(history.list_rows())
-        later.restore(store.load_rates(), WALL_S + 600 + 120)
-    assert [len(tier["points"]) for tier in later.describe()["tiers"]] == [181, 60, 10]
-    assert later.newest() == history.newest()
+        later.restore(store.load_rates(), WALL_S + 3_600 + 120)
+    assert later.list_points(0) == history.list_points(WALL_S + 119)
 
 
 def test_quantiles_lie_in_the_bucket_that_holds_them() -> None:
@@ -82,9 +92,9 @@ def test_readings_count_hits_and_errors_as_the_status_document_does() -> None:
     engine = engine_stats(
         requests=99, outcomes=outcomes, status_class=[0, 0, 0, 0, 0, 4], bytes_sent=7
     )
-    found = read_counters(engine, {"requests": 5})
-    assert dict(zip(RATE_COLUMNS[1:8], found.rates, strict=True)) == {
+    found = read_counters(engine, {"requests": 5, "background_requests": 3})
+    assert dict(zip(RATE_COLUMNS[1:9], found.rates, strict=True)) == {
         "requests": 162, "lookups": 12, "hits": 8, "errors": 4, "sent_bytes": 7,
-        "origin_requests": 5, "origin_bytes": 0,
+        "origin_requests": 5, "background_requests": 3, "origin_bytes": 0,
     }  # fmt: skip
     assert len(found.durations) == 24

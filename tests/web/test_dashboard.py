@@ -85,7 +85,7 @@ async def check_pages_of_shop(page: Page, shop: RecordingOrigin) -> None:
     await page.get_by_text("Prediction is disabled").wait_for()
     await web.navigate(page, "Configuration")
     await page.get_by_role("table", name="settings are set").get_by_text("b.test").first.wait_for()
-    await expect(page.get_by_label("Site", exact=True)).to_have_value("")
+    await expect(page.get_by_role("group", name="Scope")).to_have_text("All sites · Current state")
     await web.navigate(page, "Cache")
     await wait_for_shop(page.get_by_role("table", name="Recent misses"))
     await page.get_by_role("link", name="Objects").click()
@@ -128,6 +128,10 @@ async def purge_after_login(page: Page, node: ServedNode, shop: RecordingOrigin)
     count = shop.request_counts["/page"]
     request(node.edge, "GET", "/page", headers={"Host": "www.b.test"})
     assert shop.request_counts["/page"] == count + 1
+    await page.goto(f"http://{node.admin}/#/cache?tab=purge")  # Under "All sites".
+    await page.get_by_label("One per line").fill("/page")
+    await page.get_by_role("button", name="Dry run").click()
+    await page.get_by_role("button", name=f"Purge {len(SHOP_HOSTS) + 1} objects").wait_for()
 
 
 @pytest.mark.needs("chromium")

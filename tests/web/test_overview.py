@@ -40,6 +40,8 @@ PUBLIC = ["/", *(f"/post-{letter}/" for letter in "abcde")]
 WITH_FORM = [f"/form-{letter}/" for letter in "abcd"]
 BROWSER = {"User-Agent": "Mozilla/5.0", "Accept": "text/html", "Accept-Encoding": "gzip"}
 PREFETCH = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
+PHOTO = "/photo.jpg"
+IMAGE = {"Accept": "*/*", "Sec-Fetch-Dest": "image"}
 RENDER_S = 0.02
 
 
@@ -59,6 +61,8 @@ class Blog(RecordingOrigin):
         elif path == "/sitemap.xml":
             urls = "".join(f"<url><loc>http://blog.test{each}</loc></url>" for each in self.texts)
             sent.respond(f"<urlset>{urls}</urlset>".encode(), b"Content-Type: text/xml")
+        elif path == PHOTO:
+            sent.respond(b"photo", b"Content-Type: image/jpeg", b"Cache-Control: max-age=600")
         elif path in self.texts:
             if not sent.get(b"neurocache-purpose"):
                 self.client_request_count += 1
@@ -93,6 +97,20 @@ class Visitor:
     def request_rules(self, page: str) -> None:
         """Request a page's speculation rules, as a browser does when it displays the page."""
         assert self.send(f"/.neurocache/next/{quote(page, '')}")[0] == 200
+
+    def prefetch(self, path: str, headers: dict[str, str]) -> None:
+        """Load a cached response before a click, which does not count yet."""
+        assert "; hit" in self.send(path, headers)[1]
+
+    def preload(self, image: str) -> None:
+        """Follow the node's `Link` header to an image, which never counts."""
+        assert self.send(f"/.neurocache/image{image}", IMAGE)[0] == 307
+        self.prefetch(image, IMAGE)
+
+    def display_prefetched(self, page: str) -> None:
+        self.request_rules(page)
+        self.request_count += 1
+        self.hit_count += 1
 
     def wait_for_count(self, name: str, count: int) -> None:
         """Wait for earlier requests, whose records another engine thread's could overtake."""
@@ -156,11 +174,11 @@ async def compare_gains(page: Page, visitor: Visitor) -> None:
     """The browser prefetches three pages, gets two of them, and displays one."""
     visitor.request_rules("/")
     visitor.wait_for_count("rules", 1)
-    assert visitor.is_hit(PUBLIC[1], PREFETCH)
-    assert visitor.is_hit(PUBLIC[2], PREFETCH)
+    visitor.prefetch(PUBLIC[1], PREFETCH)
+    visitor.prefetch(PUBLIC[2], PREFETCH)
     assert visitor.send(WITH_FORM[0], PREFETCH)[0] == 300
     visitor.wait_for_count("prefetched", 2)
-    visitor.request_rules(PUBLIC[1])
+    visitor.display_prefetched(PUBLIC[1])
     for title in ("Learning", "Overview"):
         await web.navigate(page, title)
         clicks = find_statistic(page, "Clicks already in the browser")
@@ -172,10 +190,12 @@ async def compare_gains(page: Page, visitor: Visitor) -> None:
 
 
 async def compare_totals(page: Page, node: ServedNode, visitor: Visitor, blog: Blog) -> None:
-    """Rule files and the declined prefetch are in none of the statistics."""
-    # With these hits, the offload is above 0 despite the background checks.
-    for _ in range(100):
-        assert visitor.is_hit("/")
+    """Rule files, preloads and the prefetches that nobody has opened are in no statistic."""
+    assert not visitor.is_hit(PHOTO, IMAGE)
+    await asyncio.to_thread(visitor.preload, PHOTO)
+    for path in PUBLIC:  # The site's own markup can ask for prefetches too.
+        visitor.prefetch(path, {"Sec-Purpose": "prefetch"})
+    assert visitor.is_hit(PHOTO, IMAGE)
     requests = visitor.request_count
     await expect(find_statistic(page, "Requests").first).to_have_text(str(requests))
     ratio = find_statistic(page, "Hit ratio")
@@ -183,6 +203,10 @@ async def compare_totals(page: Page, node: ServedNode, visitor: Visitor, blog: B
     await expect(ratio.first).to_have_text(f"{visitor.hit_count / requests:.1%}")
     cache = node.get_json("/api/v1/status")[1]["cache"]
     assert cache["hit_ratio"] == visitor.hit_count / requests
+    metrics = request(node.admin, "GET", "/metrics")[2].decode()
+    for name in ("neurocache_requests_total", "neurocache_site_requests_total"):
+        values = re.findall(rf"^{name}{{.*}} (.*)$", metrics, re.MULTILINE)
+        assert sum(map(float, values)) == requests
     nodes = page.get_by_role("table", name="Nodes").locator("tbody tr")
     await expect(nodes).to_have_text([f"node 1 up{requests}"])
 
@@ -190,13 +214,11 @@ async def compare_totals(page: Page, node: ServedNode, visitor: Visitor, blog: B
     async with asyncio.timeout(DEADLINE_S):
         while True:
             received = sum(blog.request_counts.values())
-            offload, note = await find_statistic(page, "Origin offload").all_inner_texts()
-            if note.startswith(f"{received} origin requests"):
+            own, note = await find_statistic(page, "Background requests").all_inner_texts()
+            if note.startswith(f"of {received} origin requests"):
                 break
             await asyncio.sleep(0.2)
-    assert float(offload.removesuffix("%")) == pytest.approx(
-        100 * max(0, 1 - received / requests), abs=0.051
-    )
+    assert int(own) == received - (requests - visitor.hit_count)
 
 
 async def see_change(page: Page, node: ServedNode, blog: Blog) -> None:
@@ -205,7 +227,11 @@ async def see_change(page: Page, node: ServedNode, blog: Blog) -> None:
     blog.texts |= dict.fromkeys(PUBLIC[1:3], "new")
     editor = BROWSER | {"Host": "blog.test", "Cookie": "session=1"}
     await asyncio.to_thread(request, node.edge, "POST", "/admin/", b"", editor)
-    await expect(change).to_have_text([re.compile(r"^\d+\ss ago"), re.compile("^2 pages: /")])
+    await expect(change).to_have_text(
+        [re.compile(r"^\d+\ss ago"), re.compile("^2 pages, including /")]
+    )
+    marks = page.get_by_label("Requests/s, events", exact=True)
+    await expect(marks).to_contain_text("A change of blog.test was found")
 
 
 async def see_uncached_pages(page: Page) -> None:

@@ -98,10 +98,15 @@ def read_counts(node: ServedNode) -> Any:
     return node.get_json("/api/v1/prediction")[1]["hints"]
 
 
+def count_hits(node: ServedNode) -> int:
+    return int(node.get_json("/api/v1/status")[1]["cache"]["hits"])
+
+
 async def test_next_pages_and_their_images_are_loaded_without_running_a_script(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:
     async with open_first_page(origin, tmp_path, "true") as (node, tab):
+        hits_before = count_hits(node)
         for count, path in enumerate(PAGES[1:], 1):
             preload = f"location.origin + '/.neurocache/image{path}.jpg'"
             await tab.wait_for(f"performance.getEntriesByName({preload})[0]?.encodedBodySize")
@@ -113,6 +118,8 @@ async def test_next_pages_and_their_images_are_loaded_without_running_a_script(
             image = "performance.getEntriesByName(document.images[0].currentSrc)[0]"
             assert await tab.wait_for(f"{image} && [{image}.transferSize]") == [0]
             await poll_until(lambda: read_counts(node)["used_images"] == count)  # noqa: B023
+            # The click counts, unlike the prefetches and the preloads.
+            assert count_hits(node) == hits_before + count
 
 
 async def test_prerendered_pages_count_only_when_they_are_displayed(

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
     from playwright.async_api import Page
 
+    from tests.support.node_process import ServedNode
+
 
 CRAWLER, VISITOR = "127.0.0.66", "127.0.0.7"
 RULES = '[[site.client]]\nuser_agents = ["Scanner"]\naction = "deny"\n'
@@ -53,8 +55,15 @@ async def expect_rows(page: Page, table: str, *patterns: str) -> None:
 async def compare_totals(page: Page, cluster: Cluster) -> None:
     """The page reports the requests that the origin has received from all three nodes."""
     received = sum(cluster.origin.request_counts.values())
-    totals = re.compile(rf"Origin offload{1 - received / 27:.1%}{received} origin requests")
+    totals = re.compile(rf"Background requests0of {received} origin requests")
     await expect(page.get_by_role("main")).to_contain_text(totals)
+
+
+def has_common_point(node: ServedNode) -> bool:
+    """Whether the histories of all three nodes have a point for the same 5 s."""
+    nodes = node.get_private_json("/api/v1/history")["nodes"]
+    times = [{point[0] for point in each["points"]} for each in nodes]
+    return len(times) == 3 and bool(set.intersection(*times))
 
 
 @pytest.mark.slow
@@ -73,6 +82,7 @@ async def test_history_explains_errors_and_misses_after_a_restart(tmp_path: Path
         assert first.get_private_json(f"/api/v1/requests?site={HOST}&node=2")["requests"] == 4
         assert first.get_private_json("/api/v1/requests?site=other")["requests"] == 0
         assert first.get_private_json(f"/api/v1/latency?site={HOST}")["p50_s"] > 0
+        wait_until(lambda: has_common_point(first), "the charts have a point of all nodes")
         async with web.open_browser() as browser:
             page = await web.open_page(browser, web.make_login_link(first, "--read-only"))
             await page.goto(f"http://{first.admin}/#/traffic?range=day")

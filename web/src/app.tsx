@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "react";
 import logo from "./brand/logo.svg";
-import type { History, LiveEvent, Site, Status } from "./logic/api_types.ts";
+import type { LiveEvent, Site, Status } from "./logic/api_types.ts";
 import { age } from "./logic/format.ts";
 import { makeHref, useRoute } from "./logic/hash_router.ts";
 import { useLive } from "./logic/node_state_stream.ts";
@@ -16,7 +16,7 @@ import { ScopeSelector, WithSite } from "./components/scope_selector.tsx";
 import { ThemeButton } from "./components/theme.tsx";
 
 export function App() {
-  const { event, history, isConnected } = useLive();
+  const { event, isConnected } = useLive();
   const { page, query } = useRoute();
   const { errorText, can_read } = useSession();
   const needsLogin = !can_read && !isConnected;
@@ -36,15 +36,15 @@ export function App() {
       <main id="main" tabIndex={-1}>
         <ErrorNotice text={errorText} />
         {needsLogin && <LoginPage />}
-        {!needsLogin && (event && history ? <Content page={current} live={event} history={history} query={query} /> : <p className="muted">Loading…</p>)}
+        {!needsLogin && (event ? <Content page={current} live={event} query={query} /> : <p className="muted">Loading…</p>)}
       </main>
     </>
   );
 }
 
-function Content({ page, ...props }: { page: Page; live: LiveEvent; history: History; query: URLSearchParams }) {
+function Content({ page, ...props }: { page: Page; live: LiveEvent; query: URLSearchParams }) {
   const { id, members } = props.live.status;
-  const scope = resolveScope(props.query, page, { ownNode: Number(id), nodeCount: members.length });
+  const scope = resolveScope(props.query, page, Number(id));
   const show = (site: Site | null) => <page.View {...props} scope={scope} site={site} />;
   return (
     <>

@@ -27,7 +27,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 32u
+#define NC_ABI_VERSION 33u
 
 uint32_t nc_abi_version(void);
 
@@ -1031,6 +1031,7 @@ typedef struct nc_origin_stats {
     uint64_t connections_preempted; /* connections preempted from slow clients while others waited */
     uint64_t bytes_sent, bytes_received;
     uint64_t miss_requests; /* requests sent for misses and background fetches */
+    uint64_t background_requests; /* of these, the background fetches of this node or a peer */
     uint64_t client_responses; /* client requests that were answered from this origin */
     uint64_t first_byte_sum_us, status_class[6], first_byte[27]; /* bucket i: below 2^i microseconds */
 } nc_origin_stats;

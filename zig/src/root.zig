@@ -8,7 +8,7 @@ pub const panic = crash_report.panic;
 /// The signal stack is thread-local data, which glibc zeroes for every thread. A crash report needs
 /// two signal frames of up to 12 KiB and the unwinder.
 pub const std_options: std.Options = .{ .signal_stack_size = 64 << 10 };
-pub const abi_version: u32 = 32;
+pub const abi_version: u32 = 33;
 
 export fn nc_abi_version() u32 {
     return abi_version;

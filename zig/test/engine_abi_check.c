@@ -25,7 +25,7 @@ static_assert(sizeof(nc_site_counts) == 20 * 8, "nc_site_counts");
 static_assert(sizeof(nc_engine_stats) == 104 * 8, "nc_engine_stats");
 static_assert(offsetof(nc_engine_stats, outcomes) == 24 * 8, "nc_engine_stats.outcomes");
 static_assert(sizeof(nc_origin_options) == 64, "nc_origin_options");
-static_assert(sizeof(nc_origin_stats) == 50 * 8, "nc_origin_stats");
+static_assert(sizeof(nc_origin_stats) == 51 * 8, "nc_origin_stats");
 static_assert(sizeof(nc_origin_set_options) == 620, "nc_origin_set_options");
 static_assert(sizeof(nc_member_options) == 32, "nc_member_options");
 static_assert(sizeof(nc_member_state) == 24, "nc_member_state");

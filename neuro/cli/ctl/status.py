@@ -250,7 +250,11 @@ def _describe_node(address: Address, document: Status) -> dict[str, str]:
     if found := slab.get("restoring"):
         lines["restore"] = f"{found['objects']} objects, {size(found['bytes'])} found so far"
     if origins:
-        lines["origins"] = f"{sum(each['state'] == 'up' for each in origins)} of {len(origins)} up"
+        lines["origins"] = (
+            f"{sum(each['state'] == 'up' for each in origins)} of {len(origins)} up, "
+            f"{sum(each['requests'] for each in origins)} requests, "
+            f"{sum(each['background_requests'] for each in origins)} of them in the background"
+        )
     return lines
 
 

@@ -38,8 +38,14 @@ _LISTS: Final = ("urls", "hosts", "statuses", "misses", "clients", "networks", "
 _HITS: Final = ("HIT", "STALE", "PREFETCHED")
 _LOOKUPS: Final = (*_HITS, "MISS", "REVALIDATED", "COLLAPSED")
 """The denominator of the hit ratio, as in neuro.server.reports.node_status."""
-_OWN_REASONS: Final = ("speculation-rules", "prefetch-declined", "image-preload", "readiness")
-"""The node's own responses, which zig/src/proxy/request_logging.zig also leaves uncounted."""
+_OWN_REASONS: Final = (
+    "speculation-rules",
+    "browser-prefetch",
+    "prefetch-declined",
+    "image-preload",
+    "readiness",
+)
+"""Responses that no visitor waits for, which zig/src/proxy/request_logging.zig does not count."""
 _DEFAULT_INTERVAL_MS: Final = duration("2s")
 
 app = App()
@@ -57,7 +63,7 @@ class Window:
         self._durations_s: list[float] = []
 
     def add(self, entry: LogLine) -> None:
-        """Count one access log entry, unless it is for one of the node's own responses."""
+        """Count one access log entry, unless no visitor has waited for its response."""
         if entry["reason"] in _OWN_REASONS:
             return
         cache_status = entry["cache"]

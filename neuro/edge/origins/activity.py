@@ -66,6 +66,7 @@ def _read_counts(pool: CountedPool) -> dict[str, int]:
     return {
         "client_responses": stats["client_responses"],
         "requests": stats["requests"],
+        "background_requests": stats["background_requests"],
         "bytes_received": stats["bytes_received"],
         "responses": sum(stats["first_byte"]),
         "first_byte_sum_us": stats["first_byte_sum_us"],

@@ -29,6 +29,8 @@ class UpstreamStats:
         return {
             **engine_stats,
             "requests": self.requests + engine_stats["miss_requests"],
+            # Python sends only health checks to an origin.
+            "background_requests": self.requests + engine_stats["background_requests"],
             "queued_requests": queued_count,
             "probes": self.probes,
             "probe_failures": self.probe_failures,

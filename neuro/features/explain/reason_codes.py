@@ -329,6 +329,11 @@ _DENIAL: Final = (
         "the node serves a page's speculation rules",
     ),
     Rule(
+        "browser-prefetch",
+        "site.predictive_delivery",
+        "a browser loads the cached response before a click; only the access log has this code",
+    ),
+    Rule(
         "prefetch-declined",
         "site.predictive_delivery",
         "the node's prediction caused the request, and the cache cannot or may not serve it",

@@ -104,7 +104,9 @@ class FreshnessFeature(Feature):
             rates=self.rates,
             checked=self._checked,
         )
-        self._page_views = PageViewCounter(slab, edge.access, edge.get_sites, edge.engine)
+        self._page_views = PageViewCounter(
+            slab, edge.access, edge.get_sites, edge.displayed_prefetches
+        )
         edge.access.subscribe(pick=self._page_views.record_accesses)
         self.results = FetchResults(edge, self.comparer)
         self.results.listeners += [

@@ -27,18 +27,18 @@ from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.comparison.fetch_results import US_PER_S
 from neuro.features.freshness.comparison.page_comparer import PAGES_MAX
 from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
-from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
+    from neuro.edge.displayed_prefetches import DisplayedPrefetches
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SiteChecks, SitePageViews
-    from neuro.native import Engine, Slab
+    from neuro.native import Slab
 
 COPIES_MAX: Final = 3
 """Variants and versions of one page whose views are kept."""
@@ -48,10 +48,9 @@ _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 
 @dataclass(slots=True)
 class _SiteCounts:
+    title: str
     is_compared: bool = False
     """Whether the site's fetches report changes."""
-    prefetched_views: int = 0
-    """Views of pages that browsers had prefetched, which the engine does not see."""
     outdated: float = 0.0
 
 
@@ -131,11 +130,15 @@ class PageViewCounter:
     """The page views that one node has served since it started."""
 
     def __init__(
-        self, slab: Slab, feed: AccessFeed, get_sites: Callable[[], SiteTable], engine: Engine
+        self,
+        slab: Slab,
+        feed: AccessFeed,
+        get_sites: Callable[[], SiteTable],
+        displayed: DisplayedPrefetches,
     ) -> None:
         self._slab = slab
         self._get_sites = get_sites
-        self._engine = engine
+        self._displayed = displayed
         self._work = feed.add_budget(WorkBudget("page_views"))
         self._sites: dict[str, _SiteCounts] = {}
         self._pages: OrderedDict[int, _Page] = OrderedDict()
@@ -165,8 +168,7 @@ class PageViewCounter:
         """Count the views of prefetched pages, given as access records."""
         for record in RECORD.iter_unpack(block):
             page = self._record_view(record, 1)
-            if page is not None:
-                page.site.prefetched_views += 1
+            self._displayed.record("" if page is None else page.site.title)
 
     def _record_view(self, record: tuple[Any, ...], weight: int) -> _Page | None:
         ended_us, key_hash, _, _, handle, duration_us, _, outcome, _, _ = record
@@ -211,21 +213,19 @@ class PageViewCounter:
         """Return the counts of the sites that have page views or checks."""
         checks_by_site = {each["site"]: each for each in checks}
         sites = self._get_sites()
-        engine_counts = SiteCounts(
-            sites.rows, sites.titles, self._engine.read_site_counts(len(sites.rows))
-        )
+        engine_counts = self._displayed.read_site_counts(sites)
         rows: list[SitePageViews] = []
         for title in sites.titles:
             seen = engine_counts.read_page_views(title)
             site_checks = checks_by_site.get(title)
             if not any(seen) and site_checks is None and title not in self._sites:
                 continue
-            counts = self._sites.get(title, _SiteCounts(is_compared=site_checks is not None))
+            counts = self._sites.get(title, _SiteCounts(title, is_compared=site_checks is not None))
             rows.append(
                 {
                     "site": title,
-                    "views": seen.views + counts.prefetched_views,
-                    "without_wait": seen.without_wait + counts.prefetched_views,
+                    "views": seen.views,
+                    "without_wait": seen.without_wait,
                     "crawler_views": seen.crawler_views,
                     "crawler_without_wait": seen.crawler_without_wait,
                     "outdated": round(counts.outdated, 2) if counts.is_compared else None,
@@ -258,7 +258,7 @@ class PageViewCounter:
 
     def _open_page(self, site: Site, key: bytes) -> _Page:
         """Return the page of a cache key, which is added if necessary and becomes the newest."""
-        counts = self._sites.setdefault(site.rules.title, _SiteCounts())
+        counts = self._sites.setdefault(site.rules.title, _SiteCounts(site.rules.title))
         counts.is_compared = site.has_staleness_budget or site.has_checks
         primary_hash = self._slab.hash(primary_of(key))[0]
         page = self._pages.get(primary_hash)

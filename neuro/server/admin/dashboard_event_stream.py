@@ -10,10 +10,8 @@ from typing import Final
 
 from fastapi import Request
 
-from neuro.edge.api.routing import Access, ApiError, EventStream, Json, Router
-from neuro.server.admin.dependencies import Services
+from neuro.edge.api.routing import Access, ApiError, EventStream, Router
 from neuro.server.reports.schemas import LiveEvent
-from neuro.telemetry.schemas.stats import History
 
 SUBSCRIBERS_MAX: Final = 64
 INTERVAL_S: Final = 1.0
@@ -63,9 +61,3 @@ async def stream_state(request: Request) -> EventStream[LiveEvent]:
         text = f"too many live streams: the limit is {SUBSCRIBERS_MAX}; close a dashboard tab"
         raise ApiError(503, text, "live_busy")
     return EventStream(feed.subscribe())
-
-
-@router.route("GET", "/api/v1/history", Access.READ)
-async def get_history(services: Services) -> Json[History]:
-    """Get request rates and latencies of the last 5 minutes, hour and day."""
-    return Json(services.monitors.sampler.history.describe())

@@ -7,7 +7,11 @@ from fastapi import Query
 from neuro.edge.api.parameters import Node, Site
 from neuro.edge.api.routing import Access, Json, Router
 from neuro.server.admin.dependencies import Services
-from neuro.server.reports.request_summary import summarize_latency, summarize_requests
+from neuro.server.reports.request_summary import (
+    collect_history,
+    summarize_latency,
+    summarize_requests,
+)
 from neuro.telemetry.request_history_store import (
     HOUR_S,
     MINUTE_S,
@@ -16,6 +20,7 @@ from neuro.telemetry.request_history_store import (
     list_period_starts,
 )
 from neuro.telemetry.schemas.request_history import Latency, RequestSummary
+from neuro.telemetry.schemas.stats import History
 
 router = Router()
 
@@ -46,6 +51,17 @@ async def get_latency(
     """Return the response time percentiles of past requests."""
     selection = Selection("durations", *_find_bounds(span, services.clock.wall_s()), site)
     return Json(await summarize_latency(services, selection, node))
+
+
+@router.route("GET", "/api/v1/history", Access.READ)
+async def get_history(
+    services: Services,
+    since: Annotated[
+        int, Query(ge=0, le=1 << 32, description="Unix time; only later points are returned")
+    ] = 0,
+) -> Json[History]:
+    """Get each member's request rates and latencies of the last hour, with a point every 5 s."""
+    return Json(await collect_history(services, since))
 
 
 def _find_bounds(span: str, now_s: int) -> tuple[int, int]:

@@ -47,8 +47,6 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.node_stats import Cache, Origin
     from neuro.telemetry.stat_declarations import Stats
 
-ALERT_WINDOW_MINUTES = 3
-"""Minutes of history that alert rules evaluate."""
 _US_PER_S = 1_000_000
 
 
@@ -108,7 +106,7 @@ def describe_status(services: NodeServices) -> Status:
         "shared": None if cluster.shared is None else cluster.shared.describe(),
         "alerts": [],
     }
-    minutes = monitors.sampler.history.minutes(ALERT_WINDOW_MINUTES)
+    minutes = monitors.sampler.history.minutes()
     _add_fields(status, (feature.describe_status() for feature in services.features))
     alerts = (alert for feature in services.features for alert in feature.list_alerts(status))
     status["alerts"] = evaluate_alerts(status, minutes, alerts, problems)
@@ -116,11 +114,10 @@ def describe_status(services: NodeServices) -> Status:
 
 
 def describe_live(services: NodeServices) -> LiveEvent:
-    """Return the once-per-second dashboard update: rates, alerts and status."""
+    """Return the once-per-second dashboard update: alerts and status."""
     status, peers = describe_status(services), services.edge.peers
     event: LiveEvent = {
         "now": services.clock.wall_ms() / 1_000,
-        "points": services.monitors.sampler.history.newest(),
         "alerts": status["alerts"],
         "status": status,
         "objects_from_peers": 0 if peers is None else peers.stats()["sent"]["entry"],
@@ -193,6 +190,7 @@ def _describe_origin(health: OriginHealth, origin: str, stats: OriginStats) -> O
         "state": stats["state"],
         "weight": stats["weight"],
         "requests": stats["requests"],
+        "background_requests": stats["background_requests"],
         "errors": sum(stats["errors"].values()),
         "errors_5xx": stats["status_class"][5],
         "connections_open": stats["connections_open"],

@@ -8,11 +8,18 @@ from collections import Counter
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
+from neuro.cluster.coordination.member_calls import Procedure
+from neuro.server.reports.recent_rates import CHART_INTERVAL_S
 from neuro.server.request_history import QUERY_HISTORY, QUERY_TIMEOUT_S, HistoryReply
 from neuro.telemetry import site_metrics
-from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_period_starts
+from neuro.telemetry.request_history_store import (
+    MINUTE_S,
+    RATE_COLUMNS,
+    Selection,
+    list_period_starts,
+)
 from neuro.telemetry.schemas import SCHEMA_VERSION
-from neuro.telemetry.schemas.stats import SavingsTotal
+from neuro.telemetry.schemas.stats import NodeHistory, SavingsTotal
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.telemetry.top_k import is_reliable
 from neuro.util.deadlines import scale_deadline
@@ -32,11 +39,12 @@ if TYPE_CHECKING:
         MissGroup,
         RequestSummary,
     )
-    from neuro.telemetry.schemas.stats import Analytics, Traffic, TrafficSite
+    from neuro.telemetry.schemas.stats import Analytics, History, Traffic, TrafficSite
     from neuro.telemetry.site_metrics import Counts
 
 TOTALS_TIMEOUT_S: Final = scale_deadline(4)
 """Shorter than the default timeout of `ctl`, so that it can name a stalled member."""
+READ_RATES: Final[Procedure[int, NodeHistory]] = Procedure("read-rates", int, NodeHistory)
 SITES_SHOWN_MAX: Final = 1_000
 _ROWS_SHOWN: Final = 10
 _REASONS_SHOWN: Final = 30
@@ -100,6 +108,7 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
         for start_s, *counts in tables.get("periods", ()):
             periods[min(start_s, starts[-1])].append(counts)
         fetches, fetched = _add_up(tables, "origin_requests"), _add_up(tables, "origin_bytes")
+        background = _add_up(tables, "background_requests")
         return {
             "schema_version": SCHEMA_VERSION,
             "span": span,
@@ -116,6 +125,7 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
                 {
                     "time": time_s,
                     "origin_requests": fetches[str(time_s)],
+                    "background_requests": background[str(time_s)],
                     "origin_bytes": fetched[str(time_s)],
                     **_sum_traffic(rows),
                 }
@@ -125,6 +135,29 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
         }
 
     return await asyncio.to_thread(describe)
+
+
+async def collect_history(services: NodeServices, since_s: int) -> History:
+    """Return the points after a Unix time, from each member that responds."""
+    nodes = services.list_nodes()
+    replies = await services.calls.call_each(nodes, READ_RATES, since_s, TOTALS_TIMEOUT_S)
+    return {
+        "schema_version": SCHEMA_VERSION,
+        "now": services.clock.wall_s(),
+        "interval_s": CHART_INTERVAL_S,
+        "columns": list(RATE_COLUMNS),
+        "nodes": [reply for _, reply in sorted(replies.results.items())],
+    }
+
+
+async def read_own_history(services: NodeServices, since_s: int) -> NodeHistory:
+    """Handle `READ_RATES`."""
+    store = services.cluster.store
+    return {
+        "node": services.identity.id,
+        "points": services.monitors.sampler.history.list_points(since_s),
+        "terms": [] if store is None else store.describe()["terms"],
+    }
 
 
 def _sum_savings(tables: Tables) -> SavingsTotal:

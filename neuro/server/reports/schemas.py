@@ -15,7 +15,6 @@ from neuro.telemetry.schemas.node_stats import (
     SizeClass,
     SlabCounters,
 )
-from neuro.telemetry.schemas.stats import Point
 from neuro.telemetry.schemas.status import (
     Admin,
     Alert,
@@ -77,7 +76,6 @@ class LiveEvent(TypedDict):
     """The event that the dashboard receives every second."""
 
     now: Annotated[float, "Unix time"]
-    points: Annotated[list[Point | None], "The newest point of each tier of the history"]
     alerts: list[Alert]
     status: Status
     objects_from_peers: Annotated[int, "Objects received from other nodes since the node started"]

@@ -17,6 +17,7 @@ from neuro.engine.cache.key import primary_of, url_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.server.reports.origin_health import OriginHealth
 from neuro.server.reports.recent_rates import RateHistory, read_counters
+from neuro.telemetry.access_records import SPECULATIVE_FLAG
 from neuro.telemetry.schemas.counters import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.top_k import (
     NAMES_MAX,
@@ -166,7 +167,9 @@ class TopTraffic:
         window = self._windows[-1]
         for index in sample:
             row = _RECORD.unpack_from(block, index * _RECORD.size)
-            _, high, low, _, size, handle, _, _, outcome, _, _ = row
+            _, high, low, _, size, handle, _, _, outcome, flags, _ = row
+            if flags & SPECULATIVE_FLAG:
+                continue
             with isolate_failure:
                 name = self._find_name((high, low), handle)
                 window.count(name, outcome in _HITS, size, sample.step)

@@ -152,7 +152,8 @@ class EngineStats(EdgeCounters):
         int, Counter("spill_errors", "Failures to buffer a body on disk, such as a full disk")
     ]
     outcomes: Annotated[
-        dict[str, int], Counter("requests", "Completed responses by cache status", by="cache")
+        dict[str, int],
+        Counter("requests", "Completed responses to visitors, by cache status", by="cache"),
     ]
     status_class: Annotated[
         list[int],
@@ -393,6 +394,13 @@ class EngineOriginStats(TypedDict):
         ),
     ]
     miss_requests: int
+    background_requests: Annotated[
+        int,
+        Counter(
+            "origin_background_requests",
+            "Origin requests that the node has started itself, such as checks and prefetches",
+        ),
+    ]
     client_responses: int
     first_byte_sum_us: int
     status_class: Annotated[

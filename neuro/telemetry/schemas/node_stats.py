@@ -30,10 +30,10 @@ class EdgeCounters(TypedDict):
     tunnels_open: Annotated[int, "Open WebSockets and other tunnels", Gauge("tunnels_open")]
     requests: Annotated[
         int,
-        "Valid requests, including those for speculation rules and readiness probes",
+        "Valid requests, including prefetches, speculation rules and readiness probes",
         Counter(
             "http_requests",
-            "Valid HTTP requests received, including those for speculation rules and readiness "
+            "Valid HTTP requests received, including prefetches, speculation rules and readiness "
             "probes, which the counters of responses omit",
         ),
     ]
@@ -174,6 +174,7 @@ class Origin(TypedDict):
     ]
     weight: int
     requests: int
+    background_requests: Annotated[int, "Of these, requests that the node has started itself"]
     errors: Annotated[int, "Connection errors"]
     errors_5xx: int
     connections_open: int

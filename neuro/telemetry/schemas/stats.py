@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
+from neuro.telemetry.schemas.kv_stats import TermChange
 from neuro.telemetry.schemas.request_history import HistoryGap
 
 Point = tuple[float, ...]
@@ -19,19 +20,22 @@ class Readiness(TypedDict):
     ]
 
 
-class Tier(TypedDict):
-    """A time series at one resolution."""
+class NodeHistory(TypedDict):
+    """The request rates and latencies of one node, and the leader changes that it has seen."""
 
-    interval_s: int
+    node: int
     points: Annotated[list[Point], "Oldest first; each point has one value per column"]
+    terms: list[TermChange]
 
 
 class History(TypedDict):
-    """Request rates and latencies of the last 5 minutes, hour and day. Survives restarts."""
+    """Request rates and latencies of the last hour, for each member. They survive restarts."""
 
     schema_version: int
+    now: Annotated[int, "Unix time of the query"]
+    interval_s: Annotated[int, "Time between points; all nodes use its multiples in Unix time"]
     columns: list[str]
-    tiers: list[Tier]
+    nodes: Annotated[list[NodeHistory], "The members that have responded"]
 
 
 class Ranked(TypedDict):
@@ -106,10 +110,10 @@ class SiteList(TypedDict):
 
 
 class Traffic(TypedDict):
-    """Statistics of completed responses."""
+    """Statistics of completed responses. A browser's prefetch counts once it is displayed."""
 
     requests: int
-    bytes: Annotated[int, "Body bytes"]
+    bytes: Annotated[int, "Body bytes, including all prefetches and preloads"]
     hits: int
     lookups: Annotated[int, "Responses to requests that could have been served from the cache"]
     status_2xx: int
@@ -145,6 +149,7 @@ class TrafficPeriod(Traffic):
 
     time: Annotated[int, "Start of the period, Unix time"]
     origin_requests: Annotated[int, "Of all sites"]
+    background_requests: Annotated[int, "The part of `origin_requests` that nodes have started"]
     origin_bytes: Annotated[int, "Of all sites"]
 
 
@@ -153,6 +158,9 @@ class Savings(TypedDict):
     values each miss at the time to first byte of its own object."""
 
     origin_requests: Annotated[int, "All requests to origins, including background requests"]
+    background_requests: Annotated[
+        int, "Of these, requests that nodes have started themselves, such as checks and prefetches"
+    ]
     origin_bytes: Annotated[int, "Bytes received from origins"]
     sitemap_fetches: Annotated[int, "Checks that have stored a page of which there was no copy"]
     sitemap_avoided: Annotated[int, "First views of those pages, on the node that fetched them"]

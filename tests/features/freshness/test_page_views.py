@@ -91,7 +91,7 @@ async def test_stale_view_of_a_changed_page_is_outdated(
 def test_view_is_outdated_with_the_probability_that_it_follows_the_change(
     is_changed: bool, outdated: int, is_record_late: bool
 ) -> None:
-    page = _Page(_SiteCounts())
+    page = _Page(_SiteCounts("blog"))
     page.record_view(1_100, 1_000, 4)  # After 1/4 of the time between the fetches.
     page.record_view(1_300, 1_000, 4)
     page.record_view(1_402, 1_400, 9)  # The new copy, during the comparison.

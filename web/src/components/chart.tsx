@@ -4,6 +4,7 @@
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
 import { bandwidth, clock, count, day, tick } from "../logic/format.ts";
+import type { Mark } from "../logic/marks.ts";
 import { findTimeRange, labelTicks, roundTicks } from "../logic/ticks.ts";
 import { findIsolatedPoints } from "../logic/time_series.ts";
 import { useTheme } from "./theme.tsx";
@@ -27,26 +28,33 @@ interface Props {
   isByDay?: boolean;
   /** If set, `times` holds counts of this thing instead of times. */
   countName?: string | undefined;
+  /** Events, of which those within `times` get a vertical line. */
+  marks?: Mark[];
 }
 
 const HEIGHT = 160;
 const DAY_S = 86_400;
 const TABLE_ROWS = 12;
+/** More lines would hide the values. */
+const MARKS_MAX = 12;
 const DASHES: Record<Series["color"], number[]> = { accent: [], teal: [6, 3], orange: [6, 3], red: [] };
 
-export function Chart({ title, times, series, format, max, isLog, isByDay, countName }: Props) {
+export function Chart({ title, times, series, format, max, isLog, isByDay, countName, marks = [] }: Props) {
   const formatTime = countName ? count : isByDay ? day : clock;
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [index, setIndex] = useState<number | null>(null);
   const theme = useTheme();
+  const shownMarks = marks.filter(({ time }) => time >= times[0]! && time <= times.at(-1)!).sort((a, b) => a.time - b.time).slice(-MARKS_MAX);
+  const marksToDraw = useRef(shownMarks);
   const shape = series.map((each) => each.label).join() + String(max) + String(isLog) + String(isByDay);
 
   useEffect(() => {
     const element = container.current!;
-    const instance = new uPlot(
-      makeOptions(element, series, format, max, isLog ?? false, !countName, isByDay ?? false, setIndex), [[]], element,
-    );
+    const options = makeOptions(element, series, format, max, isLog ?? false, !countName, isByDay ?? false, setIndex);
+    const markColor = resolveColor(element, "var(--muted)");
+    const draw = [(self: uPlot) => drawMarks(self, marksToDraw.current, markColor)];
+    const instance = new uPlot({ ...options, hooks: { ...options.hooks, draw } }, [[]], element);
     plot.current = instance;
     const observer = new ResizeObserver(() => {
       instance.setSize({ width: element.clientWidth, height: HEIGHT });
@@ -61,8 +69,9 @@ export function Chart({ title, times, series, format, max, isLog, isByDay, count
   }, [shape, theme]);
 
   useEffect(() => {
+    marksToDraw.current = shownMarks;
     plot.current?.setData([times, ...series.map((each) => each.values)] as uPlot.AlignedData);
-  }, [times, series, shape, theme]);
+  }, [times, series, marks, shape, theme]);
 
   const at = index ?? times.length - 1;
   const formatCurrent = (each: Series) => {
@@ -88,6 +97,11 @@ export function Chart({ title, times, series, format, max, isLog, isByDay, count
       <details>
         <summary>Table</summary>
         <ChartTable title={title} times={times} series={series} format={format} countName={countName} formatTime={formatTime} />
+        {shownMarks.length > 0 && (
+          <ul className="marks" aria-label={`${title}, events`}>
+            {shownMarks.map(({ time, text }) => <li key={`${time} ${text}`}>{formatTime(time)} {text}</li>).reverse()}
+          </ul>
+        )}
       </details>
     </figure>
   );
@@ -135,7 +149,7 @@ function makeOptions(
     return [ticks[0]!, ticks.at(-1)!];
   };
   return {
-    padding: [8, 26, 0, 0], // Half of the last time label extends beyond the plot.
+    padding: [16, 26, 0, 0], // The labels of marks are above the plot, and half of the last time label is beyond it.
     width: Math.max(1, element.clientWidth),
     height: HEIGHT,
     legend: { show: false },
@@ -172,6 +186,30 @@ function makeOptions(
       })),
     ],
   };
+}
+
+/** Draw the newest mark first, and omit a label that would cover another. */
+function drawMarks(plot: uPlot, marks: Mark[], color: string): void {
+  const { ctx, bbox } = plot;
+  const scale = uPlot.pxRatio;
+  const gap = 4 * scale;
+  let labelsStart = Infinity;
+  ctx.save();
+  Object.assign(ctx, { font: `${11 * scale}px system-ui, sans-serif`, textAlign: "left", textBaseline: "bottom", fillStyle: color, strokeStyle: color, lineWidth: scale });
+  ctx.setLineDash([2 * scale, 2 * scale]);
+  for (const { time, label } of [...marks].reverse()) {
+    const x = Math.round(plot.valToPos(time, "x", true)) + scale / 2;
+    ctx.beginPath();
+    ctx.moveTo(x, bbox.top);
+    ctx.lineTo(x, bbox.top + bbox.height);
+    ctx.stroke();
+    const { width } = ctx.measureText(label);
+    const left = Math.max(bbox.left, Math.min(x - width / 2, ctx.canvas.width - width));
+    if (left + width + gap > labelsStart) continue;
+    ctx.fillText(label, left, bbox.top - scale);
+    labelsStart = left;
+  }
+  ctx.restore();
 }
 
 function findLogRange(_: uPlot, low: number | null, high: number | null): uPlot.Range.MinMax {

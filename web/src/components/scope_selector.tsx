@@ -16,36 +16,36 @@ interface Props {
   members: MemberHealth[];
 }
 
-/** A selector that does not apply to the page is disabled, and shows what the page covers. */
+/** What the user cannot select on this page is stated as text, in front of the selectors. */
 export function ScopeSelector({ scope, coverage, members }: Props) {
   const ranges = (scope.site && coverage.sitePeriod) || coverage.ranges;
   const names = [...new Set([...useSites().map(({ name }) => name), scope.site])].filter(Boolean).sort();
+  const isCluster = members.length > 1;
+  const fixed = [
+    !scope.canSelectSite && "All sites",
+    isCluster && !scope.canSelectNode && (scope.node ? `Node ${scope.node}` : "All nodes"),
+    typeof ranges === "string" && ranges,
+  ].filter(Boolean);
   return (
     <div className="scope" role="group" aria-label="Scope">
-      <select
-        aria-label="Site" value={scope.site} disabled={!scope.canSelectSite}
-        onChange={(event) => setQuery({ ...SITE_SPECIFIC_PARAMS, site: event.target.value })}
-      >
-        <option value="">All sites</option>
-        {names.map((name) => <option key={name}>{name}</option>)}
-      </select>
-      {members.length > 1 && (
-        <select
-          aria-label="Node" value={scope.node || ""} disabled={!scope.canSelectNode}
-          onChange={(event) => setQuery({ node: event.target.value })}
-        >
+      {fixed.length > 0 && <span className="muted">{fixed.join(" · ")}</span>}
+      {scope.canSelectSite && (
+        <select aria-label="Site" value={scope.site} onChange={(event) => setQuery({ ...SITE_SPECIFIC_PARAMS, site: event.target.value })}>
+          <option value="">All sites</option>
+          {names.map((name) => <option key={name}>{name}</option>)}
+        </select>
+      )}
+      {isCluster && scope.canSelectNode && (
+        <select aria-label="Node" value={scope.node || ""} onChange={(event) => setQuery({ node: event.target.value })}>
           <option value="">All nodes</option>
           {members.map(({ node }) => <option key={node} value={node}>Node {node}</option>)}
         </select>
       )}
-      <select
-        aria-label="Time range" value={scope.range} disabled={typeof ranges === "string"}
-        onChange={(event) => setQuery({ range: event.target.value })}
-      >
-        {typeof ranges === "string"
-          ? <option value={scope.range}>{ranges}</option>
-          : ranges.map((range) => <option key={range} value={range}>{RANGES[range]}</option>)}
-      </select>
+      {typeof ranges !== "string" && (
+        <select aria-label="Time range" value={scope.range} onChange={(event) => setQuery({ range: event.target.value })}>
+          {ranges.map((range) => <option key={range} value={range}>{RANGES[range]}</option>)}
+        </select>
+      )}
     </div>
   );
 }

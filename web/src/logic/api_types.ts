@@ -343,7 +343,7 @@ export interface Edge {
   connections_refused: number;
   /** Open WebSockets and other tunnels */
   tunnels_open: number;
-  /** Valid requests, including those for speculation rules and readiness probes */
+  /** Valid requests, including prefetches, speculation rules and readiness probes */
   requests: number;
   /** Requests in progress, other than cache hits */
   requests_in_flight: number;
@@ -582,11 +582,16 @@ export interface Hints {
   image_bytes: number;
 }
 
-/** Request rates and latencies of the last 5 minutes, hour and day. Survives restarts. */
+/** Request rates and latencies of the last hour, for each member. They survive restarts. */
 export interface History {
   schema_version: number;
+  /** Unix time of the query */
+  now: number;
+  /** Time between points; all nodes use its multiples in Unix time */
+  interval_s: number;
   columns: string[];
-  tiers: Tier[];
+  /** The members that have responded */
+  nodes: NodeHistory[];
 }
 
 /** The estimated number of requests that have a value in common. */
@@ -768,8 +773,6 @@ export interface ListenAddress {
 export interface LiveEvent {
   /** Unix time */
   now: number;
-  /** The newest point of each tier of the history */
-  points: (number[] | null)[];
   alerts: Alert[];
   status: Status;
   /** Objects received from other nodes since the node started */
@@ -975,6 +978,14 @@ export interface Next {
   model: LoadedModel;
 }
 
+/** The request rates and latencies of one node, and the leader changes that it has seen. */
+export interface NodeHistory {
+  node: number;
+  /** Oldest first; each point has one value per column */
+  points: number[][];
+  terms: TermChange[];
+}
+
 /** The models of one node, and their results since it started. */
 export interface NodeLearning {
   node: number;
@@ -1034,6 +1045,8 @@ export interface Origin {
   state: string;
   weight: number;
   requests: number;
+  /** Of these, requests that the node has started itself */
+  background_requests: number;
   /** Connection errors */
   errors: number;
   errors_5xx: number;
@@ -1536,6 +1549,8 @@ export interface RoundTrips {
 export interface SavingsTotal {
   /** All requests to origins, including background requests */
   origin_requests: number;
+  /** Of these, requests that nodes have started themselves, such as checks and prefetches */
+  background_requests: number;
   /** Bytes received from origins */
   origin_bytes: number;
   /** Checks that have stored a page of which there was no copy */
@@ -2206,13 +2221,6 @@ export interface TermChange {
   leader: number;
 }
 
-/** A time series at one resolution. */
-export interface Tier {
-  interval_s: number;
-  /** Oldest first; each point has one value per column */
-  points: number[][];
-}
-
 /** The most requested URLs and hosts of the last minutes, estimated from a sample. Totals cover all sites. */
 export interface Top {
   /** Length of the period */
@@ -2245,10 +2253,10 @@ export interface Totals {
   cache: Cache;
 }
 
-/** Statistics of completed responses. */
+/** Statistics of completed responses. A browser's prefetch counts once it is displayed. */
 export interface Traffic {
   requests: number;
-  /** Body bytes */
+  /** Body bytes, including all prefetches and preloads */
   bytes: number;
   hits: number;
   /** Responses to requests that could have been served from the cache */
@@ -2266,7 +2274,7 @@ export interface Traffic {
 /** Traffic of one node. */
 export interface TrafficNode {
   requests: number;
-  /** Body bytes */
+  /** Body bytes, including all prefetches and preloads */
   bytes: number;
   hits: number;
   /** Responses to requests that could have been served from the cache */
@@ -2285,7 +2293,7 @@ export interface TrafficNode {
 /** Traffic of one minute, hour, day or month (UTC). */
 export interface TrafficPeriod {
   requests: number;
-  /** Body bytes */
+  /** Body bytes, including all prefetches and preloads */
   bytes: number;
   hits: number;
   /** Responses to requests that could have been served from the cache */
@@ -2302,6 +2310,8 @@ export interface TrafficPeriod {
   time: number;
   /** Of all sites */
   origin_requests: number;
+  /** The part of `origin_requests` that nodes have started */
+  background_requests: number;
   /** Of all sites */
   origin_bytes: number;
 }
@@ -2309,7 +2319,7 @@ export interface TrafficPeriod {
 /** Traffic of one site. */
 export interface TrafficSite {
   requests: number;
-  /** Body bytes */
+  /** Body bytes, including all prefetches and preloads */
   bytes: number;
   hits: number;
   /** Responses to requests that could have been served from the cache */

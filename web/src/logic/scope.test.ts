@@ -3,16 +3,15 @@ import { test } from "node:test";
 import { type Coverage, resolveScope } from "./scope.ts";
 
 const OVERVIEW: Coverage = { sites: "any", nodes: "any", ranges: ["5m", "hour", "day", "month", "year"] };
-const CLUSTER = { ownNode: 2, nodeCount: 3 };
-const resolve = (text: string, coverage = OVERVIEW, installation = CLUSTER) => {
-  const { site, node, range } = resolveScope(new URLSearchParams(text), coverage, installation);
+const OWN_NODE = 2;
+const resolve = (text: string, coverage = OVERVIEW) => {
+  const { site, node, range } = resolveScope(new URLSearchParams(text), coverage, OWN_NODE);
   return [site, node, range];
 };
 
 test("the default scope is the last hour of all sites and nodes", () => {
   assert.deepEqual(resolve(""), ["", 0, "hour"]);
   assert.deepEqual(resolve("range=wrong"), ["", 0, "hour"]);
-  assert.deepEqual(resolve("", OVERVIEW, { ownNode: 1, nodeCount: 1 }), ["", 0, "hour"]);
 });
 
 test("a page never claims a scope for which it has no data", () => {

@@ -24,16 +24,9 @@ export interface Scope {
   range: Range;
   canSelectSite: boolean;
   canSelectNode: boolean;
-  /** Whether the scope is all the traffic of the node that serves the dashboard, and no other. */
-  isOwnTraffic: boolean;
 }
 
-export interface Installation {
-  ownNode: number;
-  nodeCount: number;
-}
-
-export function resolveScope(query: URLSearchParams, coverage: Coverage, { ownNode, nodeCount }: Installation): Scope {
+export function resolveScope(query: URLSearchParams, coverage: Coverage, ownNode: number): Scope {
   const ranges = typeof coverage.ranges === "string" ? [] : coverage.ranges;
   const wanted = query.get("range") ?? "";
   const range = ranges.find((each) => each === wanted) ?? (Object.hasOwn(RANGES, wanted) ? ranges.at(-1) : undefined) ?? "hour";
@@ -41,5 +34,5 @@ export function resolveScope(query: URLSearchParams, coverage: Coverage, { ownNo
   const canSelectNode = coverage.nodes === "any";
   const site = canSelectSite ? query.get("site") ?? "" : "";
   const node = canSelectNode ? Number(query.get("node")) || 0 : coverage.nodes === "all" ? 0 : ownNode;
-  return { site, node, range, canSelectSite, canSelectNode, isOwnTraffic: !site && (nodeCount <= 1 || node === ownNode) };
+  return { site, node, range, canSelectSite, canSelectNode };
 }

@@ -90,7 +90,7 @@ test("without listed pages, the cached ones do not look complete", () => {
 
 test("the last change is named by its first page", () => {
   const describe = (url: string, pages: number) => listMeasures(makeFacts({ changes: [{ found_at: 80, evidence: "page", url, pages }] }), 100)[2]![2];
-  assert.match(describe("http://blog.test/a/", 3), /^3 pages: \/a\/, …; origin checked/);
+  assert.match(describe("http://blog.test/a/", 3), /^3 pages, including \/a\/; origin checked/);
   assert.match(describe("http://blog.test/", 0), /^the front page; origin checked/);
   assert.match(describe("", 0), /^origin checked/);
 });

@@ -78,7 +78,7 @@ function describeChangedPages({ url, pages }: SiteChange): string {
   const path = url.replace(/^https?:\/\/[^/]*/, "");
   const name = path === "/" ? "the front page" : path;
   if (pages === 0) return name;
-  return name ? `${plural(pages, "page")}: ${name}${pages > 1 ? ", …" : ""}` : plural(pages, "page");
+  return name ? `${plural(pages, "page")}${pages > 1 ? ", including" : ":"} ${name}` : plural(pages, "page");
 }
 
 /** The most urgent problem. It is "Nothing to fix" only if everything that could show one has arrived. */

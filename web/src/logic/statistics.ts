@@ -2,7 +2,7 @@
 
 import type { SavingsTotal, Traffic } from "./api_types.ts";
 import { bytes, count, duration, percent, plural, signed, signedSeconds } from "./format.ts";
-import { offloadRatio, ratio } from "./time_series.ts";
+import { ratio } from "./time_series.ts";
 
 const SECONDS_SHOWN_MAX = 1_000;
 
@@ -22,7 +22,7 @@ export function formatSaved(savedMs: number): string {
 }
 
 export function describeRequests(total: Traffic): Statistic {
-  return ["Requests", count(total.requests), `${bytes(total.bytes)} sent to clients`];
+  return ["Requests", count(total.requests), `${bytes(total.bytes)} sent, including prefetches`];
 }
 
 export function describeHitRatio(total: Traffic): Statistic {
@@ -31,8 +31,9 @@ export function describeHitRatio(total: Traffic): Statistic {
   return ["Hit ratio", percent(hitRatio(total)), requests ? `${count(hits)} of ${plural(lookups, "cache lookup")}${others}` : "no requests in this period"];
 }
 
-export function describeOffload({ requests, origin_requests }: SavingsTotal): Statistic {
-  return ["Origin offload", percent(offloadRatio(requests, origin_requests)), `${plural(origin_requests, "origin request")}, including checks`];
+/** What the nodes' own work costs the origins. */
+export function describeBackgroundRequests({ origin_requests, background_requests }: SavingsTotal): Statistic {
+  return ["Background requests", count(background_requests), `of ${plural(origin_requests, "origin request")}; the cost of checks and prefetching`];
 }
 
 export function describeBrowserClicks({ browser_clicks, browser_prefetches }: SavingsTotal): Statistic {

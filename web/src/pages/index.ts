@@ -1,7 +1,7 @@
 // The page registry, in navigation order.
 
 import type { ComponentType } from "react";
-import type { History, LiveEvent, Site } from "../logic/api_types.ts";
+import type { LiveEvent, Site } from "../logic/api_types.ts";
 import { type Coverage, type Range, RANGES, type Scope } from "../logic/scope.ts";
 import { Cache } from "./cache.tsx";
 import { Cluster } from "./cluster.tsx";
@@ -12,7 +12,6 @@ import { Traffic } from "./traffic.tsx";
 
 export interface PageProps {
   live: LiveEvent;
-  history: History;
   query: URLSearchParams;
   scope: Scope;
   /** The site that `scope` names, or null for all sites. */
@@ -40,11 +39,11 @@ export const PAGES: Page[] = [
   },
   {
     name: "cache", title: "Cache", View: Cache, icon: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
-    sites: "any", nodes: "own", ranges: "Now",
+    sites: "any", nodes: "own", ranges: "Current state",
   },
   {
     name: "cluster", title: "Cluster", View: Cluster, icon: "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM12 9v3M6 15v-3h12v3",
-    sites: "all", nodes: "all", ranges: "Now",
+    sites: "all", nodes: "all", ranges: "Current state",
   },
   {
     name: "learning", title: "Learning", View: Learning, icon: "M3 18l6-6 4 3 8-9M15 6h6v6",
@@ -52,6 +51,6 @@ export const PAGES: Page[] = [
   },
   {
     name: "configuration", title: "Configuration", View: Configuration, icon: "M4 7h9M17 7h3M4 17h3M11 17h9M13 4h4v6h-4zM7 14h4v6H7z",
-    sites: "all", nodes: "all", ranges: "Now",
+    sites: "all", nodes: "all", ranges: "Current state",
   },
 ];

@@ -23,7 +23,7 @@ export function Overview(props: PageProps) {
   );
 }
 
-function Content({ live, history, query, scope, site }: PageProps) {
+function Content({ live, query, scope, site }: PageProps) {
   const { status } = live;
   if (status.reasons.includes("config_missing")) {
     return (
@@ -37,7 +37,7 @@ function Content({ live, history, query, scope, site }: PageProps) {
   if (status.site_count === 0 && status.revision) return <FirstSite />;
   return (
     <>
-      <Activity live={live} history={history} scope={scope} />
+      <Activity live={live} scope={scope} />
       <SiteList status={status} search={query.get("find") ?? ""} />
     </>
   );

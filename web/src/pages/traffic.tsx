@@ -9,13 +9,13 @@ import { TopLists } from "../components/traffic/top_lists.tsx";
 import { Breakdowns, Totals } from "../components/traffic/totals.tsx";
 import type { PageProps } from "./index.ts";
 
-export function Traffic({ live, history, query, scope, site }: PageProps) {
-  const { data, notices, hasFineCharts } = useAnalytics(scope);
+export function Traffic({ live, query, scope, site }: PageProps) {
+  const { data, notices } = useAnalytics(scope);
   const { status } = live;
   return (
     <>
       {notices}
-      {data && <Totals data={data} history={history} scope={scope} ownNode={status.id} hasFineCharts={hasFineCharts} />}
+      {data && <Totals data={data} scope={scope} />}
       <OriginHealth status={status} site={site} />
       {data && <Breakdowns data={data} scope={scope} members={status.members} />}
       {data && !site && <AvoidedMisses savings={data.savings} />}

@@ -132,7 +132,7 @@ pub fn admitStream(miss: *Miss) bool {
 
 fn slotFor(miss: *const Miss) fair_slots.Slot {
     const exchange = miss.downstream.exchange.?;
-    return .init(miss.downstream.request_id, exchange.client.address, exchange.row);
+    return .init(miss.downstream.request_id, exchange.client.address, exchange.attribution.row);
 }
 
 /// Acquire a slot, and return whether another request was aborted for it.

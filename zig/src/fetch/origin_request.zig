@@ -198,6 +198,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
     miss.fetch = fetch;
     miss.enter(if (miss.peer.source == null) .fetching else .peering);
     abi_types.bump(&fetch.stats().miss_requests, 1);
+    if (miss.input.hasNodeAddress()) abi_types.bump(&fetch.stats().background_requests, 1);
 }
 
 /// Return the request headers with the cache's preconditions in place of the client's, if the cache

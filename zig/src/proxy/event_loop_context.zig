@@ -38,10 +38,19 @@ pub const Account = struct {
     access: abi_types.Access = .{},
     started_us: u64 = 0,
     timed_as: Timed = .nothing,
-    /// The site's counter row, set when the response ends.
-    row: u16 = 0,
+    /// Set when the response ends.
+    attribution: Attribution = .{},
     /// Whether a miss was served from a peer's cache.
     is_peer_hit: bool = false,
+};
+
+/// Where and how a response is counted.
+pub const Attribution = struct {
+    /// The site's row in shared/site_response_counters.zig.
+    row: u16 = 0,
+    /// Whether a browser loads the response before a click, and may never display it. Only its
+    /// bytes are counted. If the page is displayed, neuro/edge/displayed_prefetches.py adds a hit.
+    is_prefetch: bool = false,
 };
 
 /// The latency histogram that a response counts in. Rejections, tunnels and aborts count in none.
@@ -200,18 +209,18 @@ pub const LoopContext = struct {
         self.out_length = 0;
     }
 
-    /// Add a fully buffered response to the batch. `row` comes from `Exchange.takeRow`.
+    /// Add a fully buffered response to the batch.
     pub fn addToBatch(
         self: *LoopContext,
         access: *const abi_types.Access,
         timed_as: Timed,
-        row: u16,
+        attribution: Attribution,
     ) void {
         self.batch[self.batch_count] = .{
             .access = access.*,
             .started_us = self.now_us,
             .timed_as = timed_as,
-            .row = row,
+            .attribution = attribution,
         };
         self.batch_count += 1;
     }

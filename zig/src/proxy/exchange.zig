@@ -12,6 +12,7 @@ const exchange_state = @import("exchange_state.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const peer_requests = @import("peer_requests.zig");
 const Account = @import("event_loop_context.zig").Account;
+const Attribution = @import("event_loop_context.zig").Attribution;
 const ClientTag = @import("../eviction/usage.zig").ClientTag;
 const CookielessKind = @import("../rules/access/cookieless.zig").Kind;
 const Decision = rule_table.Decision;
@@ -69,8 +70,7 @@ pub const Exchange = struct {
     /// Whether a browser displays the response as a page. Valid only if `page_policy` is set.
     is_navigation: bool = false,
     from_peer: peer_requests.State = .{},
-    /// The site's row in shared/site_response_counters.zig.
-    row: u16 = 0,
+    attribution: Attribution = .{},
     decoder: body_decoder.Decoder = .{},
     credit: u64 = 0,
     /// Estimated memory of `request` in Python, which is charged to the connection.
@@ -138,11 +138,11 @@ pub const Exchange = struct {
         if (!self.source.enqueue(write) or !self.source.finish()) self.link.is_broken = true;
     }
 
-    /// Return the site's row and reset it, because the next request may be rejected before its site
-    /// is known.
-    pub fn takeRow(self: *Exchange) u16 {
-        defer self.row = 0;
-        return self.row;
+    /// Return the attribution and reset it, because the next request may be rejected before its
+    /// site is known.
+    pub fn takeAttribution(self: *Exchange) Attribution {
+        defer self.attribution = .{};
+        return self.attribution;
     }
 
     /// Keep `decision` for a response in a later event loop iteration, until `releaseDecision`.

@@ -424,7 +424,7 @@ fn sendHitBody(
             at += count;
         }
         access.body_bytes = end - first;
-        return loop.addToBatch(access, .hit, exchange.takeRow());
+        return loop.addToBatch(access, .hit, exchange.takeAttribution());
     }
     exchange.account = .{ .access = access.*, .started_us = loop.now_us, .timed_as = .hit };
     exchange.move(.respond);

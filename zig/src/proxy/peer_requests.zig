@@ -26,7 +26,7 @@ const base64 = std.base64.standard.Encoder;
 
 /// The status of a declined request, as for `only-if-cached` (RFC 9111 section 5.2.1.7).
 pub const declined_status = 504;
-/// The `Exchange.row` of a peer's request, which belongs in no statistics about clients.
+/// The `Attribution.row` of a peer's request, which belongs in no statistics about clients.
 pub const row = std.math.maxInt(u16);
 /// An object with more bytes of headers and metadata is sent as a plain response.
 const entry_head_bytes_max = 32768;
@@ -95,7 +95,7 @@ pub const State = struct {
 /// Take the client's identity from the peer header. Returns false if the request has been rejected.
 pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.from_peer = .{};
-    exchange.row = row;
+    exchange.attribution = .{ .row = row };
     const header = readHeader(exchange, request) orelse return reject(loop, exchange);
     const client_address = Address.parse(header.client_address) orelse {
         return reject(loop, exchange);

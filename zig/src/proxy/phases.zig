@@ -130,6 +130,7 @@ pub fn route(
     const serial = request_logging.recordTexts(loop, exchange, request);
     errdefer failed_serial.* = serial;
     image_preloads.classify(loop, exchange, request, site);
+    exchange.attribution.is_prefetch = browser_prefetch.isPrefetchOrPreload(request);
     const key = site.writeKey(request, &loop.key) orelse return error.UrlTooLong;
     const hash = loop.slab.hashKey(key);
 
@@ -270,7 +271,7 @@ fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_ta
     const host = loop.sites.findHost(request.authority.slice());
     if (!exchange.peer.is_node) {
         request.is_object_api = loop.sites.isObjectPath(request.authority.slice(), request.target);
-        exchange.row = if (request.is_object_api) 0 else host.row;
+        exchange.attribution = .{ .row = if (request.is_object_api) 0 else host.row };
         if (host.site.flags & site_table.Flag.redirects_downloads != 0 or
             loop.sites.object_hosts.len > 0)
         {

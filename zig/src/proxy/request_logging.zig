@@ -7,6 +7,7 @@ const char_scan = @import("../http/char_scan.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const peer_requests = @import("peer_requests.zig");
 const request_history = @import("../shared/request_history.zig");
+const site_response_counters = @import("../shared/site_response_counters.zig");
 const Note = @import("../access_log/records.zig").Note;
 const Request = @import("../http/request_semantics.zig").Request;
 const Texts = @import("../shared/access_log_ring.zig").Texts;
@@ -17,8 +18,8 @@ const Exchange = @import("exchange.zig").Exchange;
 /// The status that nginx logs if the client disconnects before the response starts.
 const client_closed_request = 499;
 
-/// The `Exchange.row` of a response that is about the node and not the site: speculation rules, a
-/// declined prefetch or a readiness probe. It has an access record, but is in no statistics.
+/// The `Attribution.row` of a response that is about the node and not the site: speculation rules,
+/// a declined prefetch or a readiness probe. It has an access record, but is in no statistics.
 const own_response_row = peer_requests.row - 1;
 
 const selecting_bytes_max = 512;
@@ -33,12 +34,14 @@ const selecting_names = [_][]const u8{
 
 /// Keep the exchange's current request out of the statistics; see `own_response_row`.
 pub fn markOwnResponse(exchange: *Exchange) void {
-    if (!exchange.peer.is_node) exchange.row = own_response_row;
+    if (!exchange.peer.is_node) exchange.attribution.row = own_response_row;
 }
 
-/// Whether `markOwnResponse` applies to the exchange's current request.
-pub fn isOwnResponse(exchange: *const Exchange) bool {
-    return exchange.row == own_response_row;
+/// Whether the request history may sample the exchange's current request. A prefetch that is not a
+/// hit belongs there, or a client could load the origin unseen by sending `Sec-Purpose`.
+pub fn belongsInHistory(exchange: *const Exchange, outcome: u8) bool {
+    if (exchange.attribution.row == own_response_row) return false;
+    return !(exchange.attribution.is_prefetch and site_response_counters.isHit(outcome));
 }
 
 /// Record the responses of the current batch after they have been sent.
@@ -52,7 +55,7 @@ pub fn recordBatch(loop: *LoopContext) void {
 /// Record a response that finished outside its batch.
 pub fn recordEnd(loop: *LoopContext, exchange: *Exchange, body_bytes: u64) void {
     exchange.account.access.body_bytes = body_bytes;
-    exchange.account.row = exchange.takeRow();
+    exchange.account.attribution = exchange.takeAttribution();
     loop.readMonotonicClock();
     record(loop, &exchange.account);
 }
@@ -77,13 +80,20 @@ pub fn recordAbort(loop: *LoopContext, exchange: *Exchange) void {
 }
 
 fn record(loop: *LoopContext, account: *Account) void {
-    if (account.row == peer_requests.row) return;
+    const row = account.attribution.row;
+    if (row == peer_requests.row) return;
     const stats = &loop.stats;
     const access = &account.access;
     const duration_us = loop.now_us -| account.started_us;
     access.duration_us = std.math.cast(u32, duration_us) orelse std.math.maxInt(u32);
     access.time_us = loop.wallUs();
-    if (account.row != own_response_row) countResponse(loop, account, duration_us);
+    if (row != own_response_row) {
+        if (account.attribution.is_prefetch) {
+            recordPrefetch(loop, account);
+        } else {
+            countResponse(loop, account, duration_us);
+        }
+    }
     logResponse(loop, access);
     if (loop.access_ring.slots.len == 0) return;
     if (loop.access_ring.push(access)) {
@@ -98,20 +108,31 @@ fn record(loop: *LoopContext, account: *Account) void {
     }
 }
 
+/// Count the bytes of a browser's prefetch or preload, and mark a hit as such in the access log.
+/// Any other response keeps the reason why it was not a hit.
+fn recordPrefetch(loop: *LoopContext, account: *const Account) void {
+    const access = &account.access;
+    abi_types.bump(&loop.site_rows[account.attribution.row].body_bytes, access.body_bytes);
+    if (site_response_counters.isHit(access.outcome)) {
+        recordNote(loop, access.serial, .{ .reason = "browser-prefetch" });
+    }
+}
+
 inline fn countResponse(loop: *LoopContext, account: *const Account, duration_us: u64) void {
     const stats = &loop.stats;
     const access = &account.access;
+    const row = account.attribution.row;
     abi_types.bump(&stats.outcomes[access.outcome], 1);
     // Counting 499 as 4xx would let impatient clients fail a canary.
     const has_response = access.status != client_closed_request or
         access.flags & abi_types.AccessFlag.aborted == 0;
     if (has_response) abi_types.bump(&stats.status_class[access.status / 100], 1);
-    loop.site_rows[account.row].count(access, has_response, account.timed_as != .nothing);
+    loop.site_rows[row].count(access, has_response, account.timed_as != .nothing);
     if (access.flags & abi_types.AccessFlag.page_view != 0) {
-        loop.site_rows[account.row].countPageView(access, account.is_peer_hit);
+        loop.site_rows[row].countPageView(access, account.is_peer_hit);
     }
     if (loop.history) |history| {
-        if (account.timed_as != .nothing) history.countDuration(account.row, access.duration_us);
+        if (account.timed_as != .nothing) history.countDuration(row, access.duration_us);
     }
     const bucket = @min(64 - @as(usize, @clz(duration_us)), abi_types.duration_buckets - 1);
     switch (account.timed_as) {
@@ -148,7 +169,7 @@ pub fn sampleResponse(
     response: request_history.Response,
 ) void {
     const history = loop.history orelse return;
-    if (exchange.peer.is_node or isOwnResponse(exchange)) return;
+    if (exchange.peer.is_node or !belongsInHistory(exchange, response.outcome)) return;
     const weight = history.sample(request, response, loop.now_ms);
     if (weight == 0) return;
     history.write(request, exchange.client.address, response, weight, loop.wallUs());

@@ -71,7 +71,7 @@ pub fn respond(
     };
     const command = queued orelse {
         loop.emit(exchange.link, body);
-        return loop.addToBatch(&access, .other, exchange.takeRow());
+        return loop.addToBatch(&access, .other, exchange.takeAttribution());
     };
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
     exchange.respondWith(command);
@@ -253,7 +253,7 @@ pub fn rejectLogged(loop: *LoopContext, exchange: *Exchange, status: u16, serial
         .status = status,
         .serial = if (serial == 0) request_logging.recordUnparsed(loop, exchange) else serial,
     };
-    loop.addToBatch(&access, .nothing, exchange.takeRow());
+    loop.addToBatch(&access, .nothing, exchange.takeAttribution());
 }
 
 /// Like `reject`, for an HTTP/1.1 request head that is invalid or incomplete.
@@ -322,5 +322,5 @@ pub fn shed(
         .flags = if (exchange.is_head_method) abi_types.AccessFlag.head else 0,
         .serial = serial,
     };
-    loop.addToBatch(&access, .nothing, exchange.takeRow());
+    loop.addToBatch(&access, .nothing, exchange.takeAttribution());
 }

@@ -64,7 +64,7 @@ pub const Row = extern struct {
     }
 };
 
-fn isHit(outcome: u8) bool {
+pub fn isHit(outcome: u8) bool {
     const Outcome = abi_types.Outcome;
     return outcome == Outcome.hit or outcome == Outcome.stale or outcome == Outcome.prefetched;
 }

@@ -55,6 +55,7 @@ pub const Stats = extern struct {
     bytes_sent: u64 = 0,
     bytes_received: u64 = 0,
     miss_requests: u64 = 0,
+    background_requests: u64 = 0,
     client_responses: u64 = 0,
     first_byte_sum_us: u64 = 0,
     status_class: [6]u64 = @splat(0),
@@ -212,5 +213,5 @@ pub const ActiveOrigins = struct {
 // These values must match zig/test/engine_abi_check.c.
 comptime {
     std.debug.assert(@sizeOf(Options) == 64);
-    std.debug.assert(@sizeOf(Stats) == 50 * 8);
+    std.debug.assert(@sizeOf(Stats) == 51 * 8);
 }

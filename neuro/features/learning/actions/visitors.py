@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro import native
 from neuro.engine.access_log_feed import RECORD_BYTES, RECORD_FLAGS_OFFSET, RECORD_HASH_OFFSET
 from neuro.engine.cache.outcome import Outcome
-from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
+from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG, SPECULATIVE_FLAG
 from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
@@ -46,10 +46,7 @@ VISITOR_BYTES: Final = 4_096
 
 _US_PER_S: Final = 1_000_000
 _SESSION_GAP_US: Final = native.SESSION_GAP_S * _US_PER_S
-_SPECULATIVE_FLAG: Final = 2  # NC_ACCESS_SPECULATIVE
-_RELEVANT_FLAGS: Final = re.compile(
-    b"[%b]" % bytes([_SPECULATIVE_FLAG, PAGE_VIEW_FLAG | OPEN_FLAG])
-)
+_RELEVANT_FLAGS: Final = re.compile(b"[%b]" % bytes([SPECULATIVE_FLAG, PAGE_VIEW_FLAG | OPEN_FLAG]))
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _ADDRESS_SHIFT: Final = 32
 """Reduces a visitor's ID or the hash of its address to the part that they have in common."""
@@ -127,7 +124,7 @@ class Visitors:
         for match in _RELEVANT_FLAGS.finditer(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
             start = match.start() * RECORD_BYTES
             record = _Record._make(_RECORD.unpack_from(block, start))
-            if record.flags != _SPECULATIVE_FLAG:
+            if record.flags != SPECULATIVE_FLAG:
                 self._record_ordinary_view(record)
             elif record.status == HTTPStatus.TEMPORARY_REDIRECT:
                 self._record_image(record)

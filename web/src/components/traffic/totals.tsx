@@ -1,67 +1,29 @@
 // The totals of a time range: as tiles, as charts, and by site and node.
 
-import type { Analytics, History, Latency, MemberHealth, Traffic } from "../../logic/api_types.ts";
+import type { Analytics, Latency, MemberHealth, Traffic } from "../../logic/api_types.ts";
 import { bandwidth, bytes, count, latency, NONE, percent, rate } from "../../logic/format.ts";
-import { describeHitRatio, describeOffload, describeRequests, hitRatio } from "../../logic/statistics.ts";
+import { describeBackgroundRequests, describeHitRatio, describeRequests, hitRatio } from "../../logic/statistics.ts";
 import { makeHref } from "../../logic/hash_router.ts";
 import type { Scope } from "../../logic/scope.ts";
-import { DURATION_BOUNDS_MS, findQuantileBucket, listEndedPeriods, ratio, smoothHistory } from "../../logic/time_series.ts";
+import { DURATION_BOUNDS_MS, findQuantileBucket, ratio } from "../../logic/time_series.ts";
 import { Chart, type Series } from "../chart.tsx";
 import { RatioBar, Table } from "../table.tsx";
 import { MEMBER_TONES, State, type Tile, Tiles } from "../tiles.tsx";
 import { usePoll } from "../use_poll.ts";
+import { type Counter, type Timeline, useTimeline } from "./use_timeline.ts";
 
 const SITES_SHOWN = 10;
 
-type Counter = "requests" | "hits" | "bytes" | "status_5xx" | "origin_requests" | "origin_bytes";
-
-/** The values of the charts, from either the node's history or the cluster's analytics. */
-interface Values {
-  periods: Record<Counter | "time" | "seconds", number>[];
-  latencies: Series[];
-  clientErrors: Series[];
-}
-
-export interface Timeline extends Values {
-  /** Whether the periods are a few seconds long. */
-  isFine: boolean;
-  isByDay: boolean;
-  /** Why the charts cover less than the totals; or empty. */
-  note: string;
-}
-
-export interface TotalsProps {
-  data: Analytics;
-  history: History;
-  scope: Scope;
-  ownNode: string;
-  hasFineCharts: boolean;
-}
-
-export function Totals(props: TotalsProps) {
-  const { site, node, range } = props.scope;
-  const timeline = selectTimeline(props);
+export function Totals({ data, scope }: { data: Analytics; scope: Scope }) {
+  const { site, node, range } = scope;
+  const timeline = useTimeline(data, scope);
   const exact = usePoll<Latency>(`latency?${new URLSearchParams({ span: range, site, node: String(node) })}`, 10_000).data;
   return (
     <>
-      <Tiles tiles={listTiles(props.data, exact, !site)} />
-      {timeline.note && <p className="muted">{timeline.note}</p>}
+      <Tiles tiles={listTiles(data, exact, !site)} />
       <Charts timeline={timeline} hasOrigins={!site} />
     </>
   );
-}
-
-export function selectTimeline({ data, history, scope, ownNode, hasFineCharts }: TotalsProps): Timeline {
-  const { site, node, range } = scope;
-  // A cluster's analytics have one point per minute, and a line needs two.
-  const showsOwnNode = !scope.isOwnTraffic && !site && !node && (range === "5m" || range === "hour") && listEndedPeriods(data).length < 2;
-  const isFine = hasFineCharts || showsOwnNode;
-  return {
-    ...(isFine ? readHistory(history) : readAnalytics(data)),
-    isFine,
-    isByDay: range === "month" || range === "year",
-    note: showsOwnNode ? `The charts show only node ${ownNode} until the cluster has 2 minutes of traffic.` : "",
-  };
 }
 
 /** The origins' requests are counted only for all sites together. */
@@ -76,72 +38,57 @@ function listTiles({ total, savings }: Analytics, exact: Latency | null, hasOrig
   return [
     describeRequests(total),
     describeHitRatio(total),
-    ...(hasOrigins ? [describeOffload(savings)] : []),
     ["Latency p50", p50, `p99 ${p99}`],
     ["Server errors", percent(ratio(total.status_5xx, total.requests)), `5xx responses: ${count(total.status_5xx)}`],
+    ...(hasOrigins ? [describeBackgroundRequests(savings)] : []),
   ];
-}
-
-function readHistory(history: History): Values {
-  const periods = smoothHistory(history);
-  return {
-    periods: periods.map((each) => ({ ...each, bytes: each.sent_bytes, status_5xx: each.errors })),
-    latencies: [
-      { label: "p50", color: "accent", values: periods.map(({ p50_s }) => p50_s || null) },
-      { label: "p99", color: "orange", values: periods.map(({ p99_s }) => p99_s || null) },
-    ],
-    clientErrors: [],
-  };
-}
-
-function readAnalytics(data: Analytics): Values {
-  const periods = listEndedPeriods(data);
-  return {
-    periods,
-    latencies: [{ label: "mean", color: "accent", values: periods.map(({ mean_s }) => mean_s) }],
-    clientErrors: [{ label: "4xx", color: "orange", values: periods.map((each) => ratio(each.status_4xx, each.requests)) }],
-  };
-}
-
-interface ChartProps {
-  timeline: Timeline;
-  hasOrigins: boolean;
 }
 
 const listRates = ({ periods }: Timeline, name: Counter) => periods.map((each) => ratio(each[name], each.seconds));
 
-function listOriginSeries({ timeline, hasOrigins }: ChartProps, name: Counter): Series[] {
-  return hasOrigins ? [{ label: "origins", color: "orange", values: listRates(timeline, name) }] : [];
-}
+const describeTimeAxis = ({ periods, isByDay, marks }: Timeline) => ({ times: periods.map(({ time }) => time), isByDay, marks });
 
-export function RequestChart(props: ChartProps) {
-  const { timeline } = props;
+export function RequestChart({ timeline }: { timeline: Timeline }) {
   return (
     <Chart
-      title="Requests/s" format={rate} times={timeline.periods.map(({ time }) => time)} isByDay={timeline.isByDay}
+      {...describeTimeAxis(timeline)} title="Requests/s" format={rate}
       series={[
-        { label: "clients", color: "accent", values: listRates(timeline, "requests"), isFilled: true },
+        { label: "visitors", color: "accent", values: listRates(timeline, "requests"), isFilled: true },
         { label: "hits", color: "teal", values: listRates(timeline, "hits") },
-        ...listOriginSeries(props, "origin_requests"),
       ]}
     />
   );
 }
 
-function Charts(props: ChartProps) {
-  const { periods, latencies, clientErrors, isByDay, isFine } = props.timeline;
-  const shared = { times: periods.map(({ time }) => time), isByDay };
+export function OriginChart({ timeline }: { timeline: Timeline }) {
+  const forVisitors = timeline.periods.map((each) => ratio(Math.max(0, each.origin_requests - each.background_requests), each.seconds));
+  return (
+    <Chart
+      {...describeTimeAxis(timeline)} title="Origin requests/s" format={rate}
+      series={[
+        { label: "for visitors", color: "accent", values: forVisitors },
+        { label: "background", color: "orange", values: listRates(timeline, "background_requests") },
+      ]}
+    />
+  );
+}
+
+function Charts({ timeline, hasOrigins }: { timeline: Timeline; hasOrigins: boolean }) {
+  const { periods, latencies, clientErrors, isFine } = timeline;
+  const axis = describeTimeAxis(timeline);
+  const fromOrigins: Series[] = hasOrigins ? [{ label: "origins", color: "orange", values: listRates(timeline, "origin_bytes") }] : [];
   return (
     <div className="columns two">
-      <RequestChart {...props} />
+      <RequestChart timeline={timeline} />
+      {hasOrigins && <OriginChart timeline={timeline} />}
+      <Chart {...axis} title="Response time" format={latency} series={latencies} isLog={isFine} />
       <Chart
-        {...shared} title="Bandwidth" format={bandwidth}
-        series={[{ label: "clients", color: "accent", values: listRates(props.timeline, "bytes"), isFilled: true }, ...listOriginSeries(props, "origin_bytes")]}
-      />
-      <Chart {...shared} title="Response time" format={latency} series={latencies} isLog={isFine} />
-      <Chart
-        {...shared} title="Error rate" format={percent}
+        {...axis} title="Error rate" format={percent}
         series={[{ label: "5xx", color: "red", values: periods.map((each) => ratio(each.status_5xx, each.requests)) }, ...clientErrors]}
+      />
+      <Chart
+        {...axis} title="Bandwidth" format={bandwidth}
+        series={[{ label: "clients", color: "accent", values: listRates(timeline, "bytes"), isFilled: true }, ...fromOrigins]}
       />
     </div>
   );

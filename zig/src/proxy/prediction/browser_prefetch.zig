@@ -73,6 +73,12 @@ pub fn findFallback(request: *const Request, site: *const Site) ?*const Template
     return if (isForRules(request, site)) &empty_rules else null;
 }
 
+/// Whether a browser loads the response before a click, because of the node's hints or the site's.
+pub fn isPrefetchOrPreload(request: *const Request) bool {
+    if (request.image_preload != .none) return true;
+    return request.has(.purpose) and request.method == .get;
+}
+
 /// Whether only the node's rules have caused the request. The site's settings do not matter,
 /// because browsers keep the rules of an open page.
 pub fn isSpeculative(request: *const Request) bool {
