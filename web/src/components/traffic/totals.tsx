@@ -66,7 +66,7 @@ export function OriginChart({ timeline }: { timeline: Timeline }) {
     <Chart
       {...describeTimeAxis(timeline)} title="Origin requests/s" format={rate}
       series={[
-        { label: "for visitors", color: "accent", values: forVisitors },
+        { label: "visitors", color: "accent", values: forVisitors },
         { label: "background", color: "orange", values: listRates(timeline, "background_requests") },
       ]}
     />
