@@ -104,6 +104,28 @@ def test_quiet_site_has_exact_lists_and_totals_without_own_responses(tmp_path: P
             assert sum(node.get_json("/api/v1/status")[1]["cache"]["outcomes"].values()) == total
 
 
+@pytest.mark.slow
+def test_prefetches_are_in_no_total_but_those_that_load_the_origin_are_listed(
+    tmp_path: Path,
+) -> None:
+    prefetch = {"Sec-Purpose": "prefetch"}
+    options = ("--no-cluster", "--access-log")
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *options) as node:
+        views = 1
+        while "; hit; ttl" not in request(node.edge, "GET", "/page")[1]["cache-status"]:
+            views += 1
+            assert views < 50
+        assert "; hit" in request(node.edge, "GET", "/page", headers=prefetch)[1]["cache-status"]
+        request(node.edge, "GET", "/uncached", headers=prefetch)
+        request(node.edge, "POST", "/form", b"", prefetch)  # No browser prefetches with POST.
+        wait_until(lambda: node.output_file.read_text().count(" HTTP/1.1") == views + 3, "the log")
+        assert node.output_file.read_text().count(" HIT browser-prefetch ") == 1
+        assert read_total(node) == (views + 1, [])
+        listed = {row["value"]: row["requests"] for row in summarize(node, "all")["urls"]}
+        url = f"http://{node.edge}"
+        assert listed == {f"{url}/page": views, f"{url}/uncached": 1, f"{url}/form": 1}
+
+
 def test_few_samples_are_reported_as_a_minimum(tmp_path: Path) -> None:
     now_s = int(time.time())
     rare = ERROR._replace(time_s=now_s, kind="misses", weight=500)
