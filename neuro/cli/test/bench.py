@@ -83,6 +83,9 @@ def run_bench(
 ) -> None:
     """Measure the cluster's throughput and latency.
 
+    The load generator is written in Python and is slower than a node. For hits, the throughput is
+    therefore a lower bound, and the latency an upper bound.
+
     Exits with 1 if a target is missed or no request gets a response.
     """
     if workload == "trace" and file is None:
@@ -126,9 +129,9 @@ def print_report(report: LoadReport) -> None:
     print(f"workload     {report.workload}: {report.description}")
     print(f"load         {_describe_schedule(report)}")
     print(f"generator    busy {report.utilization:.0%} of the time")
+    print("measures     the nodes together with a Python load generator on the same cores")
     if report.is_generator_saturated:
-        print("warning      the load generator is the bottleneck, so the nodes may be faster")
-        print("             use more `--workers` if there are idle cores, or a lower `--rate`")
+        print(_SATURATED)
     rows = document["nodes"]
     if len(rows) > 1:
         rows = [*rows, document["total"]]
@@ -137,6 +140,11 @@ def print_report(report: LoadReport) -> None:
         print(f"failed       {count} {_FAILURES.get(kind, kind)}")
 
 
+_SATURATED: Final = """\
+warning      the load generator is the bottleneck: the rates below are its limit, not that of
+             the nodes, and the latencies include the time that responses wait for it
+             for the nodes' capacity, use wrk, or more `--workers` if there are idle cores
+             for their latency, set a `--rate` of less than half of the total below"""
 _FAILURES: Final = {
     "status": "responses with a status above 399",
     "invalid": "incomplete or incorrect responses",
