@@ -149,6 +149,7 @@ tools: build $(TOOLS_STAMP)
 
 serve: ## run the demo with three nodes, or with ORIGIN=URL one node in front of your site; stop with Ctrl-C
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native dashboard
+	@$(if $(ORIGIN),,$(INSTALL_TORCH) || echo "setup: torch is missing, so the demo cannot fine-tune GPT-2")
 	@exec $(BIN)/neurocache $(if $(ORIGIN),serve --origin '$(ORIGIN)' --data build/out/node,test start --demo) $(SERVE_ARGS)
 
 test: export NEUROCACHE_DRAFT := 1

@@ -23,7 +23,7 @@ from neuro.util.atomic_files import replace_file
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-SCHEMA_VERSION: Final = 3
+SCHEMA_VERSION: Final = 4
 DEFAULT_NAME: Final = "default"
 _FILE_NAME: Final = "cluster.json"
 _LOCK_NAME: Final = "lock"
@@ -67,6 +67,8 @@ class ClusterState:
     nodes: list[NodeState] = field(default_factory=list)
     origin: ProcessId = NO_PROCESS
     monitor: ProcessId = NO_PROCESS
+    plain_cache: list[ProcessId] = field(default_factory=list)
+    """The nodes with which the demo compares this cluster."""
 
     def find_node(self, node: int) -> NodeState:
         """Return the state of the node with ID `node`.
@@ -83,9 +85,9 @@ class ClusterState:
         )
 
     def processes(self) -> list[ProcessId]:
-        """Return all processes in shutdown order: monitor, nodes, origin."""
+        """Return all processes in shutdown order: monitor, nodes, plain cache, origin."""
         nodes = (node.process for node in self.nodes)
-        return [self.monitor, *nodes, self.origin]
+        return [self.monitor, *nodes, *self.plain_cache, self.origin]
 
     @property
     def is_running(self) -> bool:
@@ -114,6 +116,7 @@ class ClusterState:
                 )
             for name in ("origin", "monitor"):
                 document[name] = ProcessId(**document[name])
+            document["plain_cache"] = [ProcessId(**each) for each in document["plain_cache"]]
             document["nodes"] = [
                 NodeState(**{**node, "process": ProcessId(**node["process"])})
                 for node in document["nodes"]

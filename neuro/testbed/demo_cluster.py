@@ -1,4 +1,8 @@
-"""The cluster of `neurocache test start --demo`, and its helper process.
+"""The two clusters of `neurocache test start --demo`, and its helper process.
+
+The first cluster is the one that the user sees. The second is the plain cache of the race. It has
+the same nodes, sizes and rules, but no prediction, learning or checks, so only those features can
+make the waits differ.
 
 The helper runs the origin, the simulated visitors, and a failover proxy each for the site and the
 dashboard. It and the foreground command watch each other. When one of them exits, even by SIGKILL,
@@ -17,9 +21,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
 from neuro.testbed import cluster_port_assignment
 from neuro.testbed.cluster import READY_DEADLINE_S, LocalCluster
-from neuro.testbed.cluster_state import ClusterState
+from neuro.testbed.cluster_state import ClusterLocation, ClusterState
 from neuro.testbed.demo.origin import Origin
-from neuro.testbed.demo.visitors import simulate_visitors
+from neuro.testbed.demo.race import Race
 from neuro.testbed.detached_processes import ProcessId
 from neuro.testbed.errors import LocalClusterError, NotReady
 from neuro.testbed.failover_proxy import start_failover_proxy
@@ -29,19 +33,17 @@ from neuro.testbed.port_reservation import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.server.reports.schemas import Status
-    from neuro.testbed.cluster_state import ClusterLocation
+    from neuro.testbed.cluster_state import NodeState
 
 NODE_COUNT: Final = 3
 CACHE_MIB: Final = 24
 SITE_PORT: Final = 8080
-DASHBOARD_PORT: Final = 9000
+"""As with `serve` and `test start`, this port leads to node 1, unless that has been stopped."""
+DASHBOARD_PORT: Final = 9010
+"""The first port after those of a test cluster's nodes. 9000 is the origin in the quickstart."""
+CONFIG_NAME: Final = "neurocache.toml"
 _POLL_S: Final = 0.2
 _CONFIG: Final = """\
-# A fine-tuning job would occupy a core for minutes. PPO's online learning stays on.
-[prediction]
-training = false
-
 # The demo may run for days.
 [log]
 level = "warning"
@@ -52,19 +54,36 @@ name = "demo"
 hosts = ["*"]
 origins = ["{origin}"]
 recipe = "website"
-
+{features}
 # Browsers also send this site the cookies of other ports on localhost, which look like logins.
 # These patterns do not match the editor's cookie, `~session`.
 [site.key]
 ignored_cookies = {cookies}
 
-# The demo's origin has no rate limit.
-[site.checks]
-requests_per_s_max = 1000
-
 # The simulated visitors cannot decode Brotli.
 [site.compression]
 encodings = ["zstd", "gzip"]
+"""
+_WITH_FEATURES: Final = """
+# The demo's origin has no rate limit.
+[site.checks]
+requests_per_s_max = 1000
+"""
+_WITHOUT_FEATURES: Final = """\
+predictive_delivery = false
+
+[site.checks]
+origin_percent = 0
+
+[[site.stale]]
+outdated_max = "off"
+
+[prediction]
+enabled = false
+
+[policy]
+online_learning = false
+adaptive_ttl = false
 """
 
 
@@ -73,10 +92,36 @@ def is_demo(state: ClusterState) -> bool:
     return f"cluster.name={DEMO_CLUSTER_PREFIX}{state.origin_port}" in state.nodes[0].command
 
 
+def locate_plain_cache(demo: ClusterLocation) -> ClusterLocation:
+    """Return the directory of a demo's plain cache, which is deleted with that of the demo."""
+    return ClusterLocation("plain", demo.directory)
+
+
+def _plan_cluster(
+    location: ClusterLocation, nodes: list[NodeState], origin_port: int, features: str
+) -> LocalCluster:
+    """Write a cluster's configuration, with `features` as a part of its site."""
+    state = ClusterState(
+        name=location.name,
+        origin_url=f"http://127.0.0.1:{origin_port}",
+        memory=f"{CACHE_MIB}MiB",
+        nodes=nodes,
+    )
+    location.directory.mkdir(exist_ok=True)
+    config = location.directory / CONFIG_NAME
+    cookies = json.dumps([f"{first}*" for first in f"_{ascii_letters}"])
+    text = _CONFIG.format(origin=state.origin_url, cookies=cookies, features=features)
+    config.write_text(text, encoding="utf-8")
+    cluster = LocalCluster(location, state)
+    cluster.prepare(f"{DEMO_CLUSTER_PREFIX}{origin_port}", ("--config", str(config)))
+    return cluster
+
+
 class Demo(NamedTuple):
-    """A demo's cluster, and the ports of its failover proxies."""
+    """A demo's two clusters, and the ports of its failover proxies."""
 
     cluster: LocalCluster
+    plain_cache: LocalCluster
     site_port: int
     dashboard_port: int
 
@@ -95,23 +140,16 @@ class Demo(NamedTuple):
 
         nodes = cluster_port_assignment.plan_default(NODE_COUNT)
         for node in nodes:
-            node.edge = SITE_PORT + node.id
-            node.edge, node.client, node.raft, node.admin, node.content = map(choose, node.ports)
-        port = reserve_port()
-        state = ClusterState(
-            name=location.name,
-            origin_url=f"http://127.0.0.1:{port}",
-            origin_port=port,
-            memory=f"{CACHE_MIB}MiB",
-            nodes=nodes,
-        )
-        config = location.directory / "neurocache.toml"
-        cookies = json.dumps([f"{first}*" for first in f"_{ascii_letters}"])
-        text = _CONFIG.format(origin=state.origin_url, cookies=cookies)
-        config.write_text(text, encoding="utf-8")
-        cluster = LocalCluster(location, state)
-        cluster.prepare(f"{DEMO_CLUSTER_PREFIX}{port}", ("--config", str(config)))
-        return cls(cluster, choose(SITE_PORT), choose(DASHBOARD_PORT))
+            # The proxy takes the place of node 1, so that the site's address survives that node.
+            node.edge = reserve_port() if node.edge == SITE_PORT else choose(node.edge)
+            node.client, node.raft, node.admin, node.content = map(choose, node.ports[1:])
+        origin_port = reserve_port()
+        cluster = _plan_cluster(location, nodes, origin_port, _WITH_FEATURES)
+        cluster.state.origin_port = origin_port  # This cluster starts the origin of both.
+        plain_nodes = cluster_port_assignment.plan_free(NODE_COUNT)
+        plain_location = locate_plain_cache(location)
+        plain_cache = _plan_cluster(plain_location, plain_nodes, origin_port, _WITHOUT_FEATURES)
+        return cls(cluster, plain_cache, choose(SITE_PORT), choose(DASHBOARD_PORT))
 
     def start(self) -> None:
         """Start all processes, and wait for the dashboard. The demo ends with the calling process.
@@ -121,12 +159,23 @@ class Demo(NamedTuple):
         """
         cluster, owner = self.cluster, ProcessId.of_current_process()
         numbers = (self.site_port, self.dashboard_port, owner.pid, owner.started_ticks)
+        self.plain_cache.save()
+        # The helper starts first, so that it stops all nodes if this process is killed.
         cluster.start(origin_role=("demo", str(cluster.location.directory), *map(str, numbers)))
+        self._start_plain_cache()
         until_s = time.monotonic() + READY_DEADLINE_S
         while fetch_json(self.dashboard_port, "/api/v1/session") is None:
             if time.monotonic() > until_s or not cluster.state.origin.is_running():
                 raise NotReady(f"the demo site did not start: {cluster.read_log_tail('demo')}")
             time.sleep(_POLL_S)
+
+    def _start_plain_cache(self) -> None:
+        for node in self.plain_cache.state.nodes:
+            self.plain_cache.spawn_node(node.id)
+            self.cluster.state.plain_cache.append(node.process)
+            self.cluster.save()
+        for node in self.plain_cache.state.nodes:
+            self.plain_cache.wait_until_ready(node.id)
 
     def wait(self) -> None:
         """Block until `neurocache test stop` has stopped the demo.
@@ -156,26 +205,37 @@ class Demo(NamedTuple):
     async def run_helper(self, owner: ProcessId) -> None:
         """Run the origin, the proxies and the visitors, and stop the demo once `owner` exits."""
         state = self.cluster.state
-        site = await start_failover_proxy(self.site_port, [node.edge for node in state.nodes])
-        admin = await start_failover_proxy(self.dashboard_port, [n.admin for n in state.nodes])
+        edges = _list_edges(self.cluster)
+        host = f"localhost:{self.site_port}"
+        race = Race(edges, _list_edges(self.plain_cache), host, NODE_COUNT * CACHE_MIB << 20)
+        site = await start_failover_proxy(self.site_port, edges)
+        admin_ports = [node.admin for node in state.nodes]
+        admin = await start_failover_proxy(self.dashboard_port, admin_ports, race.routes)
         with contextlib.closing(site), contextlib.closing(admin):
             async with asyncio.TaskGroup() as group:
                 origin = group.create_task(Origin(state.origin_port).serve())
-                visitors = group.create_task(self._send_visitors())
+                visitors = group.create_task(self._run_race(race))
                 while owner.is_running():
                     await asyncio.sleep(_POLL_S)
                 visitors.cancel()
                 await asyncio.to_thread(self.stop)
                 origin.cancel()
 
-    async def _send_visitors(self) -> None:
-        """Start once the cluster has formed. Its nodes reject every other origin."""
-        state = self.cluster.state
-        ports, host = [node.edge for node in state.nodes], f"localhost:{self.site_port}"
-        while not any(has_discovered_all(each, len(ports)) for each in await self._read_statuses()):
-            await asyncio.sleep(_POLL_S)
-        await simulate_visitors(ports, host)
+    async def _run_race(self, race: Race) -> None:
+        """Start once both clusters have formed. Their nodes reject every other origin."""
+        for cluster in (self.cluster, self.plain_cache):
+            while not await asyncio.to_thread(_has_formed, cluster):
+                await asyncio.sleep(_POLL_S)
+        await race.run()
 
-    async def _read_statuses(self) -> list[Status]:
-        reads = (asyncio.to_thread(self.cluster.status, n.id) for n in self.cluster.state.nodes)
-        return [each for each in await asyncio.gather(*reads) if each and "origins" in each]
+
+def _has_formed(cluster: LocalCluster) -> bool:
+    statuses = (cluster.status(node.id) for node in cluster.state.nodes)
+    return any(
+        status and "origins" in status and has_discovered_all(status, NODE_COUNT)
+        for status in statuses
+    )
+
+
+def _list_edges(cluster: LocalCluster) -> list[int]:
+    return [node.edge for node in cluster.state.nodes]

@@ -49,10 +49,11 @@ def run_role(args: Sequence[str]) -> int:
 
 def _run_demo_helper(directory: Path, site_port: int, dashboard_port: int, *owner: int) -> int:
     from neuro.testbed.cluster import LocalCluster  # noqa: PLC0415 (imports most of the rest)
-    from neuro.testbed.demo_cluster import Demo  # noqa: PLC0415
+    from neuro.testbed.demo_cluster import Demo, locate_plain_cache  # noqa: PLC0415
 
     cluster = LocalCluster.open(ClusterLocation(directory.name, directory.parent))
-    demo = Demo(cluster, site_port, dashboard_port)
+    plain_cache = LocalCluster.open(locate_plain_cache(cluster.location))
+    demo = Demo(cluster, plain_cache, site_port, dashboard_port)
     return _run_until_stopped(demo.run_helper(ProcessId(*owner)))
 
 

@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import json
 import re
+import shutil
 import signal
 import subprocess
 import time
@@ -15,8 +16,11 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Page, expect
 
+from neuro.testbed.cluster_state import ClusterLocation
+from neuro.testbed.demo.race import PERIOD_S
+from neuro.testbed.demo_cluster import CONFIG_NAME, Demo
 from neuro.testbed.http_client import fetch
-from tests.support.demo import RunningDemo, running_demo
+from tests.support.demo import RunningDemo, read_race, running_demo
 from tests.support.node_process import DEADLINE_S, SLOW_POLL_S, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.program import find_single_binary
@@ -28,6 +32,9 @@ pytestmark = pytest.mark.slow
 POSITIVE = re.compile(r"^[1-9]")
 EDIT_S_MAX = 10
 DEPLOYMENT_S_MAX = 60
+FINE_TUNING_S_MAX = 300
+CONTROL_S = 180
+CONTROL_WINDOW_S = 60
 
 
 def wait_until_all_cache(demo: RunningDemo, text: bytes) -> None:
@@ -62,6 +69,10 @@ def test_the_demo_predicts_survives_its_leader_and_ends_with_its_command(tmp_pat
             rows = [row for node in nodes if node["links"] for row in node["predictions"]]
             return len(nodes) == 3 and any(row["opened"] == row["predicted"] for row in rows)
 
+        def has_raced() -> bool:
+            periods = read_race(demo.dashboard)
+            return any(each["neurocache"]["clicks"] and each["plain"]["clicks"] for each in periods)
+
         leader = 0
 
         def find_leader() -> int:
@@ -70,6 +81,7 @@ def test_the_demo_predicts_survives_its_leader_and_ends_with_its_command(tmp_pat
             return leader
 
         wait_until(has_learned, "a correct prediction", poll_s=SLOW_POLL_S)
+        wait_until(has_raced, "both caches have served clicks", poll_s=SLOW_POLL_S)
         wait_until_all_cache(demo, b"Where will you")
         post = partial(fetch, demo.site, method="POST", timeout_s=DEADLINE_S)
         cookie = post("/login", body=b"password=demo").headers["set-cookie"].partition(";")[0]
@@ -97,6 +109,56 @@ def test_no_process_outlives_the_demo(tmp_path: Path, how: str) -> None:
             demo.process.send_signal(signal.Signals[how])
         assert demo.process.wait(DEADLINE_S) == (-signal.SIGHUP if how == "SIGHUP" else 0)
         wait_until(lambda: not demo.list_processes(), "no process is left", poll_s=SLOW_POLL_S)
+
+
+@pytest.mark.release
+def test_both_lines_of_the_race_agree_without_the_features(tmp_path: Path) -> None:
+    """The control experiment: the demo's own nodes get the configuration of the plain cache."""
+    location = ClusterLocation("control", tmp_path)
+    with location.locked():
+        demo = Demo.plan(location, print, has_auto_ports=True)
+    shutil.copy(demo.plain_cache.location.directory / CONFIG_NAME, location.directory)
+    try:
+        demo.start()
+        while len(periods := read_race(demo.dashboard_port)) < CONTROL_S // PERIOD_S:
+            time.sleep(1)
+    finally:
+        demo.stop()
+    for window in itertools.batched(periods, CONTROL_WINDOW_S // PERIOD_S, strict=True):
+        own_s, plain_s = (
+            sum(each[cache]["wait_s"] for each in window)
+            / sum(each[cache]["clicks"] for each in window)
+            for cache in ("neurocache", "plain")
+        )
+        print(f"mean waits: {1_000 * own_s:.1f} ms and {1_000 * plain_s:.1f} ms")
+        assert own_s == pytest.approx(plain_s, rel=0.05)
+
+
+@pytest.mark.release
+@pytest.mark.needs("chromium")
+async def test_the_race_shows_fine_tuning_and_a_shift_on_one_core(tmp_path: Path) -> None:
+    async with web.open_browser() as browser:
+        started_s = time.monotonic()
+        with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
+            page = await web.open_page(browser, demo.login_link)
+            errors = web.collect_errors(page)
+            await page.get_by_role("button", name="Log out").wait_for()
+            race = page.get_by_role("region", name="Comparison with a plain cache")
+            await race.get_by_text("simulated link of 9 Mbit/s").wait_for()
+            await page.locator(".site-summary").wait_for()
+            await expect(page.get_by_role("link", name="Add a site")).to_have_count(0)
+            await race.get_by_text("has been fine-tuned").wait_for(timeout=1e3 * FINE_TUNING_S_MAX)
+            elapsed_s = time.monotonic() - started_s
+            cores = demo.read_cpu_s() / elapsed_s
+            print(f"fine-tuned after {elapsed_s:.0f} s, with {cores:.2f} cores")
+            assert elapsed_s <= FINE_TUNING_S_MAX
+            assert cores <= 1
+            await race.get_by_text(re.compile(r"\d+% less waiting")).wait_for()
+            await web.press(page, "Shift the traffic")
+            await race.get_by_text("Table").click()
+            await race.get_by_text("The traffic was shifted").wait_for()
+            assert not await web.find_accessibility_violations(page)
+            assert not errors
 
 
 async def see_learning(page: Page) -> None:

@@ -10,6 +10,7 @@ import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from neuro.testbed.demo.race import REPORT_PATH
 from neuro.testbed.http_client import fetch
 from tests.support.node_process import DEADLINE_S, clean_environment
 
@@ -17,6 +18,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from playwright.async_api import Page
+
+
+def read_race(dashboard_port: int) -> list[dict[str, Any]]:
+    """Return the periods of the race of the demo at this port."""
+    headers = {"X-NeuroCache-Action": "1"}
+    report = fetch(dashboard_port, REPORT_PATH, headers=headers, timeout_s=DEADLINE_S).json()
+    periods: list[dict[str, Any]] = report["periods"]
+    return periods
 
 
 class RunningDemo:
@@ -29,9 +38,10 @@ class RunningDemo:
             line = process.stdout.readline()
             assert line, f"the demo ended with status {process.wait()}: {self.banner}"
             self.banner += line
-        self.site, self.dashboard, _, *self.edges = map(
-            int, re.findall(r"localhost:(\d+)", self.banner)
-        )
+        ports = map(int, re.findall(r"localhost:(\d+)", self.banner))
+        self.site, self.dashboard, *other_nodes = dict.fromkeys(ports)
+        self.edges = [self.site, *other_nodes]
+        (self.login_link,) = re.findall(r"Login link +(\S+)", self.banner)
         (self.editor,) = re.findall(r"Editor +(\S+)", self.banner)
         (self.deployment,) = re.findall(r"Deployment +(\S+)", self.banner)
         self.stop_leader, self.restart = re.findall(r".* --node .*", self.banner)

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 
 from neuro.cli.main import main
-from neuro.testbed.demo.visitors import simulate_visitors
+from neuro.testbed.demo.visitors import Cache, simulate_visitors
 from neuro.testbed.port_reservation import share_reservations
 from tests.support.child_processes import log_directories
 from tests.support.node_process import SLOW_POLL_S, clean_environment, wait_until
@@ -147,9 +147,8 @@ def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
 @pytest.mark.needs("chromium")
 async def test_every_admin_page_is_readable_on_a_busy_cluster(shell: Shell) -> None:
     nodes = shell.state()["nodes"]
-    visitors = asyncio.create_task(
-        simulate_visitors([node["edge"] for node in nodes], "shop.test", 10)
-    )
+    cache = Cache([node["edge"] for node in nodes], lambda _: None)
+    visitors = asyncio.create_task(simulate_visitors([cache], "shop.test", 10))
     root = f"http://127.0.0.1:{nodes[0]['admin']}/"
     try:
         async with open_browser() as browser:

@@ -14,7 +14,7 @@ import typer
 from neuro.cli import exit_codes
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import print_rows
-from neuro.cli.test.demo import format_banner, stopping_at_exit
+from neuro.cli.test.demo import create_login_link, format_banner, stopping_at_exit
 from neuro.cli.test.options import MemoryOption, NameOption
 from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.cluster import LocalCluster, format_command
@@ -122,7 +122,7 @@ def _run_demo(location: ClusterLocation, *, has_auto_ports: bool) -> None:
             demo = Demo.plan(location, print_progress, has_auto_ports=has_auto_ports)
             stack.enter_context(stopping_at_exit(demo))
             demo.start()
-        print(format_banner(demo, _name_option(location)), flush=True)
+        print(format_banner(demo, create_login_link(demo), _name_option(location)), flush=True)
         demo.wait()
     print_progress("\nthe demo has stopped")
 

@@ -6,11 +6,15 @@ import contextlib
 import signal
 from typing import TYPE_CHECKING, Final
 
+from neuro.cli import admin_endpoints
+from neuro.cli.admin_client import AdminClient
 from neuro.testbed.demo.forms import EDITOR_PATH, PASSWORD, make_deploy_url
 from neuro.testbed.demo.site import count_picture_bytes
 from neuro.testbed.demo.visitors import VISITOR_COUNT
 from neuro.testbed.demo_cluster import CACHE_MIB, NODE_COUNT, Demo
+from neuro.testbed.http_client import HOST, TIMEOUT_S
 from neuro.util.own_command import format_program
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,26 +37,39 @@ def stopping_at_exit(demo: Demo) -> Iterator[None]:
             signal.signal(each, handler)
 
 
-def format_banner(demo: Demo, name_option: str) -> str:
+def create_login_link(demo: Demo) -> str:
+    """Return a single-use link that logs in at the demo's dashboard port.
+
+    `ctl dashboard` would name the port of one node, which lacks the race and ends with that node.
+    """
+    address = Address(HOST, demo.cluster.state.nodes[0].admin)
+    session = AdminClient(address, int(1_000 * TIMEOUT_S)).post(admin_endpoints.LOGIN_CODE, {})
+    return f"http://localhost:{demo.dashboard_port}/#code={session['code']}"
+
+
+def format_banner(demo: Demo, login_link: str, name_option: str) -> str:
     """Return the demo's addresses, and commands that work in any directory."""
     program, site_mib = format_program(), count_picture_bytes() >> 20
-    nodes = "  ".join(f"http://localhost:{node.edge}/" for node in demo.cluster.state.nodes)
+    others = "  ".join(f"http://localhost:{node.edge}/" for node in demo.cluster.state.nodes[1:])
     return f"""
 The NeuroCache demo is running.
 
   Demo site   http://localhost:{demo.site_port}/
   Dashboard   http://localhost:{demo.dashboard_port}/
+  Login link  {login_link}
+              (only to purge or edit on the dashboard; works once, within 5 minutes)
 
 {NODE_COUNT} nodes with {CACHE_MIB} MiB of cache each serve a slow site of {site_mib} MiB.
-{VISITOR_COUNT} simulated visitors browse it. Watch the dashboard for a minute, then
-browse it yourself: Chrome and Edge get predicted pages before you click.
+{VISITOR_COUNT} simulated visitors browse it, through these nodes and through a plain cache
+of the same size. The dashboard shows how long they wait with each. Browse the
+site yourself too: Chrome and Edge get predicted pages before you click.
 
 Change the front page's headline, or deploy a release directly on the origin.
 Every node shows the change without a purge, and the dashboard lists it:
 
   Editor      http://localhost:{demo.site_port}{EDITOR_PATH}  (password: {PASSWORD})
   Deployment  {make_deploy_url(demo.cluster.state.origin_port)}
-  Each node   {nodes}
+  Nodes 2, 3  {others}
 
 To see an election, stop the leader in another terminal, and start it again:
 

@@ -1,69 +1,80 @@
-"""Simulated visitors, which browse the demo site as Chromium would.
+"""Simulated visitors, which make the same visits through several caches and measure their waits.
 
-A visitor has its own loopback address. It loads each page with its subresources, follows the
-speculation rules, may open a photo, pauses, and picks a random link, preferring the first ones. It
-knows the site only from the responses, and its choice never depends on what a node has predicted.
+A visitor opens the front page, pauses, may open a photo, and picks a random link. It prefers the
+first links of a page, until the traffic is shifted. A visit depends only on its seed and on the
+links in the pages, never on what a node has predicted. Each cache therefore gets the same clicks
+from the same address, in a `Browser` of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import gzip
-import json
 import re
-from http import HTTPStatus
+import time
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import h11
-import zstandard
+from neuro.testbed.demo.browser import TIMEOUT_S, Browser, LoadFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
-VISITOR_COUNT: Final = 30
+VISITOR_COUNT: Final = 40
+"""They make the 2,000 page views that fine-tuning needs in less than 3 minutes."""
 _PAUSE_S: Final = (1.0, 3.0)
 _VIEWS: Final = (3, 14)
 """Ranges of the time on a page, and of the pages in a visit."""
 _POSITION_EXPONENT: Final = 1.7
-"""The n-th link is chosen with a weight of 1/n to this power."""
-_PHOTO_SHARE: Final = 0.4
+"""The n-th favorite link is chosen with a weight of 1/n to this power."""
+_PHOTO_SHARE: Final = 0.3
 """The share of the page views that open a photo. The caches then fill up in about 40 s, which is
 after all pages have been fetched. Background checks add no page to a full cache.
 """
-_TIMEOUT_S: Final = 5.0
-_BROWSER: Final = {
-    "User-Agent": "Mozilla/5.0 (simulated visitor of the NeuroCache demo)",
-    "Accept-Encoding": "gzip, deflate, br, zstd",
-}
-_NAVIGATION: Final = {
-    "Accept": "text/html,*/*;q=0.8",
-    "Sec-Fetch-Dest": "document",
-    "Sec-Fetch-Mode": "navigate",
-}
 _LINK: Final = re.compile(r'<a href="(/[^"]*)"')
 _PHOTO: Final = re.compile(r'<a class="photo" href="(/[^"]*)"')
-_SUBRESOURCE: Final = re.compile(r'(?:src|"stylesheet" href)="(/[^"]*)"')
 
 
-class _Response(NamedTuple):
-    headers: dict[bytes, bytes]
-    body: bytes
+class Click(NamedTuple):
+    """A visitor's measurement of one click on a link or on a photo."""
+
+    wait_s: float
+    """The time until the page with its subresources, or the photo, had arrived. A click that has
+    failed counts as `TIMEOUT_S` at least, so that a quick error is not a gain.
+    """
+    received_bytes: int
+    """All that the browser has received since its previous click, including unused prefetches."""
 
 
-async def simulate_visitors(ports: Sequence[int], host: str, count: int = VISITOR_COUNT) -> None:
-    """Keep `count` visitors on the site `host` until cancelled. `ports` are the nodes' edges."""
+class Cache(NamedTuple):
+    """A cache that the visitors browse through, and the receiver of their measurements."""
+
+    ports: Sequence[int]
+    """The edges of its nodes."""
+    record: Callable[[Click], None]
+
+
+async def simulate_visitors(
+    caches: Sequence[Cache],
+    host: str,
+    count: int = VISITOR_COUNT,
+    count_shifts: Callable[[], int] = lambda: 0,
+) -> None:
+    """Keep `count` visitors on the site `host` until cancelled.
+
+    Args:
+        count_shifts: Returns how often the traffic has been shifted. Each shift gives every page
+            other favorite links.
+    """
 
     async def visit_repeatedly(rng: Random) -> None:
         while True:
             await asyncio.sleep(rng.uniform(0, _PAUSE_S[1]))
-            # The user may configure the site so that its responses cannot be decoded here.
-            with (
-                contextlib.closing(_Visitor(ports, host, rng)) as visitor,
-                contextlib.suppress(KeyError, ValueError, zstandard.ZstdError),
-            ):
-                await visitor.browse()
+            visitor = _Visitor(rng.getrandbits(64), count_shifts)
+            async with asyncio.TaskGroup() as visits:
+                # The browsers share an event loop, so neither may always be the first.
+                for cache in rng.sample(caches, len(caches)):
+                    visits.create_task(_Visit(visitor, cache, host).run())
 
     async with asyncio.TaskGroup() as group:
         for _ in range(count):
@@ -71,80 +82,70 @@ async def simulate_visitors(ports: Sequence[int], host: str, count: int = VISITO
 
 
 class _Visitor:
-    """One visit. It stays on one node until that fails, like a browser with several A records."""
+    """What the visits of one visitor through several caches have in common."""
 
-    def __init__(self, ports: Sequence[int], host: str, rng: Random) -> None:
-        self._ports = rng.sample(ports, len(ports))
-        self._host = host
-        self._rng = rng
-        self._address = f"127.{rng.randint(1, 254)}.{rng.randint(0, 255)}.{rng.randint(1, 254)}"
-        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+    def __init__(self, seed: int, count_shifts: Callable[[], int]) -> None:
+        self.seed = seed
+        self._count_shifts = count_shifts
+        self._shifts_by_view: dict[int, int] = {}
 
-    async def browse(self) -> None:
-        path, loaded, prefetched = "/", set[str](), dict[str, _Response | None]()
-        for _ in range(self._rng.randint(*_VIEWS)):
-            if (page := prefetched.get(path) or await self._get(path, _NAVIGATION)) is None:
-                return
-            html = page.body.decode()
-            prefetched = await self._follow_rules(page)
-            for each in _SUBRESOURCE.findall(html):
-                if each not in loaded:
-                    loaded.add(each)
-                    await self._get(each, {"Accept": "*/*"})
-            if (photos := _PHOTO.findall(html)) and self._rng.random() < _PHOTO_SHARE:
-                await self._get(self._rng.choice(photos), {"Accept": "image/*"})
-            await asyncio.sleep(self._rng.uniform(*_PAUSE_S))
+    def rank_links(self, view: int, path: str, links: list[str]) -> list[str]:
+        """Return the links of the visit's page number `view`, the favorite first.
+
+        The faster cache reaches a page earlier. A shift in between must not part the visits, so
+        the first call for a page decides.
+        """
+        shift_count = self._shifts_by_view.setdefault(view, self._count_shifts())
+        if shift_count == 0:
+            return links
+        return Random(f"{shift_count} {path}").sample(links, len(links))
+
+
+class _Visit:
+    """One visit through one cache."""
+
+    def __init__(self, visitor: _Visitor, cache: Cache, host: str) -> None:
+        self._record = cache.record
+        self._visitor = visitor
+        self._rng = rng = Random(visitor.seed)
+        address = f"127.{rng.randint(1, 254)}.{rng.randint(0, 255)}.{rng.randint(1, 254)}"
+        self._browser = Browser(rng.sample(cache.ports, len(cache.ports)), host, address)
+        self._recorded_bytes = 0
+
+    async def run(self) -> None:
+        with contextlib.closing(self._browser), contextlib.suppress(LoadFailed):
+            await self._browse()
+
+    async def _browse(self) -> None:
+        path = "/"
+        for view in range(self._rng.randint(*_VIEWS)):
+            with self._measuring_click():
+                html = await self._browser.open_page(path)
+            await self._stay_on_page(_PHOTO.findall(html))
             if not (links := _LINK.findall(html)):
                 return
-            weights = [(n + 1) ** -_POSITION_EXPONENT for n in range(len(links))]
-            (path,) = self._rng.choices(links, weights)
+            weights = [rank**-_POSITION_EXPONENT for rank in range(1, len(links) + 1)]
+            (path,) = self._rng.choices(self._visitor.rank_links(view, path, links), weights)
 
-    def close(self) -> None:
-        if self._streams is not None:
-            self._streams[1].close()
-            self._streams = None
+    async def _stay_on_page(self, photos: list[str]) -> None:
+        pause_s = self._rng.uniform(*_PAUSE_S)
+        await asyncio.sleep(pause_s / 2)
+        if photos and self._rng.random() < _PHOTO_SHARE:
+            with self._measuring_click():
+                await self._browser.open_image(self._rng.choice(photos))
+        await asyncio.sleep(pause_s / 2)
 
-    async def _follow_rules(self, page: _Response) -> dict[str, _Response | None]:
-        path = page.headers.get(b"speculation-rules", b"").decode().strip('"')
-        if not path or not (rules := await self._get(path, {"Sec-Fetch-Dest": "speculationrules"})):
-            return {}
-        headers = _NAVIGATION | {"Sec-Purpose": "prefetch"}
-        return {
-            url: await self._get(url, headers | {"Sec-Speculation-Tags": f'"{rule["tag"]}"'})
-            for rule in json.loads(rules.body).get("prefetch", ())
-            if rule["eagerness"] == "immediate"
-            for url in rule["urls"]
-        }
+    @contextlib.contextmanager
+    def _measuring_click(self) -> Iterator[None]:
+        started_s = time.monotonic()
+        try:
+            yield
+        except LoadFailed:
+            self._record_click(max(TIMEOUT_S, time.monotonic() - started_s))
+            raise
+        self._record_click(time.monotonic() - started_s)
 
-    async def _get(self, path: str, headers: dict[str, str]) -> _Response | None:
-        """Return the decoded response, or None if its status is not 200 or no node responds."""
-        for _ in self._ports:
-            try:
-                async with asyncio.timeout(_TIMEOUT_S):
-                    return await self._exchange(path, {"Host": self._host} | _BROWSER | headers)
-            except OSError, h11.ProtocolError:
-                self.close()
-                self._ports = [*self._ports[1:], self._ports[0]]
-        return None
-
-    async def _exchange(self, path: str, headers: dict[str, str]) -> _Response | None:
-        reader, writer = self._streams = self._streams or await asyncio.open_connection(
-            "127.0.0.1", self._ports[0], local_addr=(self._address, 0)
-        )
-        if writer.is_closing():
-            raise ConnectionResetError
-        http = h11.Connection(h11.CLIENT)
-        writer.write(http.send(h11.Request(method="GET", target=path, headers=[*headers.items()])))
-        status, received, body = 0, dict[bytes, bytes](), b""
-        while not isinstance(event := http.next_event(), h11.EndOfMessage):
-            if isinstance(event, h11.Response):
-                status, received = event.status_code, dict(event.headers)
-            elif isinstance(event, h11.Data):
-                body += event.data
-            elif event is h11.NEED_DATA:
-                http.receive_data(await reader.read(1 << 18))
-        if received.get(b"content-encoding") == b"zstd":
-            body = zstandard.ZstdDecompressor().decompressobj().decompress(body)
-        elif received.get(b"content-encoding") == b"gzip":
-            body = gzip.decompress(body)
-        return _Response(received, body) if status == HTTPStatus.OK else None
+    def _record_click(self, wait_s: float) -> None:
+        received_bytes = self._browser.received_bytes
+        self._record(Click(wait_s, received_bytes - self._recorded_bytes))
+        self._recorded_bytes = received_bytes

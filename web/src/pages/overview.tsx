@@ -5,6 +5,7 @@ import type { Alert } from "../logic/api_types.ts";
 import { capitalize, plural } from "../logic/format.ts";
 import { makeHref, parseRoute } from "../logic/hash_router.ts";
 import { Command } from "../components/cli_command.tsx";
+import { DemoRace } from "../components/demo_race.tsx";
 import { Activity } from "../components/overview/activity.tsx";
 import { ErrorNotice, Prose } from "../components/prose.tsx";
 import { FirstSite, SiteList } from "../components/sites/site_list.tsx";
@@ -37,8 +38,9 @@ function Content({ live, query, scope, site }: PageProps) {
   if (status.site_count === 0 && status.revision) return <FirstSite />;
   return (
     <>
+      {live.is_demo && <DemoRace live={live} />}
       <Activity live={live} scope={scope} />
-      <SiteList status={status} search={query.get("find") ?? ""} />
+      <SiteList status={status} search={query.get("find") ?? ""} isDemo={live.is_demo} />
     </>
   );
 }

@@ -25,7 +25,8 @@ export function FirstSite() {
   );
 }
 
-export function SiteList({ status, search }: { status: Status; search: string }) {
+/** The demo rejects every origin except its own, so it does not offer to add a site. */
+export function SiteList({ status, search, isDemo }: { status: Status; search: string; isDemo: boolean }) {
   const [first, setFirst] = useState(0);
   const { data, errorText } = usePoll<Document>(`sites?${new URLSearchParams({ contains: search, first: String(first), count: String(PAGE_SIZE) })}`, 5_000);
   const { notices, ...reports } = useSiteReports("");
@@ -40,7 +41,7 @@ export function SiteList({ status, search }: { status: Status; search: string })
             <input type="search" defaultValue={search} placeholder="Search by name, host or origin" onChange={(event) => { setFirst(0); setQuery({ find: event.target.value.trim() }); }} />
           </label>
         )}
-        <span className="end"><AddLink /></span>
+        {!isDemo && <span className="end"><AddLink /></span>}
       </form>
       <ErrorNotice text={errorText} />
       {notices}
