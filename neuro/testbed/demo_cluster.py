@@ -231,10 +231,7 @@ class Demo(NamedTuple):
 
 def _has_formed(cluster: LocalCluster) -> bool:
     statuses = (cluster.status(node.id) for node in cluster.state.nodes)
-    return any(
-        status and "origins" in status and has_discovered_all(status, NODE_COUNT)
-        for status in statuses
-    )
+    return any(has_discovered_all(each, NODE_COUNT) for each in statuses)
 
 
 def _list_edges(cluster: LocalCluster) -> list[int]:

@@ -20,7 +20,8 @@ from tests.support.programs import is_extended
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-DEFAULT_PORTS = frozenset(base + node for base in (3000, 7000, 8080, 9000) for node in range(4))
+_NODE_PORTS = frozenset(base + node for base in (3000, 7000, 8080, 9000) for node in range(4))
+DEFAULT_PORTS = _NODE_PORTS | {9010}
 """The KV, cluster, edge and admin ports of the first three nodes, and the ports of the demo."""
 _LOOPBACK_HOSTS = ("127.0.0.1", "::1", "localhost")
 

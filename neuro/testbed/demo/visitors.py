@@ -63,8 +63,8 @@ async def simulate_visitors(
     """Keep `count` visitors on the site `host` until cancelled.
 
     Args:
-        count_shifts: Returns how often the traffic has been shifted. Each shift gives every page
-            other favorite links.
+        count_shifts: Returns how often the traffic has been shifted. Each shift makes a page's
+            favorite link the least popular one, and shuffles the others.
     """
 
     async def visit_repeatedly(rng: Random) -> None:
@@ -96,9 +96,12 @@ class _Visitor:
         the first call for a page decides.
         """
         shift_count = self._shifts_by_view.setdefault(view, self._count_shifts())
-        if shift_count == 0:
-            return links
-        return Random(f"{shift_count} {path}").sample(links, len(links))
+        rng = Random(path)
+        for _ in range(shift_count):
+            favorite, *others = links
+            rng.shuffle(others)
+            links = [*others, favorite]
+        return links
 
 
 class _Visit:
