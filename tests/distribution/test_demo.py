@@ -155,6 +155,8 @@ async def test_the_race_shows_fine_tuning_and_a_shift_on_one_core(tmp_path: Path
             assert cores <= 1
             await race.get_by_text(re.compile(r"\d+% less waiting")).wait_for()
             await web.press(page, "Shift the traffic")
+            await race.get_by_text("Table").click()
+            await race.get_by_text("The traffic was shifted").wait_for()
             assert not await web.find_accessibility_violations(page)
             assert not errors
 

@@ -37,6 +37,7 @@ export function DemoRace({ live }: { live: LiveEvent }) {
             { label: "NeuroCache", color: "accent", values: listWaits("neurocache") },
             { label: "Plain cache", color: "orange", values: listWaits("plain") },
           ]}
+          marks={race.shifts_s.map((time) => ({ time, label: "shift", text: "The traffic was shifted" }))}
         />
         <p className="footnote">
           {race.visitors} simulated visitors make the same clicks through both caches. Each measures the time until the page and its files, or a
