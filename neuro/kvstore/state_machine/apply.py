@@ -165,8 +165,9 @@ def _cas(
 
 
 def _lease_grant(state: State, index: int, ttl_ms: object) -> Details:
-    state.leases.grant(index, ttl_ms)
-    return {"lease": index, "ttl_ms": ttl_ms}
+    lease = index + state.id_offset
+    state.leases.grant(lease, ttl_ms)
+    return {"lease": lease, "ttl_ms": ttl_ms}
 
 
 def _lease_keepalive(state: State, _index: int, lease: object) -> Details:
@@ -188,8 +189,9 @@ def _remove_lease(state: State, lease: int) -> int:
 
 
 def _session_open(state: State, index: int) -> Details:
-    state.sessions.open(index, state.time_ms)
-    return {"session": index}
+    session = index + state.id_offset
+    state.sessions.open(session, state.time_ms)
+    return {"session": session}
 
 
 def _session_close(state: State, _index: int, session: object) -> Details:
@@ -226,6 +228,7 @@ def _compact(state: State, _index: int, revision: object) -> Details:
 
 def _skip_revisions(state: State, _index: int, revision: object) -> Details:
     state.history = History(max(check_number(revision, "revision"), state.revision + 1))
+    state.id_offset = state.revision
     return {"compacted": state.history.compacted}
 
 

@@ -45,7 +45,7 @@ class Op(IntEnum):
     """Discard the history up to and including a revision. Argument: that revision."""
     SKIP_REVISIONS = 12
     """Raise the revision to at least a value, and discard the whole history. Argument: that value.
-    Only the offline recovery writes this command.
+    The IDs of new leases and sessions skip ahead too. Only the offline recovery writes this.
     """
 
 
@@ -84,6 +84,7 @@ def make_recovery_payload(unix_s: float) -> bytes:
     watch skip changes, and would give two holders of a lock the same fencing token. The revision
     therefore continues at the Unix time in microseconds. No cluster writes a million times per
     second, so that is above all earlier revisions, even if one backup is restored repeatedly.
+    The same number is added to new IDs, so that a client cannot renew another client's lease.
     """
     return make_payload(Op.SKIP_REVISIONS, int(unix_s * 1_000_000))
 

@@ -41,7 +41,7 @@ class Lease:
 
 
 class Leases:
-    """Table of all leases by ID. An ID is the log index of the grant, so it is never reused."""
+    """Table of all leases by ID. An ID derives from the grant's log index, and is never reused."""
 
     __slots__ = ("_by_id", "_deadlines", "_pending")
 

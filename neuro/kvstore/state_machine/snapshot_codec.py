@@ -48,6 +48,7 @@ def encode_snapshot(state: State) -> Iterator[bytes]:
     history = state.history
     rows = chain(
         [["state", FORMAT_VERSION, state.applied_index, state.chain, state.time_ms]],
+        [["id_offset", state.id_offset]] if state.id_offset else [],
         (["lease", *row] for row in state.leases.to_rows()),
         (["session", *row] for row in state.sessions.to_rows()),
         [["history", history.compacted]],
@@ -161,6 +162,10 @@ def _decode_blocks(chunks: Iterable[bytes], state: State, keys: list[str]) -> It
                     state.leases.restore_row(parts)
                 elif kind == "session":
                     state.sessions.restore_row(parts)
+                elif kind == "id_offset":
+                    (state.id_offset,) = parts
+                    if not _is_uint63(state.id_offset):
+                        raise ValueError(_CORRUPT_ROW)
                 elif kind == "history":
                     (compacted,) = parts
                     state.history = History(int(compacted))

@@ -18,13 +18,15 @@ CHAIN_START = bytes(16)
 class State:
     """The complete replicated state of the KV store, as stored in a snapshot.
 
-    `chain` is the rolling state hash, and `time_ms` is the replicated clock.
+    `chain` is the rolling state hash, and `time_ms` is the replicated clock. The ID of a lease or
+    a session is the log index of its first command plus `id_offset`, which a recovery raises.
     """
 
     __slots__ = (
         "applied_index",
         "chain",
         "history",
+        "id_offset",
         "keys",
         "leases",
         "records",
@@ -37,6 +39,7 @@ class State:
         self.applied_index = 0
         self.chain = CHAIN_START
         self.time_ms = 0
+        self.id_offset = 0
         self.records: dict[str, Record] = {}
         self.keys = OrderedKeys()
         self.history = History()

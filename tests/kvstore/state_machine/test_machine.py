@@ -330,6 +330,15 @@ def test_skipped_revisions_end_every_earlier_watch(log: Log, least: int, expecte
     assert log.machine.key_count == 3
 
 
+def test_leases_and_sessions_get_new_ids_after_skipped_revisions(log: Log) -> None:
+    old = log.run(Op.LEASE_GRANT, 10_000).details["lease"]
+    log.run(Op.SKIP_REVISIONS, 1_000)
+    log.machine.restore(log.machine.snapshot())
+    new = log.run(Op.LEASE_GRANT, 10_000).details["lease"]
+    assert new > 1_000 and log.machine.lease_ids() == [old, new]
+    assert log.run(Op.SESSION_OPEN).details["session"] > 1_000
+
+
 def test_pages_of_one_scan_belong_together_while_others_write(log: Log) -> None:
     for n in range(6):
         log.run(Op.PUT, f"k{n}", b"old", 0)
