@@ -1,13 +1,16 @@
 """Node-local certificate authority, for HTTPS without an external CA.
 
-The CA is created once in the data directory. Server keys stay in memory, and each start generates a
-new one. Trusting the CA means trusting only those who can read its key.
+The CA is created in the data directory, and is replaced only when it expires. Server keys stay in
+memory, and each start generates a new one. Trusting the CA means trusting only those who can read
+its key.
 """
 
 from __future__ import annotations
 
 import ipaddress
+import logging
 import socket
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
@@ -18,11 +21,14 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from neuro.cluster.pki import ca
 from neuro.config.sections.https import LOCAL_CA_FILE
 from neuro.features.tls.pem import ServerCertificate, make_server_certificate
+from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.util import file_status
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
+
+_log = logging.getLogger("neuro.server")
 
 DAYS: Final = 90
 """Validity of a server certificate, which is renewed well before. Apple clients reject more than
@@ -64,7 +70,11 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
         CertificateError: The CA cannot be read or written.
     """
     ca_file = ensure_local_ca(data_dir)
-    issuer, issuer_key = ca.read_ca(ca_file.parent)
+    issuer, issuer_key = _read_ca(ca_file.parent)
+    # Clients reject a certificate from the day on which its CA expires.
+    if issuer.not_valid_after_utc < datetime.now(UTC) + timedelta(days=DAYS):
+        _retire_ca(ca_file, issuer)
+        issuer, issuer_key = _read_ca(ensure_local_ca(data_dir).parent)
     hosts = tuple(dict.fromkeys((*_LOOPBACK, *_get_host_names(), *names)))[:NAMES_MAX]
     key = ec.generate_private_key(ec.SECP256R1())
     title = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "NeuroCache edge")])
@@ -79,6 +89,32 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
     )
     certificate = ca.add_authority_key_id(builder, issuer).sign(issuer_key, hashes.SHA256())
     return make_server_certificate([certificate], key, f"the local CA in {ca_file.parent}")
+
+
+def _read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+    try:
+        return ca.read_ca(directory)
+    except CertificateError as error:
+        fix = f"restore its files, or delete `{directory}` to get a new CA"
+        raise CertificateError(f"{error.message}; {fix}", path=str(directory)) from error
+
+
+def _retire_ca(ca_file: Path, issuer: x509.Certificate) -> None:
+    """Move the CA's files aside. They are kept, because this host's clock may be wrong."""
+    directory = ca_file.parent
+    expiry = issuer.not_valid_after_utc
+    kept = directory.with_name(f"{directory.name}-until-{expiry:%Y%m%dT%H%M%S}")
+    try:
+        directory.rename(kept)
+    except OSError as error:
+        raise CertificateError(
+            f"cannot replace the expiring CA in `{directory}`: {error.strerror}",
+            path=str(directory),
+        ) from error
+    _log.warning(
+        "built-in CA replaced",
+        extra={"old_ca": str(kept), "fix": f"make your clients trust the new `{ca_file}`"},
+    )
 
 
 def _get_host_names() -> list[str]:

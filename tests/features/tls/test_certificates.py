@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from neuro.cluster.pki.ca import init_ca
 from neuro.cluster.system.local_table import LocalTable
 from neuro.config import Config, load_config
 from neuro.engine.settings import Certificate, ClientVerification
@@ -26,6 +27,7 @@ from neuro.features.tls import internal_ca, session_tickets
 from neuro.features.tls.certificate_store import CertificateStore
 from neuro.features.tls.pem import read_certificates
 from neuro.features.tls.session_tickets import KEY_BYTES, KEY_COUNT, ROTATE_S, TicketKeys
+from neuro.kvstore.mtls.certificates import CertificateError
 from tests.config.flags import make_flags
 from tests.engine.engine_driver import EngineDriver
 from tests.support.certificate_files import issue, write
@@ -210,6 +212,22 @@ def test_local_ca_is_created_again_after_a_full_disk(tmp_path: Path) -> None:
     write(authority.with_suffix(".key"), b"x")
     internal_ca.issue_local(tmp_path, ())
     assert authority.read_bytes()
+
+
+def test_local_ca_that_would_expire_before_its_certificate_is_replaced(tmp_path: Path) -> None:
+    authority = internal_ca.get_local_ca_path(tmp_path)
+    old = init_ca(authority.parent, days=internal_ca.DAYS - 1).read_bytes()
+    issued = internal_ca.issue_local(tmp_path, ())
+    assert authority.read_bytes() != old
+    _handshake(issued.served, authority, "localhost", tmp_path)
+    assert [file.read_bytes() for file in tmp_path.glob("https/ca-until-*/ca.pem")] == [old]
+
+
+def test_local_ca_with_an_empty_key_is_an_error_with_a_fix(tmp_path: Path) -> None:
+    authority = internal_ca.ensure_local_ca(tmp_path)
+    authority.with_suffix(".key").write_bytes(b"")
+    with pytest.raises(CertificateError, match=f"delete `{authority.parent}` to get a new CA"):
+        internal_ca.issue_local(tmp_path, ())
 
 
 def _handshake(served: Certificate, authority: Path, name: str, directory: Path) -> None:
