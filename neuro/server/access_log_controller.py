@@ -142,10 +142,15 @@ class AccessLogController(Service):
             try:
                 self._use(config, await _open(config))
             except OSError as error:
+                self.error = (
+                    f"cannot reopen the access log `{config.access_file}`, so its lines still go "
+                    f"to the rotated file: {error.strerror}"
+                )
                 _log.error(
                     "access log reopen failed, still writing to the old file",
                     extra={"file": str(config.access_file), "reason": error.strerror},
                 )
+                await self._open_until_success(config)
 
     def _is_host_of(self, site: str, authority: str) -> bool:
         return self._edge.sites.is_host_of(site, authority)  # A reload can replace the table.

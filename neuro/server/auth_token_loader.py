@@ -65,9 +65,9 @@ def load_tokens(config: Config) -> NodeTokens:
 
 
 def _make_token(file: Path) -> None:
-    """Create the token file unless it exists. Atomic, so that a crash leaves no empty file."""
+    """Create the token file if it is missing or empty, as after a full disk."""
     try:
-        if not file_status.exists(file):
+        if not file_status.exists(file) or not file.stat().st_size:
             replace_file(file, f"{secrets.token_urlsafe(_TOKEN_BYTES)}\n".encode(), mode=0o600)
         if file.stat().st_mode & 0o777 != 0o600:
             file.chmod(0o600)

@@ -23,7 +23,7 @@ from neuro.config.file_snapshot import config_files
 from neuro.errors import NeuroCacheError
 from neuro.server.banner import describe_cluster, describe_source, make_banner, name_sites
 from neuro.server.node import Node
-from neuro.server.reload import merge_reloadable
+from neuro.server.reload import list_deferred, merge_reloadable
 from neuro.server.supervisor.channel import HEARTBEAT_S, SIGNALS, STOP_SIGNALS, Cause, Channel, Kind
 from neuro.server.supervisor.worker_link import WorkerLink
 from neuro.telemetry.logging_setup import LogPipe, start_logs
@@ -70,9 +70,12 @@ def run_node(
     link = WorkerLink(channel)
     if (snapshot := link.take_config_snapshot()) is not None:
         config_files.begin_replay(snapshot)
+    needs_restart: tuple[str, ...] = ()
     if link.cause == Cause.RECOVERY:
         # Repeat the reloads and cluster revisions since the template has loaded its configuration.
-        loaded = merge_reloadable(loaded, load())
+        reloaded = load()
+        needs_restart = list_deferred(loaded, reloaded)
+        loaded = merge_reloadable(loaded, reloaded)
     config = loaded.config
     pipe = start_logs(
         config.log.level, config.log.format, node_id=config.node.id, stream=sys.stderr
@@ -82,7 +85,7 @@ def run_node(
             _tracing(config),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
-            return runner.run(_serve(loaded, load, link, admin, pipe))
+            return runner.run(_serve(loaded, load, link, admin, pipe, needs_restart))
     finally:
         pipe.stop()
 
@@ -159,8 +162,16 @@ async def _serve(
     link: WorkerLink,
     admin: AdminPort,
     pipe: LogPipe,
+    needs_restart: tuple[str, ...],
 ) -> int:
-    node = Node(loaded, load, admin, log_records_dropped=lambda: pipe.dropped, link=link)
+    node = Node(
+        loaded,
+        load,
+        admin,
+        log_records_dropped=lambda: pipe.dropped,
+        link=link,
+        needs_restart=needs_restart,
+    )
     signals, stack = _Signals(link), contextlib.AsyncExitStack()
     await stack.enter_async_context(node)
     try:

@@ -113,7 +113,8 @@ class Node(Service):
     """One NeuroCache node. It reports ready once it has been entered.
 
     For a graceful end, call `leave` or `release`, and then `finish`, before it exits. `link` is
-    None for a node that is embedded in another program, without a supervisor.
+    None for a node that is embedded in another program, without a supervisor. `needs_restart` has
+    the options that a crashed worker had reloaded, but could not apply.
 
     Raises:
         StartError: A service failed to start. The error includes a fix.
@@ -132,6 +133,7 @@ class Node(Service):
         *,
         log_records_dropped: Callable[[], int],
         link: WorkerLink | None = None,
+        needs_restart: tuple[str, ...] = (),
     ) -> None:
         self._link = link
         self._admin = admin
@@ -149,6 +151,7 @@ class Node(Service):
             self._features,
             SiteAvailability(self._features, lambda: self._edge if self._has_edge else None),
             self._changes.report_reload,
+            needs_restart,
         )
         self._directory = DataDirectory(loaded.config.node.data_dir)
         self._failures = UnhandledErrorCounter(self._clock)

@@ -102,6 +102,7 @@ class Reloader:
         features: Features,
         availability: SiteAvailability,
         on_reload: Callable[[], None] = lambda: None,
+        needs_restart: tuple[str, ...] = (),
     ) -> None:
         self._loaded = loaded
         self._files = digest_named_files(loaded)
@@ -115,7 +116,7 @@ class Reloader:
         self._has_down_site = asyncio.Event()
         self.error = ""
         """Why the last reload was rejected, without private values; empty if it was not."""
-        self.needs_restart: tuple[str, ...] = ()
+        self.needs_restart = needs_restart
         """The options whose new values the last applied reload has left for a restart."""
 
     @property
@@ -376,6 +377,12 @@ def merge_reloadable(active: LoadedConfig, loaded: LoadedConfig) -> LoadedConfig
         for old, new in zip(active.values, loaded.values, strict=True)
     )
     return replace(loaded, config=_merge(active.config, loaded.config), values=values)
+
+
+def list_deferred(active: LoadedConfig, loaded: LoadedConfig) -> tuple[str, ...]:
+    """Return the options whose values in `loaded` a reload leaves for a restart."""
+    changes = _compare(_describe_changed(active, loaded), _describe_changed(loaded, active))
+    return tuple(path for path, _, _ in changes if not _is_applied(path, active, loaded))
 
 
 def _is_live(path: str) -> bool:

@@ -14,6 +14,8 @@ from types import SimpleNamespace
 import pytest
 
 from neuro.cli.admin_token_lookup import read_own_token
+from neuro.config import load_config
+from neuro.server.auth_token_loader import load_tokens
 from neuro.util.local_node_discovery import discovery_address
 from neuro.util.units import Address
 from tests.support.node_process import (
@@ -150,3 +152,10 @@ def test_a_file_of_another_user_is_not_shown_to_who_listens(tmp_path: Path) -> N
             os.chown(file, NOBODY, NOBODY)
         assert read_from_impostor(address) is None
     assert read_own_token(address) is None, "the port has no listener"
+
+
+def test_empty_generated_token_is_replaced(tmp_path: Path) -> None:
+    config = load_config({"node.data_dir": str(tmp_path)}, {}, directory=tmp_path).config
+    (file := config.node.data_dir / "token").parent.mkdir(exist_ok=True)
+    file.touch()
+    assert load_tokens(config).own == file.read_text().strip() != ""

@@ -125,6 +125,7 @@ def test_a_file_with_faults_changes_nothing(node: ServedNode, file: Path) -> Non
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("crashes_expected")
 def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: Path) -> None:
     file.write_text("[node]\nmemory = '32MiB'\n" + file.read_text())
     for _ in range(2):
@@ -136,6 +137,8 @@ def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: P
         document = json.loads(ctl(node, "reload", "-o", "json").stdout)
         assert document["needs_restart"] == ["edge.idle_timeout"]
         assert document["applied"] is True
+    assert "wait for a restart: `edge.idle_timeout`" in list_alerts(node)
+    node.replace_worker(signal.SIGKILL)
     assert "wait for a restart: `edge.idle_timeout`" in list_alerts(node)
     file.write_text(file.read_text().replace("idle_timeout = '9s'", ""))
     ctl(node, "reload")

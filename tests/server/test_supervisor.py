@@ -215,6 +215,22 @@ def test_a_recovery_does_not_need_the_access_log(tmp_path: Path) -> None:
         wait_until(lambda: "/cache/logged" in (logs / "access").read_text(), "the log is written")
 
 
+@pytest.mark.slow
+def test_failed_reopen_of_the_access_log_is_an_alert_until_a_retry_works(tmp_path: Path) -> None:
+    def read_alerts() -> str:
+        return str(node.get_json("/api/v1/status")[1]["alerts"])
+
+    (logs := tmp_path / "logs").mkdir()
+    with served(tmp_path, "--access-log", "--set", f"log.access_file={logs}/access") as node:
+        logs.rename(tmp_path / "rotated")
+        node.signal(signal.SIGUSR1)
+        wait_until(lambda: "cannot reopen the access log" in read_alerts(), "the alert")
+        logs.mkdir()
+        wait_until(lambda: "access log" not in read_alerts(), "a retry")
+        node.get("/cache/logged")
+        wait_until(lambda: "/cache/logged" in (logs / "access").read_text(), "the log is written")
+
+
 def write_certificate(directory: Path) -> None:
     directory.mkdir()
     issued = issue_local(directory.parent, ("example.org",)).served

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import neuro
 from neuro.cli.local.doctor_checks import CheckResult
 from neuro.util.config_paths import default_files
+from neuro.util.own_command import program_command
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,8 +22,10 @@ def list_locations(loaded: LoadedConfig) -> Iterator[CheckResult]:
     """Yield the program, the data files and the listening addresses, without opening them."""
     config, data = loaded.config, loaded.config.node.data_dir
     yield CheckResult("info", "version", neuro.__version__)
-    yield _describe_path("program", os.environ.get("NEUROCACHE_PROGRAM") or sys.argv[0])
-    if getattr(sys, "frozen", False):
+    # In a frozen program, `sys.argv[0]` is only the name that the shell has found in PATH.
+    is_frozen = getattr(sys, "frozen", False)
+    yield _describe_path("program", program_command()[0] if is_frozen else sys.argv[0])
+    if is_frozen:
         yield _describe_path("unpacked", Path(sys.executable).parent)
     if loaded.file is None:
         searched = ", ".join(map(str, default_files(os.environ, Path.cwd())))

@@ -181,7 +181,7 @@ def _check_node(status: Status) -> Iterator[Row]:
 
 
 def check_supervisor(status: Status) -> Iterator[Row]:
-    """Report a recent crash, a failed restart, and an access log that a recovery did not open."""
+    """Report a recent crash, a failed restart, and an access log that cannot be opened."""
     if error := status.get("access_log_error"):
         yield "warning", error, "neurocache ctl status"
     if not (state := status.get("supervisor")):
