@@ -89,6 +89,11 @@ To find out why a URL is not cached, look up its `detail` below, or run
 | `stored` | The response was stored, or it revalidated the cached response |
 | `collapsed` | The request shared the origin fetch of a concurrent request |
 | `detail` | The reason for the decision; omitted for ordinary hits and stored misses |
+| `cause` | The cookies and headers behind `detail`, by name only: `"session-cookie:sid"` |
+
+Only a local client gets `cause`: one with a loopback address, or one with a private address that
+requests `localhost`, as through a container's published port. A request with `X-Forwarded-For`,
+`Forwarded` or `Via` is not local.
 
 A response that the node generates itself, such as a redirect, has only `detail`.
 

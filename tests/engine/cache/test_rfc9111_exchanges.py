@@ -26,8 +26,12 @@ async def store(edge: Edge, origin: ScriptedOrigin, *lines: bytes, path: bytes =
     ("lines", "body", "reason"),
     [
         ([], b"query", b"request-body"),
-        ([b'If-Match: "a"'], b"", b"origin-precondition"),
-        ([b"If-Unmodified-Since: Thu, 01 Jan 2015 00:00:00 GMT"], b"", b"origin-precondition"),
+        ([b'If-Match: "a"'], b"", b'origin-precondition; cause="header:if-match"'),
+        (
+            [b"If-Unmodified-Since: Thu, 01 Jan 2015 00:00:00 GMT"],
+            b"",
+            b'origin-precondition; cause="header:if-unmodified-since"',
+        ),
     ],
 )
 async def test_4_3_2_a_get_for_the_origin_neither_uses_nor_fills_the_cache(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gzip
 import time
 from email.utils import formatdate
 from random import Random
@@ -31,7 +32,7 @@ from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 from tests.features.freshness.engine_model import WAITING_MAX, Copy, decide, is_outdated
 from tests.support.edge import run_edge, site_rules
 from tests.support.peer_cluster import run_cluster
-from tests.support.waiting import wait_for
+from tests.support.waiting import DEADLINE_S, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -45,6 +46,7 @@ NOW_S = 10**6
 """The watcher's clock, which differs from the node's."""
 NOW_MS = to_ms(NOW_S)
 FILE = (b"Content-Type: text/css", b"Cache-Control: max-age=600", b'ETag: "1"')
+VARY = b"Vary: Accept-Encoding"
 HOUR_MS = 3_600_000
 
 
@@ -373,3 +375,67 @@ async def test_engine_decides_like_the_model_of_the_simulations(origin: Scripted
             await edge.next_fetched()
             decisions.add(expected)
     assert decisions == set(Decision)
+
+
+TEXT = b"text " * 1_000
+PLAIN = b"User-Agent: curl/8"
+
+
+async def store_compressed(
+    edge: CheckedEdge, origin: ScriptedOrigin, body: bytes, *lines: bytes
+) -> None:
+    """Store `/a` as gzip for browsers. Later requests get `plain` from the origin."""
+    origin.gives(b"/a", body, *lines, b"Content-Encoding: gzip", VARY, b'ETag: "1"')
+    await edge.check(b"/a")
+    origin.gives(b"/a", b"plain", *PAGE, VARY)
+
+
+@pytest.mark.parametrize(("lines", "detail"), [(PAGE, b"hit"), (EXPIRED, b"stale-checked")])
+async def test_checked_page_is_decoded_until_its_uncompressed_variant_is_stored(
+    origin: ScriptedOrigin, lines: tuple[bytes, ...], detail: bytes
+) -> None:
+    async with run_site(origin) as edge:
+        await store_compressed(edge, origin, gzip.compress(TEXT), *lines)
+        publish(edge, list_pages(b"/a"))
+        reply = await edge.get(b"/a", PLAIN)
+        assert reply.body == TEXT and detail in reply.cache_status
+        assert (reply.get(b"content-encoding"), reply.get(b"etag")) == (None, b'W/"1+nc"')
+        async with asyncio.timeout(DEADLINE_S):
+            while (reply := await edge.get(b"/a", PLAIN)).body == TEXT:
+                await asyncio.sleep(0.01)
+        assert reply.body == b"plain" and b"fwd=stale" not in reply.cache_status
+        assert origin.counts[b"/a"] == 2
+
+
+@pytest.mark.parametrize(
+    ("method", "lines", "status"),
+    [(b"HEAD", (), 200), (b"GET", (b'If-None-Match: W/"1+nc"',), 304)],
+)
+async def test_decoded_page_may_have_no_body(
+    origin: ScriptedOrigin, method: bytes, lines: tuple[bytes, ...], status: int
+) -> None:
+    async with run_site(origin) as edge:
+        await store_compressed(edge, origin, gzip.compress(TEXT), *PAGE)
+        publish(edge, list_pages(b"/a"))
+        reply = await edge.request(method, b"/a", PLAIN, *lines)
+        assert (reply.status, reply.body) == (status, b"") and b"; hit" in reply.cache_status
+
+
+@pytest.mark.parametrize(
+    "case", ["unlisted", "outdated", "too large", "corrupt", "no-transform", "session", "range"]
+)
+async def test_page_that_cannot_be_decoded_safely_is_fetched(
+    origin: ScriptedOrigin, case: str
+) -> None:
+    bodies = {"too large": gzip.compress(bytes(32 << 20)), "corrupt": gzip.compress(TEXT)[:-1]}
+    response = {"no-transform": [b"Cache-Control: no-transform"]}.get(case, [])
+    request = {"session": [b"Cookie: session=1"], "range": [b"Range: bytes=0-"]}.get(case, [])
+    async with run_site(origin) as edge:
+        body = bodies.get(case, gzip.compress(TEXT))
+        await store_compressed(edge, origin, body, *PAGE, *response)
+        if case == "outdated":
+            await change_site(edge, list_pages(b"/a", is_outdated=True))
+        else:
+            publish(edge, list_pages(b"/b" if case == "unlisted" else b"/a"))
+        reply = await edge.get(b"/a", PLAIN, *request)
+        assert reply.body == b"plain" and b"fwd=" in reply.cache_status

@@ -238,13 +238,7 @@ pub fn headOfCached(
     else
         options.reason;
     const parameter = switch (options.outcome) {
-        .HIT, .PREFETCHED, .STALE => try scratch.print("; ttl={d}{s}", .{
-            @as(i64, object.expires()) - @as(i64, @intCast(miss.loop().wall_s)),
-            if (detail == .fresh)
-                ""
-            else
-                try scratch.concat(&.{ "; detail=", detail.code() }),
-        }),
+        .HIT, .PREFETCHED, .STALE => try describeHit(miss, scratch, object, detail),
         .COLLAPSED => "; collapsed",
         else => if (miss.cache.forward == .partial) "; stored; detail=slice" else "; stored",
     };
@@ -256,6 +250,18 @@ pub fn headOfCached(
     };
     const outcome: Outcome = if (is_prefetched) .PREFETCHED else options.outcome;
     return conditionalHead(miss, scratch, outcome, stored, parameter);
+}
+
+/// Return the last parameters in the Cache-Status of a hit.
+pub fn describeHit(
+    miss: *const Miss,
+    scratch: *Scratch,
+    object: *const Object,
+    detail: Reason,
+) Scratch.Error![]const u8 {
+    const ttl_s = @as(i64, object.expires()) - @as(i64, @intCast(miss.loop().wall_s));
+    if (detail == .fresh) return try scratch.print("; ttl={d}", .{ttl_s});
+    return try scratch.print("; ttl={d}; detail={s}", .{ ttl_s, detail.code() });
 }
 
 fn attachBody(input: *const Input, command: *Command, object: *Object) void {

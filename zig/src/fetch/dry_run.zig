@@ -2,6 +2,7 @@
 //! takes no lock, pin or slot. engine/dry_run.zig runs the earlier phases.
 
 const request_plan = @import("../http/caching/request_plan.zig");
+const decoding = @import("drivers/decoding.zig");
 const failure = @import("failure.zig");
 const image_redirect = @import("drivers/image_redirect.zig");
 const lookup = @import("lookup.zig");
@@ -51,7 +52,8 @@ pub fn run(
         .is_background = false,
     };
     try origin_request.prepare(&input, scratch);
-    const found, const plan = try lookup.findAndDecide(&input, scratch);
+    const own = try lookup.findAndDecide(&input, scratch);
+    const found, const plan = try decoding.findCopy(&input, scratch, &own[0]) orelse own;
     const slab = input.loop().slab;
     var result = Result{
         .request = try copyRequest(scratch, input.request),

@@ -26,6 +26,7 @@ const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
 const peers_writes = @import("peers/writes.zig");
+const decoding = @import("drivers/decoding.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const browser_prefetch = @import("../proxy/prediction/browser_prefetch.zig");
 const verifying = @import("drivers/verifying.zig");
@@ -118,6 +119,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
         return .handled;
     }
 
+    if (try decoding.tryServe(miss, scratch, &found)) return .handled;
     if (try serveExpiredToPrefetch(miss, scratch)) return .handled;
     if (stale != null and decision.forward == .stale and try serveExpired(miss, scratch, &found)) {
         return .handled;
@@ -314,7 +316,7 @@ pub fn findSpeculative(input: *const Input, scratch: *Scratch) Scratch.Error!?De
     return if (browser_prefetch.mayReceive(&input.snapshot.request, object)) result else null;
 }
 
-const Decided = struct { Found, request_plan.Plan };
+pub const Decided = struct { Found, request_plan.Plan };
 
 /// Find the response for the request, and decide what to do with it.
 pub fn findAndDecide(input: *const Input, scratch: *Scratch) Scratch.Error!Decided {
@@ -341,7 +343,8 @@ fn findForBrowserPrefetch(input: *const Input, scratch: *Scratch) Scratch.Error!
     return try findAndDecideFor(input, scratch, normal);
 }
 
-fn findAndDecideFor(
+/// Like `findAndDecide`, for `message` instead of the request of `input`.
+pub fn findAndDecideFor(
     input: *const Input,
     scratch: *Scratch,
     message: Request,

@@ -1,6 +1,8 @@
 //! Streams a response that is not stored from the origin to one client.
 
 const abi_types = @import("../shared/abi_types.zig");
+const causes = @import("../access_log/causes.zig");
+const client_identity = @import("../proxy/client_identity.zig");
 const content_type = @import("../http/caching/content_type.zig");
 const validation = @import("../http/caching/validation.zig");
 const response_commands = @import("../downstream/response_commands.zig");
@@ -58,10 +60,7 @@ pub fn begin(
         content_type.isLiveStream(response.headers);
     if (is_live and !long_lived.admitStream(miss)) return failure.respond(miss, scratch, .busy);
     if (has_body) try miss.body.open(&miss.input, miss.fetch.?, response.body);
-    const detail = if (miss.cache.forward == .method)
-        ""
-    else
-        try scratch.concat(&.{ "; detail=", report.codeOf(miss, reason) });
+    const detail = try describeReason(miss, scratch, reason);
     const outcome: client_response.Outcome = if (miss.cache.is_used) .MISS else .BYPASS;
     const command = try client_response.head(miss, scratch, outcome, status, headers, detail);
     const length: ?u64 = switch (response.body) {
@@ -91,6 +90,21 @@ pub fn begin(
         return if (is_page) writePage(miss, body) else write(miss, body, true);
     }
     beginStream(miss, command, is_live);
+}
+
+/// Return the last parameters of Cache-Status. Only a local client gets the names of the cookies
+/// and headers behind `reason`, because they reveal a site's rules and its HttpOnly cookies.
+fn describeReason(miss: *const Miss, scratch: *Scratch, reason: Reason) Scratch.Error![]const u8 {
+    if (miss.cache.forward == .method) return "";
+    const input = &miss.input;
+    const code = report.codeOf(miss, reason);
+    const detail = try scratch.concat(&.{ "; detail=", code });
+    const exchange = miss.client() orelse return detail;
+    if (!client_identity.isLocal(exchange, &input.snapshot.request)) return detail;
+    const of_request = input.findCauses(reason, miss.cache.unshared_by);
+    const list = try causes.list(scratch, code, of_request.text(), miss.fetch.?.reading.head.lines);
+    if (list.len == 0) return detail;
+    return try scratch.concat(&.{ detail, "; cause=\"", list, "\"" });
 }
 
 fn beginStream(miss: *Miss, command: *Command, is_live: bool) void {
@@ -164,7 +178,8 @@ pub fn onWritable(miss: *Miss) void {
     advance(miss);
 }
 
-fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
+/// Send a part of the body, which is copied.
+pub fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
     const command = miss.command(if (bytes.len > 0) .write else .finish, bytes) catch {
         return miss.abortResponse();
     };

@@ -62,7 +62,8 @@ pub const Alias = struct {
     }
 };
 
-fn isLocal(text: []const u8) bool {
+/// Whether a normalized authority names the host of the client itself.
+pub fn isLocal(text: []const u8) bool {
     for (local_hosts) |host| {
         if (!std.mem.startsWith(u8, text, host)) continue;
         return text.len == host.len or text[host.len] == ':';

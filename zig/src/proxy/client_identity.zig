@@ -8,13 +8,15 @@
 //! untrusted address may be forged.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const char_scan = @import("../http/char_scan.zig");
+const local_alias = @import("../net/local_alias.zig");
 const remote_address = @import("../net/remote_address.zig");
 const authority = @import("../http/authority.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 const Scheme = @import("../http/request_semantics.zig").Scheme;
 const Exchange = @import("exchange.zig").Exchange;
-const LocalAlias = @import("../net/local_alias.zig").Alias;
+const LocalAlias = local_alias.Alias;
 const Slab = @import("../slab/slab.zig").Slab;
 const Table = @import("../rules/site_table.zig").Table;
 const Address = remote_address.Address;
@@ -66,6 +68,16 @@ pub fn applyAlias(
     request.scheme = alias.scheme;
     request.authority = alias.authority;
     return true;
+}
+
+/// Whether a request comes directly from this host. Through a container's published port, the
+/// host's own browser has a private address, but still requests `localhost`.
+pub fn isLocal(exchange: *const Exchange, request: *const Request) bool {
+    if (exchange.peer.is_node or request.has(.proxy) or request.has(.cdn_loop)) return false;
+    const client = &exchange.client.address;
+    if (sys.isLoopback(client.family, &client.bytes)) return true;
+    return client.isLoopbackOrPrivate() and
+        (exchange.has_local_alias or local_alias.isLocal(request.authority.slice()));
 }
 
 fn applyForwarded(

@@ -229,6 +229,18 @@ fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action 
     return .{ .serve = if (decision == .serve) .stale_checked else .stale_outdated };
 }
 
+/// Whether the checks have found an expired page unchanged, so that it may be served to anyone.
+pub fn isCheckedCurrent(
+    input: *const Input,
+    scratch: *Scratch,
+    object: *Object,
+) Scratch.Error!bool {
+    if (!try isEligible(input, scratch, object)) return false;
+    const loop = input.loop();
+    const request = describeRequest(object, loop.wall_s, false);
+    return loop.shared.checked_pages.decide(request, loop.now()) == .serve;
+}
+
 /// Describe a request for a response at the Unix time `at_s`. The result points into the object.
 pub fn describeRequest(
     object: *const Object,

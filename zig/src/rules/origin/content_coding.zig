@@ -1,7 +1,7 @@
 //! Keeps content codings, ranges and validators consistent, whichever request comes first.
 //!
-//! 1. The origin is offered the client's codings. The cache never decodes, and compresses only what
-//!    the origin has left uncompressed (`choose`, `reduceOffer`).
+//! 1. The origin is offered the client's codings. The cache never stores a decoded body, and
+//!    compresses only what the origin has left uncompressed (`choose`, `reduceOffer`).
 //! 2. A range refers to the uncompressed representation (`selectsIdentity`, `mayMixCodings`).
 //! 3. An uncompressed response serves browsers only if neither the origin nor the node would have
 //!    compressed it for them (`mayDependOnOffer`, `isCompressible`).
@@ -34,6 +34,7 @@ pub const byte_headers = http_headers.staticNames(&.{
 
 /// Request headers with entity tags. If-Range is left out, because a derived tag must not match it.
 const preconditions = http_headers.staticNames(&.{ "if", "if-match", "if-none-match" });
+const coding_header = http_headers.staticNames(&.{"content-encoding"});
 const offer_header = http_headers.staticNames(&.{vary.accept_encoding});
 /// A request's no-transform directive (RFC 9111 section 5.2.1.6) becomes a member of its
 /// Accept-Encoding, so that it selects a variant which only the origin may compress.
@@ -194,6 +195,12 @@ pub fn encodedHeaders(
         &.{.{ .name = "Content-Encoding", .value = coding }},
     );
     return withDerivedTag(scratch, encoded);
+}
+
+/// Return the headers for the decoded body of a compressed response.
+pub fn decodedHeaders(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
+    const decoded = try response.without(scratch, .{ byte_headers, coding_header });
+    return withDerivedTag(scratch, decoded);
 }
 
 /// Whether a 304 confirms a client's copy whose body the node has changed.

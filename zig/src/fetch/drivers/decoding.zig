@@ -1,0 +1,121 @@
+//! Serves a checked page to a client that accepts no compression, such as plain `curl`.
+//!
+//! The background checks store only the variant for browsers, which is usually compressed. The
+//! first such client gets that copy decoded, and a background request then stores the uncompressed
+//! variant. Later requests are ordinary hits, so a page is not decoded again and again.
+
+const std = @import("std");
+const abi_types = @import("../../shared/abi_types.zig");
+const background = @import("../background.zig");
+const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const cache_control = @import("../../http/caching/cache_control.zig");
+const cache_entry = @import("../storing/cache_entry.zig");
+const client_response = @import("../client_response.zig");
+const content_coding = @import("../../rules/origin/content_coding.zig");
+const decoder = @import("../../compression/decoder.zig");
+const lookup = @import("../lookup.zig");
+const passthrough = @import("../passthrough.zig");
+const report = @import("../report.zig");
+const staleness_budget = @import("../learning/staleness_budget.zig");
+const Coding = @import("../../compression/encoder.zig").Coding;
+const Error = @import("../state/error.zig").Error;
+const Headers = @import("../../http/headers.zig").Headers;
+const Input = @import("../state/input.zig").Input;
+const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Reason = @import("../../http/caching/types.zig").Reason;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+
+/// Decoding this much takes about 2 ms. A larger page is fetched from the origin.
+const body_bytes_max = 1 << 20;
+
+/// Return the copy for browsers, if the request has no variant in `own` and may get that copy.
+pub fn findCopy(
+    input: *const Input,
+    scratch: *Scratch,
+    own: *const lookup.Found,
+) Scratch.Error!?lookup.Decided {
+    if (own.object != null or own.marker == null or !isEligible(input)) return null;
+    var request = input.request.message;
+    request.headers = try request.headers.extend(
+        scratch,
+        &.{.{ .name = "Accept-Encoding", .value = "br,gzip,zstd" }},
+    );
+    const found, const plan = try lookup.findAndDecideFor(input, scratch, request);
+    const object = found.object orelse return null;
+    if (found.isFilling() or found.meta.slice_bytes > 0) return null;
+    if (object.status() != 200 or object.filled() > body_bytes_max) return null;
+    const headers = try Headers.parse(scratch, object.headers());
+    if ((try cache_control.ofResponse(scratch, headers, &.{})).has(.no_transform)) return null;
+    const is_current = plan.action == .serve_fresh or
+        (plan.forward == .stale and try staleness_budget.isCheckedCurrent(input, scratch, object));
+    return if (is_current) .{ found, plan } else null;
+}
+
+fn isEligible(input: *const Input) bool {
+    if (!input.snapshot.settings.has_checks or input.is_background or input.isForPeer()) {
+        return false;
+    }
+    const request = input.request.message;
+    return !request.isPersonal() and
+        !request.headers.has("accept-encoding") and
+        !request.headers.has("range") and
+        !content_coding.forbidsTransform(request.headers) and
+        input.loop().shared.checked_pages.find(input.owner(), input.primaryKey()) == .listed;
+}
+
+/// Serve the result of `findCopy`, and finish. Returns false if the request needs a fetch after
+/// all, because the body is on disk or cannot be decoded.
+pub fn tryServe(miss: *Miss, scratch: *Scratch, own: *const lookup.Found) Error!bool {
+    const loop = miss.loop();
+    if (!miss.hasClient() or loop.shared.buffer_budget.isUnderPressure()) return false;
+    const found, const plan = try findCopy(&miss.input, scratch, own) orelse return false;
+    const object = found.object.?;
+    const reason: Reason = if (plan.action == .serve_fresh) .fresh else .stale_checked;
+    const allocator = loop.memory.allocator();
+    const stored = body_disk_reads.copyBody(loop.slab, object, allocator) orelse return false;
+    defer allocator.free(stored);
+    const headers = try cache_entry.readHeaders(scratch, object);
+    const name = try headers.combined(scratch, "content-encoding") orelse {
+        try send(miss, scratch, object, reason, headers, stored);
+        return true;
+    };
+    const coding = std.meta.stringToEnum(Coding, name) orelse return false;
+    // Unlike `alloc`, this does not touch the pages that the decoder leaves unused.
+    const start = allocator.rawAlloc(body_bytes_max, .@"1", 0) orelse return false;
+    const buffer: []u8 = start[0..body_bytes_max];
+    defer allocator.rawFree(buffer, .@"1", 0);
+    const body = decoder.decode(coding, stored, buffer) orelse return false;
+    const decoded_headers = try content_coding.decodedHeaders(scratch, headers);
+    try send(miss, scratch, object, reason, decoded_headers, body);
+    return true;
+}
+
+fn send(
+    miss: *Miss,
+    scratch: *Scratch,
+    object: *Object,
+    reason: Reason,
+    headers: Headers,
+    body: []const u8,
+) Error!void {
+    const loop = miss.loop();
+    const command = try client_response.conditionalHead(
+        miss,
+        scratch,
+        if (reason == .fresh) .HIT else .STALE,
+        .{ .status = 200, .headers = headers, .born_s = object.born(), .length = body.len },
+        try client_response.describeHit(miss, scratch, object, reason),
+    );
+    abi_types.bump(&loop.stats.hits_native, 1);
+    loop.slab.touch(object, miss.input.clientTag());
+    report.recordLocalResponse(miss, command, reason);
+    _ = background.start(miss, .fill);
+    const has_body = command.response.status == 200 and
+        miss.input.snapshot.request.method != .head and
+        body.len > 0;
+    if (has_body) command.response.flags |= abi_types.ResponseFlag.more;
+    miss.execute(command);
+    if (has_body) passthrough.write(miss, body, true);
+    miss.finish();
+}
