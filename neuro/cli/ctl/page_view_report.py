@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from neuro.features.advice.status import SiteBypass
     from neuro.features.freshness.status import PageViewReport, SiteChecks
 
 _SHOWN_MAX: Final = 20
@@ -37,6 +38,14 @@ def describe(report: PageViewReport, now_s: float) -> Iterator[str]:
         yield "  `-o json` lists more sites"
     for gap in report["gaps"]:
         yield f"  node {gap['node']} is missing: {gap['error']}"
+
+
+def describe_bypasses(bypasses: list[SiteBypass]) -> Iterator[str]:
+    """Format the page requests that are missing from the anonymous views."""
+    if bypasses:
+        yield "page requests with credentials"
+    for bypass in bypasses[:_SHOWN_MAX]:
+        yield f"  site {bypass['site']}: {bypass['text']}"
 
 
 def _describe_views(views: int, without_wait: int) -> str:

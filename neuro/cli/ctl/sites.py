@@ -60,13 +60,16 @@ def show_status(
 ) -> None:
     """Show each site's page views, its background checks, and how soon a change appears.
 
-    Counts are since the nodes started.
+    Counts are since the nodes started. Cookies that have bypassed the cache are named.
     """
     report = node.get(admin_endpoints.PAGE_VIEWS.with_query(site=name))
+    bypasses = node.get(admin_endpoints.ADVICE.with_query(site=name))["bypasses"]
     if output in ("json", "jsonl"):
-        print_json(output, report)
+        print_json(output, {**report, "bypasses": bypasses})
     else:
         print(*page_view_report.describe(report, time.time()), sep="\n")
+        for line in page_view_report.describe_bypasses(bypasses):
+            print(line)
 
 
 def _format_site(site: Site) -> dict[str, str]:

@@ -54,6 +54,10 @@ _UNVERIFIED_PATHS: Final = (
     "These paths look like static files, but may need a login. Confirm only if they load in a "
     "private window: the rule requests them without cookies, so protected files would stop loading."
 )
+_FOREIGN_COOKIES: Final = (
+    "On `localhost`, a browser also sends the cookies of other local programs. To see the site as "
+    "an anonymous visitor does, open it in a private window."
+)
 _UNKNOWN_PATHS: Final = "They may need a login. If they are public, add them to `public_paths`."
 
 
@@ -70,6 +74,32 @@ def describe_removed_cookie(site: str, name: str) -> str:
         f"logins on site `{site}` may fail: its origin sets the HttpOnly cookie `{name}`, which "
         "`remove_cookies` removes"
     )
+
+
+def describe_bypasses(evidence: Evidence) -> str:
+    """Name the credentials with which pages have bypassed the cache, or return an empty string.
+
+    A person who tries a site opens only a few pages, which are too few for `advise`.
+    """
+    pages = _select_unresolved("pages", evidence)
+    sentences = []
+    if group := [seen for seen in pages if seen.cause == "cookie" and seen.cookies]:
+        names = wording.format_names(name for seen in group for name in seen.cookies)
+        cause = f"cookies that count as a login: {names}"
+        sentences += [_describe_bypass(group, cause), _FOREIGN_COOKIES]
+    if group := [seen for seen in pages if _has_credentials_header(seen)]:
+        sentences.append(_describe_bypass(group, "an `Authorization` or `Signature` header"))
+    return " ".join(sentences)
+
+
+def _has_credentials_header(seen: Observation) -> bool:
+    return seen.cause == "other" and seen.details == ("authorization",)
+
+
+def _describe_bypass(pages: Sequence[Observation], cause: str) -> str:
+    count = count_requests(pages)
+    noun = "page request" if count == 1 else "page requests"
+    return f"{count:,} recent {noun} bypassed the cache because of {cause}."
 
 
 def advise(site: str, evidence: Evidence) -> Iterator[SiteAdvice]:

@@ -19,7 +19,7 @@ _FINDINGS_SHOWN: Final = 20
 
 def derive_advice(replies: Iterable[Mapping[str, Evidence]], gaps: list[HistoryGap]) -> AdviceList:
     """Evaluate the members' evidence for each site. `gaps` are the members without a reply."""
-    report: AdviceList = {"advice": [], "warnings": [], "gaps": gaps}
+    report: AdviceList = {"advice": [], "bypasses": [], "warnings": [], "gaps": gaps}
     sites = defaultdict[str, list[Evidence]](list)
     for reply in replies:
         for title, evidence in reply.items():
@@ -29,6 +29,8 @@ def derive_advice(replies: Iterable[Mapping[str, Evidence]], gaps: list[HistoryG
         if report["gaps"]:
             evidence.veto = "the samples of a node are missing, and they may contradict it"
         report["advice"] += findings.advise(title, evidence)
+        if text := findings.describe_bypasses(evidence):
+            report["bypasses"].append({"site": title, "text": text})
         for name in evidence.removed_cookies:
             report["warnings"].append(findings.describe_removed_cookie(title, name))
     report["advice"] = sorted(report["advice"], key=findings.rank_advice)[:_FINDINGS_SHOWN]

@@ -36,10 +36,18 @@ class SiteAdvice(TypedDict):
     fix: Annotated[AdviceFix | None, "The offered rule, if any"]
 
 
+class SiteBypass(TypedDict):
+    """The recent page requests of a site that bypassed the cache because of credentials."""
+
+    site: Annotated[str, "Name of the site"]
+    text: Annotated[str, "Their number, the names of the cookies or the header, and what to do"]
+
+
 class AdviceList(TypedDict):
     """The caching advice from the samples of all members."""
 
     advice: Annotated[list[SiteAdvice], "Advice with a rule first, then by origin time"]
+    bypasses: Annotated[list[SiteBypass], "Unlike advice, these are listed from the first request"]
     warnings: Annotated[list[str], "Rules that appear to remove a session cookie"]
     gaps: Annotated[
         list[HistoryGap], "Members whose samples are missing, which withholds all rules"

@@ -46,6 +46,7 @@ CAUSES = {"/private": "private", "/form": "unstable", "/login": "set-cookie", "/
 SITES = {
     **dict.fromkeys(("theme", "attack", "assets", "cached", "flood", "web", "language"), RECIPE),
     **dict.fromkeys(("browser", "files", "edit", "size", "secret", "mixed", "corrected"), RECIPE),
+    "trial": RECIPE,
     "scoped": 'bypass = [{signed_in = true, path = ["/img/*"]}, {signed_in = true}]\n',
     **dict.fromkeys(("ttl", "live", "plain", *CAUSES.values()), ""),
     **{f"veto{n}": RECIPE + VETO_RULES for n in range(len(VETOES))},
@@ -117,6 +118,28 @@ def visit(
 
 def read_alerts(node: ServedNode) -> str:
     return str(node.get_json("/api/v1/status")[1]["alerts"])
+
+
+@pytest.mark.slow
+def test_first_bypass_names_its_cookie_but_not_the_value(
+    node: ServedNode, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def read_cache_status(**more: str) -> str:
+        headers = {"Host": "trial", "Cookie": "_ga=1; grafana_session=s3cr3t", **more}
+        return request(node.edge, "GET", "/a", headers=headers)[1]["cache-status"]
+
+    def read_site_status() -> str:
+        assert not main(["ctl", "site", "status", "trial", "--admin", str(node.admin)])
+        return capsys.readouterr().out
+
+    assert "bypassed" not in read_site_status()
+    assert read_cache_status().endswith('; detail=rule; cause="session-cookie:grafana_session"')
+    text = "1 recent page request bypassed the cache because of cookies that count as a login"
+    wait_until(lambda: f"{text}: `grafana_session`." in read_site_status(), "the cookie's name")
+    assert "s3cr3t" not in read_site_status()
+    assert read_cache_status(**{"X-Forwarded-For": "192.0.2.1"}).endswith("; detail=rule")
+    visit(node, "trial", ["/b"], count=1, Authorization="Basic eA==")
+    wait_until(lambda: "because of an `Authorization`" in read_site_status(), "the header's name")
 
 
 @pytest.mark.slow

@@ -68,6 +68,8 @@ export interface AdviceFix {
 export interface AdviceList {
   /** Advice with a rule first, then by origin time */
   advice: SiteAdvice[];
+  /** Unlike advice, these are listed from the first request */
+  bypasses: SiteBypass[];
   /** Rules that appear to remove a session cookie */
   warnings: string[];
   /** Members whose samples are missing, which withholds all rules */
@@ -1707,6 +1709,14 @@ export interface SiteAdvice {
   period_s: number;
   /** The offered rule, if any */
   fix: AdviceFix | null;
+}
+
+/** The recent page requests of a site that bypassed the cache because of credentials. */
+export interface SiteBypass {
+  /** Name of the site */
+  site: string;
+  /** Their number, the names of the cookies or the header, and what to do */
+  text: string;
 }
 
 /** A change of a site that the checks have found. */

@@ -5,7 +5,7 @@ import { findNextStep, listMeasures, type SiteFacts } from "./site_summary.ts";
 
 const site = { name: "blog", hosts: ["blog.test"], origins: ["http://origin"], recipe: "website", public_url: "", has_checks: true } as Site;
 const status = { origins: [], members: [] } as unknown as Status;
-const advice: AdviceList = { advice: [], warnings: [], gaps: [] };
+const advice: AdviceList = { advice: [], bypasses: [], warnings: [], gaps: [] };
 const healthy = { state: "running", sitemap: "found", sitemap_pages: 20, pages: 20, cached: 20, due: 0, skipped: [], skipped_count: 0, changes: [], probed_at: 90, probe_interval_s: 10 };
 
 function makeFacts(changes: Partial<SiteChecks> = {}): SiteFacts {
@@ -74,6 +74,15 @@ test("an offered rule goes before ignored entries", () => {
   assert.match(findNextStep(facts).text, /has a query/);
   const offer = { ...advice, advice: [{ site: "blog", text: "A cookie.", fix: {} }] } as AdviceList;
   assert.match(findNextStep({ ...facts, advice: offer }).text, /offers a rule/);
+});
+
+test("a bypass is named during a trial, but logins on a site with visitors are normal", () => {
+  const facts = { ...makeFacts(), advice: { ...advice, bypasses: [{ site: "blog", text: "A cookie." }] } };
+  assert.deepEqual(findNextStep(facts), { tone: "warn", label: "Cache bypassed", text: "A cookie." });
+  assert.match(findNextStep({ ...makeFacts({ state: "out_of_budget" }), advice: facts.advice }).text, /origin time.* A cookie\.$/);
+  assert.equal(findNextStep({ ...facts, advice: { ...advice, bypasses: [{ site: "shop", text: "A cookie." }] } }).label, "Nothing to fix");
+  facts.report!.sites[0]!.views = 1_000;
+  assert.equal(findNextStep(facts).label, "Nothing to fix");
 });
 
 test("views that waited before a correction are nothing to fix", () => {

@@ -11,6 +11,8 @@ const REPORTED_SITES_MAX = 100;
 const UNCACHED_SHARE_MAX = 0.1;
 /** Changes are promised to appear within about a minute. */
 const PROBE_INTERVAL_S_MAX = 60;
+/** A site with more anonymous page views is not on trial, and some of its users are logged in. */
+const TRIAL_VIEWS_MAX = 100;
 const LOADING = "loading…";
 const SITEMAP_PROBLEMS = {
   missing: "no sitemap was found",
@@ -89,12 +91,21 @@ export function findNextStep(facts: SiteFacts): NextStep {
   if (facts.site.origins.includes("dashboard")) return { tone: "neutral", label: "Dashboard", text: "This site serves the dashboard, which is never cached." };
   if (!facts.report || !facts.advice) return { tone: "neutral", label: "Loading…", text: "" };
   const problem = findProblem(facts, facts.advice, row);
-  if (problem) return { tone: "warn", label: "To fix", text: problem };
+  const bypass = findTrialBypass(facts.site, facts.advice, row);
+  if (problem) return { tone: "warn", label: "To fix", text: [problem, bypass].filter(Boolean).join(" ") };
+  if (bypass) return { tone: "warn", label: "Cache bypassed", text: bypass };
   if (!facts.site.has_checks) return { tone: "neutral", label: "No background checks", text: "Pages are cached at their first visit, and a change appears after the TTL or a purge." };
   if (!row?.checks) return { tone: "neutral", label: "Unknown", text: `${capitalize(explainAbsence(facts.report, "the checks have not reported yet"))}.` };
   if (isWarming(row.checks)) return { tone: "neutral", label: "Fetching pages", text: "" };
   const text = row.checks.state === "cache_full" ? "The cache is full, which is normal. An evicted page is fetched again at its next request." : "";
   return { tone: "good", label: "Nothing to fix", text };
+}
+
+/** Why the few pages that an operator has opened were not hits, unless the caching advice says so already. */
+function findTrialBypass(site: Site, { advice, bypasses }: AdviceList, row: SitePageViews | undefined): string {
+  const isAdvised = advice.some((each) => each.site === site.name && each.cause === "cookie");
+  if (isAdvised || (row?.views ?? 0) > TRIAL_VIEWS_MAX) return "";
+  return bypasses.find((each) => each.site === site.name)?.text ?? "";
 }
 
 const isWarming = ({ sitemap, cached, pages, skipped_count }: SiteChecks) => sitemap === "pending" || pages - cached - skipped_count > UNCACHED_SHARE_MAX * pages;
