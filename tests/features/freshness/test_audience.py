@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from neuro.features.freshness.rules.audience import HOLD_S_MIN, BaseUrl, Majority
 
 CONFIGURED = b"http://site.test"
@@ -61,6 +63,21 @@ def test_site_with_only_wildcards_needs_a_visitor_with_a_host() -> None:
     base = BaseUrl(b"", b"", [8080])
     assert visit(base, b"http://", range(5)) == b""
     assert visit(base, CONFIGURED, range(1)) == CONFIGURED
+
+
+@pytest.mark.parametrize("visited", [CONFIGURED, b"http://localhost:8000"])
+def test_guess_yields_to_the_first_visitor(visited: bytes) -> None:
+    base = BaseUrl(b"", b"", [8080], guess=b"http://localhost:8080")
+    base.record_listed(b"http://localhost:8080")  # The application lists any requested host.
+    assert (base.value, base.is_known) == (b"http://localhost:8080", False)
+    assert visit(base, visited, range(1)) == visited
+
+
+def test_guess_yields_to_the_sitemap_and_to_a_saved_base() -> None:
+    base = BaseUrl(b"", b"", [8080], guess=b"http://localhost:8080")
+    base.record_listed(CONFIGURED)
+    assert (base.value, base.is_known) == (CONFIGURED, True)
+    assert BaseUrl(b"", CONFIGURED, [8080], guess=b"http://localhost:8080").value == CONFIGURED
 
 
 def test_sitemap_that_contradicts_the_visitors_decides_for_good() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gzip
 import random
 import secrets
 import signal
@@ -38,6 +39,7 @@ origins = ["%s"]
 checks = { origin_percent = 5, requests_per_s_max = 1000 }
 stale = [{ outdated_max = "1/1000" }]
 """
+COMPRESSION = 'compression.encodings = ["gzip"]\n'
 PATHS = [f"/post-{letter}/" for letter in "abcdefghijkl"]
 BROWSER = {"Host": "site.test", "User-Agent": "Mozilla/5.0", "Accept": "text/html"}
 GZIP = BROWSER | {"Accept-Encoding": "gzip"}
@@ -52,6 +54,7 @@ class Blog(RecordingOrigin):
         self.checked: list[str] = []  # All page requests. Tests wait only for unviewed pages.
         self.has_had_concurrent_checks = False
         self.head = ""
+        self.listed_host: str | None = "site.test"  # None lists the host of the request.
         self.sitemap_path = "/sitemap.xml"
         self.header_lines = [b"Cache-Control: max-age=3600, stale-while-revalidate=3600"]
         self.default, self._checking = self._respond, threading.Lock()
@@ -63,9 +66,8 @@ class Blog(RecordingOrigin):
         elif request.method == b"POST":
             request.respond(b"", b"Location: /admin/", status=b"302 Found")
         elif path == self.sitemap_path:
-            urls = "".join(
-                f"<url><loc>http://site.test{each}</loc></url>" for each in [*self.texts]
-            )
+            host = self.listed_host or (request.get(b"host") or b"").decode()
+            urls = "".join(f"<url><loc>http://{host}{each}</loc></url>" for each in [*self.texts])
             request.respond(f"<urlset>{urls}</urlset>".encode(), b"Content-Type: text/xml")
         elif (text := self.texts.get(path)) is None:
             request.respond(b"gone", status=b"404 Not Found")
@@ -640,6 +642,28 @@ def test_status_explanation_and_log_describe_the_checks(tmp_path: Path, blog: Bl
     assert "next check: 2" in str(explanation)
     assert ("sweep started", "save") in events
     assert ("site change found", f"http://site.test{PATHS[0]}") in events
+
+
+@pytest.mark.slow
+def test_site_for_any_host_is_warmed_without_a_visitor_and_serves_plain_curl(
+    tmp_path: Path, blog: Blog
+) -> None:
+    blog.listed_host, blog.head = None, " text" * 1_000
+    site = CONFIG.replace('hosts = ["site.test"]', 'name = "site.test"\nhosts = ["*"]') % blog.url
+    with run_nodes(tmp_path, blog, more=f"{site}{COMPRESSION}", has_site=False) as [node]:
+        wait_until_cached(node, len(PATHS))
+        curl = {"Host": f"localhost:{node.edge.port}", "User-Agent": "curl/8"}
+        compressed = request(node.edge, "GET", PATHS[2], headers=curl | {"Accept-Encoding": "gzip"})
+        assert "; hit" in compressed[1]["cache-status"]
+        _, headers, body = request(node.edge, "GET", PATHS[2], headers=curl)
+        assert "; hit" in headers["cache-status"] and "content-encoding" not in headers
+        assert body == gzip.decompress(compressed[2])
+        # The first visitor with another host shows the real one.
+        blog.checked.clear()
+        view(node, PATHS[0])
+        wait_until_checked(blog)
+        wait_until_cached(node, len(PATHS))
+        assert is_hit(node, PATHS[2], GZIP)
 
 
 @pytest.mark.slow

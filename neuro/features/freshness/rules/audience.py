@@ -2,9 +2,9 @@
 
 The configuration and the sitemap name the host. Visitors show the scheme, the port and the values
 of the headers on which pages vary. They count by client, so one client cannot choose for the
-others. A site with only wildcard hosts is first read under its visitors' host. If its sitemap names
-another one, visitors no longer affect the host. The same holds for a port that is not the node's.
-This module does no I/O and has no clock.
+others. A site with only wildcard hosts is first read under its visitors' host, or under a guess
+until it has had a visitor. If its sitemap names another host, visitors no longer affect the host.
+The same holds for a port that is not the node's. This module does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -57,9 +57,17 @@ class Majority:
 class BaseUrl:
     """The scheme and authority of the pages to check."""
 
-    def __init__(self, configured: bytes, saved: bytes, own_ports: Collection[int]) -> None:
-        """Create the choice. `configured` is empty if the site has only wildcard hosts."""
+    def __init__(
+        self, configured: bytes, saved: bytes, own_ports: Collection[int], guess: bytes = b""
+    ) -> None:
+        """Create the choice.
+
+        Args:
+            configured: Empty if the site has only wildcard hosts.
+            guess: The base URL of such a site until a visitor or the sitemap shows the real one.
+        """
         self._named = configured
+        self._guess = guess
         self._own_ports = {b"%d" % port for port in own_ports}
         self._is_host_fixed = bool(configured)
         self._majority = Majority(saved)
@@ -67,15 +75,24 @@ class BaseUrl:
 
     @property
     def value(self) -> bytes:
-        """The base URL, or nothing until a site with only wildcard hosts has had a visitor."""
+        """The base URL. It is empty if it is unknown and there is no guess."""
+        if not self.is_known:
+            return self._guess
         visited = self._majority.value
         return visited if visited and self._has_named_host(visited) else self._named
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the configuration, the sitemap or a visitor has named a host."""
+        return self._is_host_fixed or bool(self._majority.value)
 
     def record_listed(self, base: bytes) -> None:
         """Record the base URL of the sitemap's pages, which the site must serve."""
         # Some applications list whatever host a request names, which proves nothing.
         if _split_authority(base)[0] != _split_authority(self.value)[0]:
             self._is_host_fixed = True
+        if not self.is_known:
+            return
         if not self._is_usual(self.value) and self.value != base:  # A client may have chosen it.
             self._has_usual_visitors = True
             self._majority = Majority()

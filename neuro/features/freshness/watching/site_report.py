@@ -175,6 +175,8 @@ def _find_state(watcher: SiteWatcher) -> CheckState:
 
 
 def _explain_sitemap(watcher: SiteWatcher) -> str:
+    if watcher.lacks_host:
+        return "The checks wait for the first visitor, because the site names no host."
     if watcher.sitemap is None:
         return ""
     if watcher.plan.pages.is_partial:

@@ -135,7 +135,9 @@ class SiteWatcher:
         self.host = parts.sender.open_host(site)
         self.sitemap: Sitemap | None = None
         self._parts = parts
-        self._base = BaseUrl(self._find_configured_base(), self._history.base, [parts.edge.port])
+        self._base = BaseUrl(
+            self._find_configured_base(), self._history.base, [parts.edge.port], self._guess_base()
+        )
         self._variant = Majority(saved.variant)
         self._directory = Majority()
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -160,6 +162,11 @@ class SiteWatcher:
     def is_limited(self) -> bool:
         """Whether the node's limits on background requests hold back the checks."""
         return self._parts.sender.is_limited
+
+    @property
+    def lacks_host(self) -> bool:
+        """Whether the checks wait for a visitor, because the site has only wildcard hosts."""
+        return not self._planned_base
 
     @property
     def _history(self) -> SiteHistory:
@@ -211,7 +218,7 @@ class SiteWatcher:
                 self._record_view(event, now_s)
             case Gap():
                 self._record_gap(now_s)
-            case Fetched() if not self._planned_base:
+            case Fetched() if self._replaces_guess(event.key):
                 # The first view of a page has no event if the page is stored only after it.
                 self._record_view(View(event.key, client=0), now_s)
             case Fetched():
@@ -224,9 +231,12 @@ class SiteWatcher:
         self._activity.notify()
         self.wake()
 
+    def _replaces_guess(self, key: bytes) -> bool:
+        return not self._base.is_known and split_key(key).base != self._planned_base
+
     def _record_gap(self, now_s: float) -> None:
         """Follow a gap, whose history `Watchers` has already merged into this node's."""
-        if not self._planned_base and (base := self._history.base):
+        if not self._base.is_known and (base := self._history.base):
             # A site with only wildcard hosts need not wait for a visitor after a failover.
             self._base.record_visit(base, 0, now_s)
             self._replace_plan()
@@ -238,8 +248,10 @@ class SiteWatcher:
             return
         if view.is_cached:
             self.plan.record_view(view, now_s)
-        if view.is_crawler and self._planned_base:
+        if view.is_crawler and self._base.is_known:
             return
+        if self._replaces_guess(view.key):  # The origin may have refused only the guessed host.
+            self.host.pause.record_hint()
         self._base.record_visit(split_key(view.key).base, view.client, now_s)
         self._record_directory(view.key, view.client, now_s)
         if self._base.value != self._planned_base:
@@ -294,10 +306,24 @@ class SiteWatcher:
         if public_url := self.site.rules.config.public_url:
             return self._normalize_base(public_url.encode())
         host = next((each.encode() for each in self.site.rules.hosts if "*" not in each), b"")
-        if not host:
+        return self._make_base(host) if host else b""
+
+    def _guess_base(self) -> bytes:
+        """Return the URL at which the site is tried on this host, if the site serves that URL.
+
+        A cluster has no such URL, because each of its nodes may have another port.
+        """
+        edge = self._parts.edge
+        if edge.peers is not None and not edge.peers.is_alone():
             return b""
-        is_plain = self._parts.fetcher.may_download(b"http://" + host + b"/robots.txt")
-        return self._normalize_base((b"http://" if is_plain else b"https://") + host)
+        authority = b"localhost" if edge.port in (80, 443) else b"localhost:%d" % edge.port
+        if edge.sites.find_title(authority) != self.site.rules.title:
+            return b""
+        return self._make_base(authority)
+
+    def _make_base(self, authority: bytes) -> bytes:
+        is_plain = self._parts.fetcher.may_download(b"http://" + authority + b"/robots.txt")
+        return self._normalize_base((b"http://" if is_plain else b"https://") + authority)
 
     def _normalize_base(self, base: bytes) -> bytes:
         """Return the start of the cache keys for a base URL. Both schemes may share one."""
@@ -332,7 +358,8 @@ class SiteWatcher:
         return tasks
 
     def _export_history(self) -> SiteHistory:
-        return SiteHistory(self.plan.pages.cutoffs, self._base.value, self.list_changes())
+        base = self._base.value if self._base.is_known else b""
+        return SiteHistory(self.plan.pages.cutoffs, base, self.list_changes())
 
     def wake(self) -> None:
         """Start the work that is due."""
