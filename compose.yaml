@@ -1,4 +1,5 @@
 # NeuroCache in front of an application: `docker compose up --build`, then open http://localhost:8080/.
+# `docker compose exec neurocache neurocache ctl site add localhost http://app:80` tests the application and selects a recipe.
 # `docker compose exec neurocache neurocache ctl dashboard` prints a login link for the dashboard.
 # docs/getting-started/compose.md explains how to add your application and HTTPS.
 services:

@@ -50,6 +50,8 @@ existingSecret: ""
 
 service:
   type: ClusterIP
+  # With NodePort and LoadBalancer: `Local` preserves the clients' addresses, `Cluster` does not.
+  externalTrafficPolicy: Cluster
   annotations: {}
 
 networkPolicy:

@@ -151,6 +151,16 @@ def test_up_writes_nothing_on_error_and_never_overwrites_a_node(
     assert machine.file.read_text() == text
 
 
+@pytest.mark.slow
+def test_up_gives_a_public_site_a_recipe_and_can_be_repeated(new_host: Callable[[], Host]) -> None:
+    host = new_host()
+    with RecordingOrigin() as origin:
+        origin.default = lambda requested: requested.respond(b"page", b"Content-Type: text/html")
+        assert "With the recipe `website`" in host.up(origin.url)
+        assert "website" in host.run("ctl", "site", "list")
+    assert find_tokens(host.up(origin.url))
+
+
 def test_join_commands_of_an_insecure_node_are_marked(
     new_host: Callable[[], Host], monkeypatch: pytest.MonkeyPatch
 ) -> None:

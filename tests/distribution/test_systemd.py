@@ -1,8 +1,8 @@
 """A cluster from `up` and `join` under real systemd, with the hardened unit, a recipe and ACME.
 
-The first test installs a single node with the install script. The others share one cluster and run
-in order. It starts with the binary that `PREVIOUS_BINARY` names, or with this build under another
-ID, and is then upgraded.
+The first two tests install a single node, with the install script and with the Debian package. The
+others share one cluster and run in order. It starts with the binary that `PREVIOUS_BINARY` names, or
+with this build under another ID, and is then upgraded.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ import platform
 import shutil
 import socket
 import ssl
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -29,6 +31,7 @@ import pytest
 from bench.regions.network import Network, get_address
 from neuro import __version__
 from tests.distribution.systemd_host import SystemdHost
+from tests.lint.first_steps import read_blocks
 from tests.support.node_process import DEADLINE_S, wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.program import find_single_binary
@@ -186,6 +189,82 @@ def test_install_script_and_up_start_a_service_on_a_host_without_python(tmp_path
         assert host.read_property("ActiveState") == "active"
         fetch = f"curl -fsSk --resolve {NAME}:443:{host.address} https://{NAME}/about/"
         assert host.run(fetch) == "/about/"
+
+
+def read_commands(page: str, text: str) -> str:
+    """Return the shell block of a tutorial that contains `text`, as root would run it."""
+    blocks = read_blocks(ROOT / "docs/getting-started" / page)
+    (block,) = (each for each in blocks if text in each)
+    return block.replace("sudo ", "")
+
+
+@contextlib.contextmanager
+def requesting(host: SystemdHost, *urls: str) -> Iterator[None]:
+    """Request the front page during the block. One of the URLs must serve it each time."""
+    command = " || ".join(f"curl -fsSk --max-time {DEADLINE_S:.0f} {url}" for url in urls)
+    is_done = threading.Event()
+
+    def visit() -> None:
+        is_last = False
+        while not is_last:
+            is_last = is_done.wait(0.05)
+            assert host.run(command) == "/"
+
+    with ThreadPoolExecutor(1) as pool:
+        visitor = pool.submit(visit)
+        try:
+            yield
+        finally:
+            is_done.set()
+        visitor.result()
+
+
+@pytest.mark.needs("dpkg-deb")
+def test_package_serves_a_site_and_moves_it_to_https_as_documented(tmp_path: Path) -> None:
+    find_single_binary()  # Building it has also built the contents of the package.
+    built = subprocess.check_output([sys.executable, ROOT / "packaging/debian/build.py"], text=True)
+    host, file = SystemdHost(tmp_path / "host", get_address(0)), "/etc/neurocache/config.toml"
+    with contextlib.ExitStack() as stack:
+        stack.callback(shutil.rmtree, host.root)
+        network = stack.enter_context(contextlib.closing(Network({(0, 1): 0.0})))
+        with network.enter(1):
+            address, target = get_address(1), host.address
+            pebble = stack.enter_context(
+                running_pebble(tmp_path, http_port=80, tls_port=443, host=address, target=target)
+            )
+            (host.root / "opt/root.pem").write_bytes(pebble.read_root())
+        shutil.copyfile(pebble.ca_file, host.root / "etc/acme.pem")
+        shutil.copyfile(ROOT / built.removeprefix("deb: ").strip(), host.root / "opt/package.deb")
+        with network.enter(0):
+            origin = stack.enter_context(RecordingOrigin())
+            stack.enter_context(host.booted())
+        origin.default = lambda request: request.respond(request.target, b"Content-Type: text/html")
+        host.run("dpkg --install /opt/package.deb")
+
+        steps = read_commands("install.md", "config init")
+        output = host.run(steps.replace("http://127.0.0.1:8000", origin.url))
+        assert "/usr/lib/neurocache/neurocache\n" in output, "doctor finds the program"
+        assert "website" in host.run("neurocache ctl site list")
+
+        acme = f'[https]\nacme_directory = "{pebble.directory_url}"\nacme_ca_file = "/etc/acme.pem"'
+        edit, restart = read_commands("https.md", file).replace("[https]", acme).rsplit("\n", 1)
+        with requesting(host, "http://localhost:8080/"):
+            host.run(f"cp {file} /opt/good.toml; echo 'misspelled = 1' >> {file}")
+            assert host.try_run("systemctl reload neurocache").returncode != 0
+            assert host.read_property("ActiveState") == "active"
+            problems = host.run("journalctl --unit neurocache --priority warning --output cat")
+            assert "configuration reload failed" in problems
+            assert '"level":"info"' not in problems
+
+            host.run(f"cp /opt/good.toml {file}\n{edit}")
+            host.run("systemctl reload neurocache")  # A habit, which must do no harm.
+            assert "wait for a restart" in host.run("neurocache ctl status")
+        with requesting(host, "http://localhost:8080/", "https://localhost/"):
+            host.run(restart)
+        fetch = f"curl -fsSL --cacert /opt/root.pem --connect-to ::{host.address}: http://{NAME}/"
+        wait_until(lambda: host.try_run(fetch).stdout == "/", "the certificate is served")
+        assert host.read_property("NRestarts") == "0"
+        host.run("systemctl reload neurocache")
 
 
 def count_misses(cluster: Cluster, target: bytes) -> int:

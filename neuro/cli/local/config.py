@@ -10,7 +10,6 @@ import os
 import sys
 import textwrap
 from dataclasses import replace
-from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
@@ -25,18 +24,23 @@ from neuro.cli.local.config_loading import (
     load,
     load_running,
 )
+from neuro.cli.local.tested_sites import (
+    render_public_url,
+    render_requirement,
+    render_tested_sites,
+    report_site_tests,
+)
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.load import load_arguments
-from neuro.config.overrides import SITE_FLAG, render_sites
+from neuro.config.overrides import render_sites
 from neuro.config.sites.recipe_merge import expand_site
 from neuro.config.sites.recipes import RECIPES, render_recipe_use
-from neuro.config.sites.site_loader import DEFAULT_TITLE, join_sites
+from neuro.config.sites.site_loader import join_sites
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
-from neuro.features.advice.site_test_output import choose_recipe, format_site_test
 from neuro.util import file_status
 
 if TYPE_CHECKING:
@@ -54,7 +58,6 @@ _SAMPLE_SITE: Final = """
 # hosts = ["example.org"]
 # origins = ["http://127.0.0.1:9000"]
 """
-_DEFAULT_SITE: Final = f'\n# The site of `origin.url`.\n[[site]]\nname = "{DEFAULT_TITLE}"\n'
 _WIDTH: Final = 98
 _VALUE_WIDTH_MAX: Final = 32
 """A longer value shifts the source in its own row, instead of widening every row."""
@@ -131,7 +134,7 @@ def init(
     if recipe:
         text = _render_recipe(recipe, chosen, tests[0] if tests else None)
     else:
-        tables = _render_sites(running.flags, tests)
+        tables = render_tested_sites(running.flags, tests)
         if not tables and "origin.url" not in chosen:
             tables = _SAMPLE_SITE
         options = render_all_options(chosen) if wants_all else _render_options(chosen)
@@ -161,54 +164,7 @@ def _test_sites(
     if recipe:
         sites = tuple(expand_site(replace(site, recipe=recipe), {}) for site in sites)
         sites = tuple(site for site in sites if site.has_checks)
-    if not sites:
-        return []
-    from neuro.cli.local.local_site_test import run_site_tests  # noqa: PLC0415  (slow import)
-
-    tests = run_site_tests(loaded.config, sites)
-    for site, test in zip(sites, tests, strict=False):
-        print(*format_site_test(site.title, test), sep="\n", file=sys.stderr)
-    for site in sites[len(tests) :]:
-        reason = f"one command tests at most {len(tests)} sites"
-        print(f"{site.title} was not tested: {reason}. It has no recipe.", file=sys.stderr)
-    return tests
-
-
-def _render_sites(flags: Mapping[str, str], tests: Sequence[SiteTest]) -> str:
-    """Render the sites of `--site` and `--origin`, each with the settings that its test chose."""
-    values = flags[SITE_FLAG].split("\n") if SITE_FLAG in flags else []
-    tables = []
-    for value, test in zip_longest(values, tests):
-        rules = _render_public_url(test)
-        if test is not None and (recipe := choose_recipe(test)):
-            rules += render_recipe_use(recipe) + _render_requirement(test)
-        if value is not None:
-            tables.append(render_sites({SITE_FLAG: _adopt_hosts(value, test)}, rules))
-        elif rules:
-            tables.append(_DEFAULT_SITE + rules)
-    return "".join(tables)
-
-
-def _render_public_url(test: SiteTest | None) -> str:
-    if test is None or test["adoption"] is None:
-        return ""
-    return f"public_url = {json.dumps(test['adoption']['public_url'])}\n"
-
-
-def _render_requirement(test: SiteTest | None) -> str:
-    if test is None or (requirement := test["requirement"]) is None:
-        return ""
-    comment = textwrap.wrap(
-        requirement["text"], _WIDTH, initial_indent="# ", subsequent_indent="# "
-    )
-    return "\n".join(["", *comment, *requirement["lines"], ""])
-
-
-def _adopt_hosts(value: str, test: SiteTest | None) -> str:
-    """Return a value of `--site` with the hosts that its test has chosen."""
-    if test is None or test["adoption"] is None:
-        return value
-    return f"{','.join(test['adoption']['hosts'])}={value.partition('=')[2]}"
+    return report_site_tests(loaded.config, sites)
 
 
 def _render_options(chosen: Mapping[str, object]) -> str:
@@ -254,7 +210,7 @@ def _render_recipe(name: str, chosen: Mapping[str, object], test: SiteTest | Non
             site[option.path] = _format_value(option, chosen[option.path])
     keys = "".join(f"{_SITE_KEYS[path].format(value)}\n" for path, value in site.items())
     others = {path: value for path, value in chosen.items() if path not in _SITE_KEYS}
-    rules = _render_public_url(test) + render_recipe_use(name) + _render_requirement(test)
+    rules = render_public_url(test) + render_recipe_use(name) + render_requirement(test)
     return f'[[site]]\nhosts = ["*"]\n{keys}{rules}{_render_options(others)}'
 
 

@@ -63,6 +63,11 @@ def render_initial(home: Home, sites: str) -> str:
     return homes.render(_choose_shared(home)) + sites
 
 
+def check(home: Home, host: str, sites: str) -> Config:
+    """Return the configuration that `create` would give node 1, or raise `ConfigError`."""
+    return homes.check(home.make_settings(host) | _choose_shared(home), sites)
+
+
 def create(home: Home, host: str, sites: str, backup: Path | None = None) -> None:
     """Set up node 1 for `sites`, with the KV store and certificates of `backup` if given."""
     settings = home.make_settings(host) | _choose_shared(home)

@@ -10,6 +10,7 @@ import ipaddress
 import os
 import socket
 import tomllib
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -18,6 +19,7 @@ import typer
 from neuro.cli.ctl.join_tokens import create_token, format_expiry
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
+from neuro.cli.local.tested_sites import render_tested_sites, report_site_tests
 from neuro.cli.serve import SiteOption, read_flags
 from neuro.cli.setup import first_member
 from neuro.cli.setup import install_layout as homes
@@ -45,6 +47,7 @@ _EXAMPLES: Final = (
 )
 _RECIPES: Final = [name for name in RECIPES if name != "bucket"]
 """The recipes that work without editing."""
+_NO_RECIPE: Final = "none"
 _COMPRESSION: Final = '\n[site.compression]\nencodings = ["zstd", "br", "gzip"]\n'
 START_S: Final = 300.0
 """The first start preallocates the cache file, which can be slow."""
@@ -65,7 +68,8 @@ def up(
         typer.Option(
             "--for",
             metavar="NAME",
-            help=f"Configure each site with the recipe for an application: {', '.join(_RECIPES)}.",
+            help=f"Configure each site with the recipe for an application: {', '.join(_RECIPES)}, "
+            f"or `{_NO_RECIPE}`. Default: the one that the site test recommends.",
         ),
     ] = None,
     backup: Annotated[
@@ -93,6 +97,9 @@ def up(
     Run as root on a host with systemd, this installs a unit that starts at boot. Otherwise the node
     runs as a background process. Also accepts the options of `neurocache serve`, such as `--region`
     or `--cache-size`, except for the node ID and cluster settings that it chooses itself.
+
+    Without `--for`, each origin is tested. If its pages prove to be public, its site gets the
+    recommended recipe.
     """
     if is_adopting and backup:
         fail("`--adopt` cannot be combined with `--restore`")
@@ -106,16 +113,18 @@ def up(
             home = _adopt(args, port, host)
         else:
             home = Home.find(ctx.args, port)
-            _set_up(home, host, render_sites(read_flags(args)[0], rules), backup)
+            _set_up(home, host, read_flags(args)[0], rules, backup)
         _start(home)
 
 
-def _choose_rules(recipe: str | None, *, has_new_sites: bool) -> str:
-    """Return the tables that follow each `[[site]]`."""
+def _choose_rules(recipe: str | None, *, has_new_sites: bool) -> str | None:
+    """Return the tables that follow each `[[site]]`, or None if the site test chooses them."""
     if recipe is None:
-        return _COMPRESSION
+        return None
     if not has_new_sites:
         fail("`--for` needs `--site`, and cannot be combined with `--adopt`")
+    if recipe == _NO_RECIPE:
+        return _COMPRESSION
     if recipe not in RECIPES:
         fail(f"unknown recipe `{recipe}`", f"`--for` with one of {', '.join(_RECIPES)}")
     if recipe not in _RECIPES:
@@ -124,17 +133,26 @@ def _choose_rules(recipe: str | None, *, has_new_sites: bool) -> str:
     return render_recipe_use(recipe)
 
 
-def _set_up(home: Home, host: str, sites: str, backup: Path | None) -> None:
+def _set_up(
+    home: Home, host: str, flags: Mapping[str, str], rules: str | None, backup: Path | None
+) -> None:
     """Write the node's files, unless the same command has already done so."""
+    sites = render_sites(flags, _COMPRESSION if rules is None else rules)
     values = home.read_member()
     if values is None:
-        if backup is None:
-            first_member.create(home, host or _find_own_host(), sites)
-        else:
-            first_member.restore(home, host or _find_own_host(), sites, backup)
+        host = host or _find_own_host()
+        if backup is not None:
+            first_member.restore(home, host, sites, backup)
+            return
+        if rules is None:
+            config = first_member.check(home, host, sites)
+            tests = report_site_tests(config, config.sites)
+            sites = render_tested_sites(flags, tests, _COMPRESSION)
+        first_member.create(home, host, sites)
         return
     if backup is None:
-        is_same = _has_same_settings(home.file, first_member.render_initial(home, sites))
+        initial = first_member.render_initial(home, sites)
+        is_same = _has_same_settings(home.file, initial, compares_rules=rules is not None)
         fix = "change its sites with `neurocache ctl config push FILE`"
     else:
         is_same = first_member.was_restored_from(values["node.data_dir"], backup)
@@ -176,15 +194,23 @@ def _start(home: Home) -> None:
     _print_join_commands(service, _MEMBERS_WANTED - len(get_store(status)["members"]))
 
 
-def _has_same_settings(file: Path, text: str) -> bool:
-    """Whether the shared sections of the file have the settings in `text`."""
+def _has_same_settings(file: Path, text: str, *, compares_rules: bool) -> bool:
+    """Whether the shared sections of the file have the settings in `text`.
+
+    Without `compares_rules`, only the hosts and origins of sites count, because a second site test
+    could have another result.
+    """
     try:
         shared, _ = extract_shared(file.read_text("utf-8"))
-        return {
-            name: table for name, table in tomllib.loads(shared).items() if table
-        } == tomllib.loads(text)
+        saved = {name: table for name, table in tomllib.loads(shared).items() if table}
     except ValueError:
         return False
+    wanted = tomllib.loads(text)
+    if not compares_rules:
+        for settings in (saved, wanted):
+            sites = settings.get("site", ())
+            settings["site"] = [(site.get("hosts"), site.get("origins")) for site in sites]
+    return saved == wanted
 
 
 def _print_join_commands(service: Service, count: int) -> None:

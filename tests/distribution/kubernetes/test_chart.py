@@ -92,6 +92,13 @@ def test_etcd_pods_need_no_volumes() -> None:
     assert container["startupProbe"]["httpGet"]["path"] == "/healthz"
 
 
+def test_load_balancer_can_preserve_client_addresses() -> None:
+    service = {"type": "LoadBalancer", "externalTrafficPolicy": "Local"}
+    assert render(service=service)["Service"]["spec"]["externalTrafficPolicy"] == "Local"
+    # Kubernetes rejects the field for a Service without external traffic.
+    assert "externalTrafficPolicy" not in render()["Service"]["spec"]
+
+
 def test_only_the_edge_port_is_open_to_everyone() -> None:
     def list_sources(resources: dict[str, Any]) -> dict[int, Any]:
         rules = resources["NetworkPolicy"]["spec"]["ingress"]
