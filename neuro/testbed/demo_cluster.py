@@ -13,9 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import time
-from string import ascii_letters
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
@@ -55,10 +53,13 @@ hosts = ["*"]
 origins = ["{origin}"]
 recipe = "website"
 {features}
-# Browsers also send this site the cookies of other ports on localhost, which look like logins.
-# These patterns do not match the editor's cookie, `~session`.
+# Browsers also send this site the cookies of other ports on localhost, which would count as logins.
+# The only real login is the editor's.
 [site.key]
-ignored_cookies = {cookies}
+ignored_cookies = ["*"]
+
+[[site.bypass]]
+cookies = ["demo_session"]
 
 # The simulated visitors cannot decode Brotli.
 [site.compression]
@@ -109,8 +110,7 @@ def _plan_cluster(
     )
     location.directory.mkdir(exist_ok=True)
     config = location.directory / CONFIG_NAME
-    cookies = json.dumps([f"{first}*" for first in f"_{ascii_letters}"])
-    text = _CONFIG.format(origin=state.origin_url, cookies=cookies, features=features)
+    text = _CONFIG.format(origin=state.origin_url, features=features)
     config.write_text(text, encoding="utf-8")
     cluster = LocalCluster(location, state)
     cluster.prepare(f"{DEMO_CLUSTER_PREFIX}{origin_port}", ("--config", str(config)))

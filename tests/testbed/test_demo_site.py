@@ -49,7 +49,7 @@ def test_all_links_work_and_the_site_is_larger_than_all_caches() -> None:
 def test_only_a_logged_in_editor_changes_the_front_page_and_the_sitemap() -> None:
     editor = Forms(site := Site(DEPLOY_URL))
     assert not editor.respond(LOGIN_PATH, "", "password=wrong", 1).headers
-    assert editor.respond(EDITOR_PATH, "~session=1", "headline=x", 1).headers == (
+    assert editor.respond(EDITOR_PATH, "demo_session=1", "headline=x", 1).headers == (
         "Location: /login",
     )
     assert site == Site(DEPLOY_URL)

@@ -194,7 +194,7 @@ def _start(home: Home) -> None:
     _print_join_commands(service, _MEMBERS_WANTED - len(get_store(status)["members"]))
 
 
-def _has_same_settings(file: Path, text: str, *, compares_rules: bool) -> bool:
+def _has_same_settings(file: Path, text: str, *, compares_rules: bool = True) -> bool:
     """Whether the shared sections of the file have the settings in `text`.
 
     Without `compares_rules`, only the hosts and origins of sites count, because a second site test

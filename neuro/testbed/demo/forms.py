@@ -33,8 +33,7 @@ class Forms:
 
     def __init__(self, site: Site) -> None:
         self._site = site
-        # The nodes of the demo ignore cookies whose names start with a letter.
-        self._cookie = f"~session={secrets.token_hex(16)}"
+        self._cookie = f"demo_session={secrets.token_hex(16)}"
 
     def respond(self, target: str, cookies: str, body: str | None, now_s: float) -> Resource:
         """Handle a request for one of `FORM_PATHS`. `body` is None unless it is a POST."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from neuro.config.sites.rules import BypassRule
+from neuro.config.sites.schema import KeyConfig
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
@@ -45,6 +47,19 @@ async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: Scrip
     assert sorted(each.request.method for each in hints) == [b"DELETE", b"GET", b"POST"]
     assert {(each.request.authority, each.payload) for each in hints} == {(b"site.test", b"")}
     assert not opened
+
+
+async def test_ignored_cookie_is_a_session_if_a_bypass_rule_names_it(
+    origin: ScriptedOrigin,
+) -> None:
+    origin.gives(b"/save", b"")
+    key, bypass = KeyConfig(ignored_cookies=("*",)), (BypassRule(cookies=("session",)),)
+    async with run_checked_edge(origin.url, key=key, bypass=bypass) as edge:
+        hints = collect(edge, "hint")
+        await edge.request(b"PUT", b"/save", b"Cookie: other=1")
+        await edge.request(b"POST", b"/save", SESSION)
+        await wait_for(lambda: hints)
+    assert [each.request.method for each in hints] == [b"POST"]
 
 
 async def test_response_with_announced_paths_waits_for_the_reply(origin: ScriptedOrigin) -> None:

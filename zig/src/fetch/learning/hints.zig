@@ -26,7 +26,7 @@ const Request = @import("../../http/request_semantics.zig").Request;
 /// Send the notifications for the response of an origin or a peer.
 pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
     // The node that relays a request reports it.
-    if (input.is_background or input.isForPeer() or !input.request.message.isPersonal()) return;
+    if (input.is_background or input.isForPeer() or !hasSession(input)) return;
     const request = &input.snapshot.request;
     if (isHint(request, status) and
         control_plane.admit(input, &message_budgets.hints(input.owner())))
@@ -51,6 +51,20 @@ pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u
     const is_crawler = prefetch_training_flags.classifyClient(request) == .bot;
     const flag = std.mem.toBytes(std.mem.nativeToLittle(u64, @intFromBool(is_crawler)));
     notifyOfPage(input, "first-view", &flag);
+}
+
+/// A site that ignores all cookies names its login cookie in a bypass rule instead.
+fn hasSession(input: *const Input) bool {
+    if (input.request.message.isPersonal()) return true;
+    const decision = input.snapshot.decision;
+    for (decision.matches) |match| {
+        const rule = &decision.rules[match.index];
+        if (!rule.bypasses_cache) continue;
+        for (rule.when.request) |condition| {
+            if (condition == .cookies) return true;
+        }
+    }
+    return false;
 }
 
 /// Links can perform actions too: WordPress moves posts to the trash and switches themes with them.
