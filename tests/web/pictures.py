@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shlex
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 DEPLOY_S = 70
 """By then, all pages are cached."""
 TRAFFIC_S = 180
-"""The charts have one point per minute."""
+"""Long enough for the charts to show a trend, and shorter than the life of the login link."""
 SHOW_DEFAULT_DIRECTORY = """(temporary) => {
   const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
   for (let text; (text = texts.nextNode()); ) {
@@ -38,7 +37,7 @@ async def save(page: Page, name: str, last: str = "main > :last-child") -> None:
     box = await page.locator(last).first.bounding_box()
     assert box is not None
     await page.set_viewport_size(
-        {"width": 1_440, "height": min(1_000, int(box["y"] + box["height"]) + 15)}
+        {"width": 1_440, "height": min(1_100, int(box["y"] + box["height"]) + 15)}
     )
     await page.screenshot(path=ROOT / "docs" / "pictures" / f"{name}.png")
     await page.set_viewport_size({"width": 1_440, "height": 1_000})
@@ -51,10 +50,7 @@ async def take_pictures(demo: RunningDemo) -> None:
         await demo.deploy(editor)
         await asyncio.sleep(TRAFFIC_S - DEPLOY_S)
         status = demo.read("status")
-        link = demo.paste(
-            f"{shlex.join(SOURCES)} ctl dashboard --admin {status['admin']['address']}"
-        )
-        page = await web.open_page(browser, link.strip())
+        page = await web.open_page(browser, demo.login_link)
         await page.get_by_text("Waiting time saved").wait_for()
         await save(page, "overview")
         await page.locator(".site-summary h2 a").click()
@@ -68,8 +64,7 @@ async def take_pictures(demo: RunningDemo) -> None:
         await web.navigate(page, "Traffic")
         await save(page, "traffic", ".columns")
 
-        await web.navigate(page, "Overview")
-        await page.get_by_text("Add a site").click()
+        await page.goto(f"http://localhost:{demo.dashboard}/#/overview?add=1")
         await page.get_by_role("textbox").nth(0).fill("www.example.org")
         await page.get_by_role("textbox").nth(1).fill(status["origins"][0]["url"])
         await page.get_by_label("Site test").wait_for()
