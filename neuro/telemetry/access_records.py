@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import ipaddress
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -40,7 +39,6 @@ class _Text(NamedTuple):
     selecting: bytes = b""
 
 
-@functools.lru_cache(maxsize=4_096)
 def format_client(packed: bytes) -> str:
     """Format a packed IP address; empty if there is none."""
     return str(ipaddress.ip_address(packed)) if packed else ""

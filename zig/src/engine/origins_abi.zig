@@ -230,7 +230,7 @@ pub export fn nc_engine_control(
             learned.rule_files.reset(number);
             learned.image_lists.reset(number);
         },
-        .set_image_list => learned.image_lists.set(number, text),
+        .set_image_list => setImageList(engine, number, text),
         .set_prefetch_budget => {
             if (text.len != @sizeOf(u32)) return -1;
             learned.prefetch_budgets.set(number, std.mem.bytesToValue(u32, text));
@@ -316,6 +316,14 @@ fn startBackground(engine: *Engine, id: u64, encoded: []const u8) i64 {
     const command = background.createCommand(account, id, encoded) orelse return -1;
     engine.threads[@intCast(id % engine.threads.len)].commands.push(&command.node);
     return 0;
+}
+
+fn setImageList(engine: *Engine, page_hash: u64, content: []const u8) void {
+    const lists = &engine.shared.learned.image_lists;
+    lists.set(page_hash, content);
+    const ticket = engine.slab.epochs.enterGuest();
+    defer engine.slab.epochs.leaveGuest(ticket);
+    lists.removeEvicted(engine.slab);
 }
 
 fn isOutdated(engine: *Engine, key: []const u8, now_ms: u64) bool {

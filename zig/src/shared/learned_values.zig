@@ -120,13 +120,23 @@ pub const Validity = struct {
         .until_ms = std.math.maxInt(u64),
         .use_count = std.math.maxInt(u64),
     };
+
+    fn hasEnded(self: Validity, now_ms: u64) bool {
+        return now_ms >= self.until_ms or self.use_count == 0;
+    }
 };
 
 /// A cache of what Python has computed for each page. A new file replaces the one in its slot,
 /// which is then computed again.
+///
+/// Most pages of a large site are viewed rarely, so their files would stay long after they could
+/// be used, and the table would grow for hours. Code that adds a file therefore also calls
+/// `removeEnded` or `removeEvicted`. Each call checks the next few slots.
 pub const PageFiles = struct {
     const slot_count = 16384;
     const bytes_max = 8 << 20;
+    /// An obsolete file is removed within 512 calls.
+    const checked_slots_per_call = 32;
 
     const Entry = struct { key: u64, validity: Validity, content: []const u8 };
 
@@ -135,6 +145,8 @@ pub const PageFiles = struct {
     bytes: usize = 0,
     /// The slot that is emptied next if the files need too much memory.
     evicted_next: usize = 0,
+    /// The first slot that is checked next for an obsolete file.
+    checked_next: usize = 0,
     /// Python increases it to discard all files, including those that are on their way.
     version: u64 = 0,
 
@@ -193,10 +205,36 @@ pub const PageFiles = struct {
         self.mutex.lock();
         defer self.mutex.unlock();
         const entry = self.slots[key % slot_count] orelse return null;
-        const validity = &entry.validity;
-        if (entry.key != key or now_ms >= validity.until_ms or validity.use_count == 0) return null;
-        validity.use_count -= 1;
+        if (entry.key != key or entry.validity.hasEnded(now_ms)) return null;
+        entry.validity.use_count -= 1;
         return try memory.dupe(u8, entry.content);
+    }
+
+    /// Remove the files in the next few slots whose validity has ended.
+    pub fn removeEnded(self: *PageFiles, now_ms: u64) void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        for (self.takeSlotsToCheck()) |*slot| {
+            const entry = slot.* orelse continue;
+            if (entry.validity.hasEnded(now_ms)) self.clear(slot);
+        }
+    }
+
+    /// Remove the files in the next few slots whose pages have left the cache. The keys of the
+    /// files must be hashes of cache keys, and the caller must be in an epoch of `slab`.
+    pub fn removeEvicted(self: *PageFiles, slab: anytype) void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        for (self.takeSlotsToCheck()) |*slot| {
+            const entry = slot.* orelse continue;
+            if (slab.findByHash(entry.key) == null) self.clear(slot);
+        }
+    }
+
+    fn takeSlotsToCheck(self: *PageFiles) []?*Entry {
+        const first = self.checked_next;
+        self.checked_next = (first + checked_slots_per_call) % slot_count;
+        return self.slots[first..][0..checked_slots_per_call];
     }
 
     fn clear(self: *PageFiles, slot: *?*Entry) void {
@@ -274,6 +312,39 @@ test "the files stay within their memory" {
     const content: [64 << 10]u8 = @splat(0);
     for (0..200) |key| files.put(key, 0, .{ .until_ms = 1, .use_count = 1 }, &content);
     try std.testing.expectEqual(PageFiles.bytes_max, files.bytes);
+}
+
+test "expired files do not accumulate while new pages are viewed" {
+    const files = try std.testing.allocator.create(PageFiles);
+    defer std.testing.allocator.destroy(files);
+    files.* = .{};
+    defer files.reset(0);
+    const lifetime_ms = 100;
+    const calls_per_pass = PageFiles.slot_count / PageFiles.checked_slots_per_call;
+    // One page is viewed each millisecond, and its file has one byte.
+    for (0..PageFiles.slot_count) |now_ms| {
+        files.put(now_ms, 0, .{ .until_ms = now_ms + lifetime_ms, .use_count = 1 }, "x");
+        files.removeEnded(now_ms);
+        try std.testing.expect(files.bytes >= @min(now_ms, lifetime_ms));
+        try std.testing.expect(files.bytes <= lifetime_ms + calls_per_pass);
+    }
+}
+
+test "a file without an expiry time is removed only after its page has been evicted" {
+    const files = try std.testing.allocator.create(PageFiles);
+    defer std.testing.allocator.destroy(files);
+    files.* = .{};
+    defer files.reset(0);
+    const SlabWithEvenPages = struct {
+        fn findByHash(_: @This(), hash: u64) ?u64 {
+            return if (hash % 2 == 0) hash else null;
+        }
+    };
+    for (0..PageFiles.slot_count) |key| files.set(key, "x");
+    for (0..PageFiles.slot_count / PageFiles.checked_slots_per_call) |_| {
+        files.removeEvicted(SlabWithEvenPages{});
+    }
+    for (files.slots, 0..) |slot, key| try std.testing.expectEqual(key % 2 == 0, slot != null);
 }
 
 test "a budget refills, and belongs to one visitor" {

@@ -169,6 +169,7 @@ fn store(input: *const Input, scratch: *Scratch, file: *const RuleFile, content:
         .{ .until_ms = loop.now_ms + file.lifetime_ms, .use_count = file.use_count },
         try scratch.concat(&.{ std.mem.asBytes(&digest), content }),
     );
+    files.removeEnded(loop.now_ms);
 }
 
 /// Return the page's file, unless it is too old or a page that its links are from has changed.
