@@ -42,7 +42,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-python check-zig check-dashboard check-lock bench sim soak freeze docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-python check-zig check-dashboard check-lock bench sim soak freeze generate docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -265,9 +265,13 @@ endif
 soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
 	@tests/soak/run.sh $(or $(NAME),kv)
 
+# The first stage of both binaries, the package and the image: the unpacked program in build/out/freeze/neurocache.
 # Without micromamba, this copies system libraries, so it must not run while apt upgrades them.
-freeze: tools | $(filter test-programs,$(MAKECMDGOALS)) ## build the unpacked (one-directory) program in build/out/freeze/neurocache
+freeze: tools | $(filter test-programs,$(MAKECMDGOALS))
 	@$(PYTHON) packaging/freeze.py
+
+generate: native $(TOOLS_STAMP) ## update the generated reference pages and the dashboard's API types
+	@PYTHONPATH=build $(PYTHON) -m generators
 
 docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error
 	@$(PYTHON) build/docs_site.py

@@ -1,9 +1,9 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
 """The policy network of one two-action decision, with its sample buffer and its PPO update.
 
-`neuro/features/learning/ppo/reference.py` defines the algorithm in torch. This module computes the
-same update with hand-written gradients, so that a node learns without numpy or torch. A test
-compares the two.
+`tests/features/learning/train/ppo_reference.py` defines the algorithm in torch. This module
+computes the same update with hand-written gradients, so that a node learns without numpy or torch.
+A test compares the two.
 """
 
 from libc.math cimport exp, isfinite, log, pow, sqrt

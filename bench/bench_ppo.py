@@ -17,8 +17,9 @@ from pytest_benchmark.fixture import BenchmarkFixture
 from neuro import native
 from neuro.features.learning.eviction import traces, training
 from neuro.features.learning.eviction.generated_traffic import draw_scenario
-from neuro.features.learning.ppo import ppo, reference
+from neuro.features.learning.ppo import ppo
 from neuro.features.learning.ppo.learner import Decision, Learner
+from tests.features.learning.train import ppo_reference as reference
 
 DECISION = Decision("benchmark", feature_count=27, price_min=0.05, price_max=150)
 

@@ -26,6 +26,7 @@ AREAS = {
     "_core": f"{_DATA_PLANE} kvstore/framing kvstore/log raft",
     "bench": "bench",
     "build": "distribution",
+    "build/generators": "cli config features/explain server/admin telemetry",
     "requirements.lock": "distribution",
     "neuro": "server",
     "neuro/cli": "cli testbed",

@@ -11,8 +11,7 @@ In the order in which a command passes through them:
    `admin_endpoints`. `node_status` has the type of the status.
 4. `output_formats` prints the result, or `error_output` the error. `exit_codes` lists the codes.
 
-`reference_docs` generates the reference page. This package contains only argument handling, output
-formats and exit codes.
+This package contains only argument handling, output formats and exit codes.
 """
 
 import sys

@@ -7,8 +7,7 @@ contains the paths of secret files, never their contents.
 In the order in which a setting passes through them:
 
 1. `option_declaration` declares an option: node sections are in `schema` and `sections`, and
-   `[[site]]` tables and recipes in `sites`. `reference_docs` generates the reference page from
-   them.
+   `[[site]]` tables and recipes in `sites`.
 2. `load` merges the sources. `file_snapshot` reads the files, and `overrides` the flags and
    variables. `toml_table` converts tables, `value_types` single values, and `secret` reads secrets.
 3. `validation` checks combinations, and `directories` what a directory origin would publish.

@@ -7,8 +7,7 @@ Each kind of data, from its source to its reader:
   response out of the cache. `access_log_tail` streams the access log. `top_k` and
   `request_history_store` keep the dashboard's statistics.
 - Metrics: `loop_lag` and `site_metrics` are among the sources. The `schemas` declare each value
-  with `stat_declarations`, `metrics` exports them, and `metrics_docs_generator` documents them.
-  `alerts` defines the form of an alert.
+  with `stat_declarations`, and `metrics` exports them. `alerts` defines the form of an alert.
 - Traces: `spans` records them, and `span_export` sends them to an OpenTelemetry collector.
 
 Telemetry never blocks the event loop: threads write the logs, and counters are read only on demand.

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from typer.core import TyperGroup
 
+from generators.cli import render_reference, walk
 from neuro.cli.main import SUMMARIES, main, render_completion
-from neuro.cli.reference_docs import render_reference, walk
 from tests.cli.parsing import parse_context, unwrap
 from tests.support.programs import find_program
 from tests.support.repository import ROOT
@@ -34,7 +34,7 @@ _neurocache_completion
 
 
 def test_the_reference_page_is_current() -> None:
-    hint = "run: python -m neuro.cli.reference_docs > docs/reference/cli.md"
+    hint = "run: make generate"
     assert PAGE.read_text(encoding="utf-8") == render_reference(), hint
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from generators.configuration import render_reference
 from neuro.config import OPTIONS, load_config
-from neuro.config.reference_docs import render_reference
 from neuro.config.secret import read_secret
 from neuro.config.sections.https import select_acme_names
 from neuro.config.sections.node import default_data_home
@@ -368,7 +368,7 @@ def test_a_missing_secret_file_is_named(tmp_path: Path) -> None:
 
 
 def test_the_page_in_the_repository_is_up_to_date() -> None:
-    hint = "run: python -m neuro.config.reference_docs > docs/reference/configuration.md"
+    hint = "run: make generate"
     assert PAGE.read_text(encoding="utf-8") == render_reference(), hint
 
 

@@ -12,9 +12,9 @@ from typing import Any
 from typer.core import TyperGroup
 from typer.main import get_command
 
+from generators.configuration import render_reference
 from neuro.cli.main import app
 from neuro.config import OPTIONS
-from neuro.config.reference_docs import render_reference
 from tests.support.repository import ROOT, name_of, sources
 
 COMMANDS_MAX = 66

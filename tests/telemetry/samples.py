@@ -5,12 +5,12 @@ These are plain mappings with every key of `EdgeService.stats`, `Slab.stats` and
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable
 from typing import Any, cast
 
 from prometheus_client.metrics_core import Metric
 
+from generators.metrics import render_metrics_reference
 from neuro.edge.parsing.parser import Parser
 from neuro.engine.cpu_budget import CpuBudget
 from neuro.features.dns.status import Dns
@@ -28,7 +28,6 @@ from neuro.features.tls.status import CertificateLoads, Https
 from neuro.server.reports.member_health import ClusterView, evaluate_members
 from neuro.telemetry.loop_lag import LoopLag, LoopLagStats
 from neuro.telemetry.metrics import NodeMetrics
-from neuro.telemetry.metrics_docs_generator import render_metrics_reference
 from neuro.telemetry.schemas.counters import (
     OUTCOMES,
     EdgeStats,
@@ -292,7 +291,3 @@ def render_page() -> str:
     """docs/reference/metrics.md as it should be."""
     families = (family for family in collect_all() if family.name.startswith("neurocache_"))
     return render_metrics_reference(families)
-
-
-if __name__ == "__main__":
-    sys.stdout.write(render_page())

@@ -40,7 +40,7 @@ def test_computed_fields_are_declared(calls: list[LogCall]) -> None:
 
 def test_the_reference_page_is_up_to_date(calls: list[LogCall]) -> None:
     page = ROOT / "docs" / "reference" / "log-events.md"
-    hint = "run: python -m tests.telemetry.log_events > docs/reference/log-events.md"
+    hint = "run: make generate"
     assert page.read_text(encoding="utf-8") == log_events.render_page(calls), hint
 
 

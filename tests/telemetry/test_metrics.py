@@ -125,7 +125,7 @@ def test_labels_never_come_from_traffic() -> None:
 
 def test_the_reference_page_is_up_to_date() -> None:
     page = ROOT / "docs" / "reference" / "metrics.md"
-    hint = "run: python -m tests.telemetry.samples > docs/reference/metrics.md"
+    hint = "run: make generate"
     assert page.read_text(encoding="utf-8") == render_page(), hint
 
 

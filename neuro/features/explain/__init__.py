@@ -6,5 +6,5 @@
 3. `reason_codes` explains the decision, `freshness_breakdown` itemizes the age and TTL calculation,
    and `config_suggestions` proposes configuration changes.
 
-`status` has the report's schema. `cache_status_docs` generates the Cache-Status reference page.
+`status` has the report's schema.
 """

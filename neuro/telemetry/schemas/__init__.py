@@ -4,7 +4,7 @@ A feature keeps its own types in its `status` module, which follows the same con
 
 The OpenAPI document, the API reference and the dashboard's TypeScript types are generated from
 these classes, so their names and docstrings are visible to users. A string in `Annotated` describes
-a field. Run `python build/admin_api.py` after a change. The CLI imports these modules only for type
+a field. Run `make generate` after a change. The CLI imports these modules only for type
 checking.
 
 Unless a field says otherwise, durations are in seconds and timestamp strings are in RFC 3339

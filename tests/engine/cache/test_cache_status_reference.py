@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from neuro.features.explain.cache_status_docs import ORIGIN_ERRORS, OTHER_DETAILS, render_page
+from generators.cache_status import ORIGIN_ERRORS, OTHER_DETAILS, render_page
 from neuro.features.explain.reason_codes import REASONS
 from tests.support.repository import ROOT
 
@@ -18,7 +18,7 @@ def find_in_sources(directory: str, files: str, pattern: str) -> set[str]:
 
 def test_the_page_is_up_to_date() -> None:
     page = "docs/reference/cache-status.md"
-    hint = f"run: python -m neuro.features.explain.cache_status_docs > {page}"
+    hint = "run: make generate"
     assert (ROOT / page).read_text(encoding="utf-8") == render_page(), hint
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from generators.cache_status import ORIGIN_ERRORS, OTHER_DETAILS
 from neuro.engine.http.caching import CLOCKS_APART_S
 from neuro.engine.http.dates import format_date
-from neuro.features.explain.cache_status_docs import ORIGIN_ERRORS, OTHER_DETAILS
 from neuro.features.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.features.explain.reason_codes import REASONS, get_rule
 from neuro.native import call_caching_rule

@@ -10,7 +10,7 @@ import httpx
 import pytest
 from starlette.applications import Starlette
 
-import admin_api
+from generators import admin_api
 from neuro.cli import admin_endpoints
 from neuro.server.admin import static_files
 from tests.support.http_client import make_http_client
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from tests.support.admin_node import Admin
 
 SCRIPT_BYTES_MAX = 250_000
-HINT = "run: python build/admin_api.py"
+HINT = "run: make generate"
 
 
 async def test_dashboard_loads_no_external_resources(admin: Admin) -> None:

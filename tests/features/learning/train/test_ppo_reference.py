@@ -8,9 +8,15 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 
 import torch
 
-from neuro.features.learning.ppo import reference
 from neuro.features.learning.ppo.learner import Decision, Learner
-from neuro.features.learning.ppo.reference import Policy, Samples, make_optimizer, train, update
+from tests.features.learning.train import ppo_reference
+from tests.features.learning.train.ppo_reference import (
+    Policy,
+    Samples,
+    make_optimizer,
+    train,
+    update,
+)
 
 pytestmark = pytest.mark.slow  # An optimizer of torch takes seconds to import.
 
@@ -52,7 +58,7 @@ def test_compiled_update_equals_the_reference() -> None:
 def test_comparison_depends_on_clipping_and_entropy(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reference, name, 0.25)
+    monkeypatch.setattr(ppo_reference, name, 0.25)
     assert compare_updates() > 1e-5
 
 
@@ -69,7 +75,7 @@ def test_entropy_bonus_keeps_the_policy_closer_to_uniform(monkeypatch: pytest.Mo
         return float(policy(samples, price).entropy().mean().item())
 
     with_bonus = train_entropy()
-    monkeypatch.setattr(reference, "ENTROPY_COEFFICIENT", 0)
+    monkeypatch.setattr(ppo_reference, "ENTROPY_COEFFICIENT", 0)
     assert with_bonus > train_entropy()
 
 

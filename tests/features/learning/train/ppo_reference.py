@@ -1,7 +1,7 @@
 """The one-step form of PPO that learns the refresh and duration decisions, in torch.
 
 This is the reference for the update that a node computes in `_core/policy_network.pyx`. It differs
-from `ppo.py` in two ways, both because of the problem:
+from `neuro/features/learning/ppo/ppo.py` in two ways, both because of the problem:
 
 - Each decision is a one-step episode. The return is the reward, so there is no discounting and no
   generalized advantage estimation.
