@@ -1,10 +1,9 @@
-# Runs `make test-release`, the tests that the gate leaves out, and a sample of mutants, every night
-# and before each release.
+# Runs `make test-release`, the tests that the gate leaves out, and a sample of mutants, every night.
+# A release runs only the former, because the result of the mutants depends on the sample.
 name: release-tests
 on:
   schedule:
     - cron: "17 3 * * *"
-  workflow_call:
   workflow_dispatch:
 permissions:
   contents: read

@@ -1,4 +1,5 @@
-# Publishes a release for each vX.Y.Z tag. Nothing is published unless the tests pass on both architectures.
+# Publishes a release for each vX.Y.Z tag. An architecture's files are published only if
+# its tests pass, and only x86-64 is required. See docs/development/releases.md.
 name: release
 on:
   push:
@@ -7,14 +8,13 @@ permissions:
   contents: read
 
 jobs:
-  tests:
-    uses: ./.github/workflows/release-tests.yml
-
   build:
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    continue-on-error: ${{ endsWith(matrix.runner, '-arm') }}
     container:
       image: debian:12
       options: --privileged --init # debootstrap needs to mount file systems.
@@ -37,13 +37,18 @@ jobs:
       - run: packaging/try_file.sh bookworm
       - run: FILE=dist/neurocache-slim packaging/try_file.sh
       - run: make soak NAME=upgrade
+      - name: Keep the files, because the next tests build their own
+        run: mv dist/release /tmp/release
+      - run: make test-release
+        env:
+          NEUROCACHE_REQUIRE_ALL: "1"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
-          path: dist/release
+          path: /tmp/release
 
   publish:
-    needs: [build, tests]
+    needs: build
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -54,7 +59,7 @@ jobs:
         with:
           path: release
           merge-multiple: true
-      - name: One list of checksums for both
+      - name: One list of checksums for all architectures
         run: cd release && rm SHA256SUMS && sha256sum -- * > ../SHA256SUMS && mv ../SHA256SUMS .
       - uses: actions/attest-build-provenance@v2
         with:
