@@ -20,9 +20,7 @@ from tests.support.repository import ROOT
 
 FURTHER_SEED_COUNT = 80
 """Seeds to try if a source change has shifted the random draws. Most mutants need one or two."""
-every_bug = pytest.mark.parametrize(
-    "mutant", MUTANTS, ids=lambda mutant: f"{mutant.line} {mutant.name}"
-)
+every_bug = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 
 
 @pytest.mark.slow
@@ -54,7 +52,7 @@ def find_violation(seed: int) -> str | None:
 def test_mutant_is_caught(mutant: Mutant, pool: Pool) -> None:
     kept_seed, _ = read_catches().get(mutant.name, (0, ""))
     seed, _ = pool.apply(hunt, (mutant, kept_seed, FURTHER_SEED_COUNT))
-    assert seed, f"find it a new seed: python -m tests.kvstore.sim.mutants {mutant.line} --write"
+    assert seed, f"find it a new seed: python -m tests.kvstore.sim.mutants {mutant.name!r} --write"
     assert not find_violation(seed), f"seed {seed} also fails without the mutant"
 
 

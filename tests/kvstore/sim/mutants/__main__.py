@@ -21,11 +21,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tests.kvstore.sim.mutants", description=__doc__
     )
-    parser.add_argument("lines", nargs="*", type=int, help="lines of the list; all by default")
+    parser.add_argument(
+        "name", nargs="?", default="", help="select the mutants with this text in their names"
+    )
     parser.add_argument("--seeds", type=int, default=300, help="seeds before giving up")
     parser.add_argument("--write", action="store_true", help="update the table in the document")
     arguments = parser.parse_args()
-    chosen = [bug for bug in MUTANTS if not arguments.lines or bug.line in arguments.lines]
+    chosen = [bug for bug in MUTANTS if arguments.name in bug.name]
+    if not chosen:
+        parser.error(f"no mutant has `{arguments.name}` in its name")
     catches = read_catches()
     tasks = [(bug, catches.get(bug.name, (0, ""))[0], arguments.seeds) for bug in chosen]
     survivors = 0

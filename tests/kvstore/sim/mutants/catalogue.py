@@ -1,8 +1,4 @@
-"""All mutants, at least one for each applicable entry in a list of 82 real-world failures.
-
-A mutant's `line` is the number of its entry in that list, or 0 for a rule specific to this KV
-store.
-"""
+"""All mutants. Most repeat a bug of another Raft implementation, and some a former bug of ours."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants of votes, terms, logs and elections. For the numbers, see `catalogue`."""
+"""Mutants of votes, terms, logs and elections."""
 
 from __future__ import annotations
 
@@ -6,70 +6,60 @@ from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_core, plant_she
 
 ELECTIONS = (
     plant_core(
-        1,
         "a vote is sent before it is durable",
         "election",
         "core.send_after_persist(VoteReply(",
         "core.send(VoteReply(",
     ),
     plant_core(
-        2,
         "term is forgotten at restart",
         "member_state",
         "self.term: Term = hard_state.term",
         "self.term: Term = log.last_term",
     ),
     plant_core(
-        3,
         "vote is erased on every step-down",
         "election",
         "        core.term = term\n        core.vote = NO_NODE\n    if core.role",
         "        core.term = term\n    core.vote = NO_NODE\n    if core.role",
     ),
     plant_core(
-        4,
         "logs are compared by length",
         "log",
         "return (term, index) >= (self.last_term, self.last_index)",
         "return index >= self.last_index",
     ),
     plant_core(
-        5,
         "older terms are committed by counting",
         "replication",
         " and log.store.term_at(agreed) == core.term",
         "",
     ),
     plant_core(
-        6,
         "commit index decreases",
         "log",
         "if index <= self.commit_index:\n            return False",
         "if index == self.commit_index:\n            return False",
     ),
     plant_core(
-        7,
         "match index decreases",
         "progress",
         "        if has_advanced:\n            self.match_index = match",
         "        self.match_index = match",
     ),
     plant_core(
-        8,
         "next index falls to match",
         "progress",
         "max(min(rejected, hint + 1), self.match_index + 1)",
         "min(rejected, hint + 1)",
     ),
     plant_core(
-        9,
         "quorum from an unsorted list",
         "quorum",
         "    reached.sort()\n",
         "",
     ),
     plant_core(
-        10,
         "a deposed leader rolls back",
         "election",
         "    core.progress.clear()\n    core.is_round_due = False",
@@ -78,14 +68,12 @@ ELECTIONS = (
         "    core.progress.clear()\n    core.is_round_due = False",
     ),
     plant_core(
-        11,
         "an empty append is not checked",
         "replication",
         "    if log.matches(message.prev_index, message.prev_term):",
         "    if not message.entries or log.matches(message.prev_index, message.prev_term):",
     ),
     plant_core(
-        12,
         "a stale append truncates",
         "log",
         "        return entries[-1].index\n",
@@ -95,7 +83,6 @@ ELECTIONS = (
         "        return last\n",
     ),
     plant_core(
-        13,
         "a compacted prev counts as conflict",
         "replication",
         "    if message.prev_index < log.commit_index:",
@@ -104,21 +91,18 @@ ELECTIONS = (
         "    if message.prev_index < log.commit_index:",
     ),
     plant_core(
-        15,
         "a follower acknowledges before its disk",
         "replication",
         "    core.send_after_persist(AppendReply(core.id, leader, core.term, match, round_))",
         "    core.send(AppendReply(core.id, leader, core.term, match, round_))",
     ),
     plant_core(
-        16,
         "a leader counts itself before its disk",
         "replication",
         "core.match_indexes(log.stable_index)",
         "core.match_indexes(log.last_index)",
     ),
     plant_shell(
-        17,
         "the shell sends before it writes",
         "shell",
         "        for message in ready.messages:\n            self._send(message)",
@@ -126,14 +110,12 @@ ELECTIONS = (
         "            self._send(message)",
     ),
     plant_core(
-        18,
         "a rejected probe does not back off",
         "progress",
         "        self.next_index = max(min(rejected, hint + 1), self.match_index + 1)\n",
         "",
     ),
     Mutant(
-        19,
         "a removed member can disrupt the leader",
         (
             Edit(
@@ -149,21 +131,18 @@ ELECTIONS = (
         ),
     ),
     plant_core(
-        20,
         "no pre-vote: a partitioned member raises its term",
         "election",
         "    elif core.options.pre_vote:",
         "    elif not core.options.pre_vote:",
     ),
     plant_core(
-        21,
         "a deposed leader is not notified of the newer term",
         "dispatch",
         "    elif isinstance(message, m.LEADER_MESSAGES):",
         "    elif message.term < 0:",
     ),
     Mutant(
-        22,
         "pre-vote deadlock between log and term",
         (
             Edit(
@@ -174,14 +153,12 @@ ELECTIONS = (
         ),
     ),
     plant_core(
-        23,
         "a pre-candidate does not count itself",
         "election",
         "core.votes = {core.id: True}",
         "core.votes = {}",
     ),
     Mutant(
-        24,
         "a pre-candidate keeps the old leader",
         (
             Edit(
@@ -197,35 +174,30 @@ ELECTIONS = (
         ),
     ),
     plant_core(
-        25,
         "a leader without a quorum does not step down",
         "election",
         "    if core.now > _find_quorum_deadline_ms(core):",
         "    if core.now < 0:",
     ),
     plant_core(
-        26,
         "sending a heartbeat counts as a response",
         "leader_actions",
         "        send_heartbeat(core, peer)",
         "        core.progress[peer].heard_ms = core.now\n        send_heartbeat(core, peer)",
     ),
     plant_core(
-        27,
         "a restarted follower never times out",
         "member_state",
         "        self.reset_election_deadline()\n\n    def reset",
         "        self.election_deadline_ms = 1 << 60\n\n    def reset",
     ),
     plant_core(
-        28,
         "a leader with a stalled disk does not step down",
         "leadership_transfer",
         "    if core.is_disk_stalled():\n        resign(core)",
         "    pass",
     ),
     plant_core(
-        30,
         "lost appends are never noticed",
         "replication",
         "        progress.needs_empty_append = True",

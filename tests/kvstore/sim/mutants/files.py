@@ -1,4 +1,4 @@
-"""Mutants of log files, snapshot files and full disks. For the numbers, see `catalogue`."""
+"""Mutants of log files, snapshot files and full disks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_store
 
 FILES = (
     plant_store(
-        0,
         "the log recovered at startup is not synced",
         "log.wal",
         "        file.write(found.last_offset, again + bytes(found.torn_bytes))\n        file.sync()\n",
@@ -15,21 +14,18 @@ FILES = (
         "            file.sync()\n",
     ),
     plant_store(
-        58,
         "a second offer discards a verified snapshot",
         "log.snapshots",
         "                if digest not in self._verified:\n",
         "                if digest:\n",
     ),
     plant_store(
-        59,
         "snapshot chunks are accepted out of order",
         "log.snapshots",
         'fresh = data[max(0, held - offset) :] if offset <= held else b""',
         "fresh = data",
     ),
     plant_store(
-        62,
         "an old snapshot is removed before the new one is renamed",
         "log.snapshots",
         "            self._disk.rename(temporary, name)\n            self._disk.sync_directory()\n",
@@ -40,7 +36,6 @@ FILES = (
         "            self._disk.sync_directory()\n",
     ),
     plant_store(
-        63,
         "a new segment's name is not made durable",
         "log.wal",
         "        self._disk.rename(TEMPORARY_NAME, segment_name(sequence))\n"
@@ -48,35 +43,30 @@ FILES = (
         "        self._disk.rename(TEMPORARY_NAME, segment_name(sequence))\n",
     ),
     plant_store(
-        64,
         "sectors written out of order are treated as corruption",
         "log.wal_format",
         "    return data_end < stop or _has_empty_sector(segment, offset, stop)",
         "    return data_end < stop",
     ),
     plant_store(
-        65,
         "a torn tail is treated as corruption",
         "log.wal",
         "    if is_last and segment.used_bytes and is_torn(content, segment.used_bytes):",
         "    if is_last and segment.used_bytes and not rest_bytes:",
     ),
     plant_store(
-        65,
         "log corruption is truncated like a torn tail",
         "log.wal",
         "    if is_last and segment.used_bytes and is_torn(content, segment.used_bytes):",
         "    if is_last and segment.used_bytes:",
     ),
     plant_store(
-        66,
         "the log is read without its checksums",
         "log.wal_format",
         "    if crc32c(memoryview(segment)[start:stop], previous_crc) != crc:",
         "    if crc == 0:",
     ),
     Mutant(
-        66,
         "a snapshot is read without its checksums",
         (
             Edit(
@@ -92,7 +82,6 @@ FILES = (
         ),
     ),
     plant_store(
-        67,
         "a failed sync is retried",
         "log.wal",
         "        self._file.sync()\n        self._record_sync(",
@@ -103,7 +92,6 @@ FILES = (
         "        self._record_sync(",
     ),
     plant_store(
-        68,
         "a full disk leaves half a segment behind",
         "log.wal",
         "        file = self._allocate_file(size_bytes)\n        if self._file is not None:",
@@ -113,21 +101,18 @@ FILES = (
         "        if self._file is not None:",
     ),
     plant_store(
-        68,
         "an alarm is never cleared",
         "replica.system_state",
         "                self.alarms.discard(alarm)",
         "                self.alarms.add(alarm)",
     ),
     plant_store(
-        69,
         "a segment is removed one entry too early",
         "log.wal",
         "self._segments[0].last_index <= self._base.index:",
         "self._segments[0].last_index <= self._base.index + 1:",
     ),
     plant_store(
-        71,
         "the chain between batches is not checked",
         "log.wal",
         "        if batch.previous_crc != found.previous_crc and not (is_first and offset == 0):",
@@ -135,7 +120,6 @@ FILES = (
     ),
     # Correct code never trips the check, so the mutant also adds a bug that does.
     Mutant(
-        14,
         "a stale append truncates committed entries unchecked (two bugs)",
         (
             Edit(

@@ -1,4 +1,4 @@
-"""Mutants of leadership transfer, reads and membership. For the numbers, see `catalogue`."""
+"""Mutants of leadership transfer, reads and membership."""
 
 from __future__ import annotations
 
@@ -6,35 +6,30 @@ from tests.kvstore.sim.mutants.mutant import plant_core, plant_shell
 
 MEMBERS = (
     plant_core(
-        31,
         "a transfer target requests pre-votes",
         "leadership_transfer",
         "core.may_campaign():\n        election.start_election(core, is_transfer=True)",
         "core.may_campaign():\n        election.start_pre_vote(core)",
     ),
     plant_core(
-        32,
         "a failed transfer blocks proposals forever",
         "leadership_transfer",
         "        core.transfer_target = NO_NODE\n\n\ndef resign_if",
         "        pass\n\n\ndef resign_if",
     ),
     plant_core(
-        0,
         "a repeated request extends a transfer",
         "leadership_transfer",
         "    if core.transfer_target == NO_NODE:\n        # Only the first",
         "    if core.transfer_target in (NO_NODE, target):\n        # Only the first",
     ),
     plant_core(
-        33,
         "leadership is offered to learners",
         "leadership_transfer",
         "    if target == core.id or target not in configuration.voters:",
         "    if target == core.id or target not in configuration.members():",
     ),
     plant_core(
-        35,
         "reads before the term's first commit",
         "read_index",
         "    core.read_count += len(requests)\n"
@@ -42,28 +37,24 @@ MEMBERS = (
         "    core.read_count += len(requests)\n    if core.log.commit_index < 0:",
     ),
     plant_core(
-        36,
         "a leader serves reads without a quorum",
         "read_index",
         "    core.reads_pending.append(read)\n    core.is_round_due = True",
         "    _respond(core, read, Code.OK)",
     ),
     plant_core(
-        37,
         "a read is confirmed by an older round",
         "read_index",
         "core.log.commit_index, core.round + 1)",
         "core.log.commit_index, core.round)",
     ),
     plant_shell(
-        40,
         "a read does not wait for the applied index",
         "client_frontend",
         "            if machine.applied_index >= index:",
         "            if machine.applied_index >= 0:",
     ),
     plant_core(
-        41,
         "one acknowledgement confirms a read",
         "read_index",
         "    return quorum.quorum_value(core.log.configuration, core.acked_rounds(core.round))",
@@ -71,42 +62,36 @@ MEMBERS = (
         "    return core.round if is_single else max(core.acked_rounds(0).values())",
     ),
     plant_core(
-        42,
         "members change before the term's first commit",
         "membership",
         "\n        or log.commit_index < core.term_start_index",
         "",
     ),
     plant_core(
-        43,
         "a second change while one is pending",
         "membership",
         "        log.configuration_index > log.commit_index\n        or log",
         "        log",
     ),
     plant_core(
-        44,
         "commitment ignores the outgoing half",
         "quorum",
         "    if configuration.outgoing:\n        agreed",
         "    if not configuration.voters:\n        agreed",
     ),
     plant_core(
-        44,
         "elections ignore the outgoing half",
         "quorum",
         "    if configuration.outgoing:\n        other",
         "    if not configuration.voters:\n        other",
     ),
     plant_core(
-        44,
         "configuration is not read back at restart",
         "log",
         "            self._track_configurations(held)",
         "            pass",
     ),
     plant_core(
-        45,
         "an uncommitted configuration survives a snapshot",
         "log",
         "        self._configurations = [(snapshot.index, snapshot.configuration)]",
@@ -114,14 +99,12 @@ MEMBERS = (
         "            (snapshot.index, snapshot.configuration), self._configurations[-1]\n        ]",
     ),
     plant_core(
-        46,
         "compaction forgets the configuration",
         "log",
         "        active = self.configuration_at(index)",
         "        active = self._configurations[0][1]",
     ),
     plant_core(
-        47,
         "truncation keeps the configuration",
         "log",
         "        while self._configurations[-1][0] >= index:\n"
@@ -129,35 +112,30 @@ MEMBERS = (
         "",
     ),
     plant_core(
-        48,
         "learners count in the quorum",
         "quorum",
         "    agreed = agreed_value(configuration.voters, values)",
         "    agreed = agreed_value(configuration.members(), values)",
     ),
     plant_core(
-        48,
         "learners campaign",
         "member_state",
         "if not log.configuration.is_voter(self.id) and (",
         "if self.id not in log.configuration.members() and (",
     ),
     plant_core(
-        49,
         "a removed leader does not step down",
         "membership",
         "        leadership_transfer.resign(core)",
         "        pass",
     ),
     plant_core(
-        49,
         "a removed follower is still sent entries",
         "election",
         "    core.progress = {}\n",
         "    core.progress = dict(known)\n",
     ),
     plant_core(
-        50,
         "a removed id can rejoin",
         "configuration",
         "        if node in self.removed:",

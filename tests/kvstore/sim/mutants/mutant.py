@@ -1,4 +1,4 @@
-"""The `Mutant` type and its constructors. `catalogue` lists the mutants and explains `line`."""
+"""The `Mutant` type and its constructors. `catalogue` lists the mutants."""
 
 from __future__ import annotations
 
@@ -18,21 +18,20 @@ class Edit:
 class Mutant:
     """A deliberate bug, as a list of source edits."""
 
-    line: int
     name: str
     edits: tuple[Edit, ...]
 
 
-def plant_core(line: int, name: str, module: str, old: str, new: str) -> Mutant:
+def plant_core(name: str, module: str, old: str, new: str) -> Mutant:
     """A bug in one module of the core."""
-    return Mutant(line, name, (Edit(f"neuro.raft.{module}", old, new),))
+    return Mutant(name, (Edit(f"neuro.raft.{module}", old, new),))
 
 
-def plant_store(line: int, name: str, module: str, old: str, new: str) -> Mutant:
+def plant_store(name: str, module: str, old: str, new: str) -> Mutant:
     """A bug in the storage or the state machine that serve."""
-    return Mutant(line, name, (Edit(f"neuro.kvstore.{module}", old, new),))
+    return Mutant(name, (Edit(f"neuro.kvstore.{module}", old, new),))
 
 
-def plant_shell(line: int, name: str, module: str, old: str, new: str) -> Mutant:
+def plant_shell(name: str, module: str, old: str, new: str) -> Mutant:
     """A bug in the simulated shell, client side or state machine."""
-    return Mutant(line, name, (Edit(f"tests.kvstore.sim.{module}", old, new),))
+    return Mutant(name, (Edit(f"tests.kvstore.sim.{module}", old, new),))

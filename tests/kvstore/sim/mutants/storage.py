@@ -1,4 +1,4 @@
-"""Mutants of snapshots, disks and client semantics. For the numbers, see `catalogue`."""
+"""Mutants of snapshots, disks and client semantics."""
 
 from __future__ import annotations
 
@@ -6,35 +6,30 @@ from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_core, plant_she
 
 STORAGE = (
     plant_shell(
-        51,
         "a member with a replaced disk votes",
         "process",
         "        self.crash()\n        self.is_wiped = True",
         "        self.crash()\n        self.disk = self._make_disk()",
     ),
     plant_core(
-        52,
         "promotion needs entries after the snapshot",
         "membership",
         "    if not is_alive or not progress.is_streaming or",
         "    if progress.inflight._window_count <= 4 or not progress.is_streaming or",
     ),
     plant_core(
-        53,
         "two voters change in one simple step",
         "configuration",
         "simple = len(before ^ self.voters) <= 1",
         "simple = len(before ^ self.voters) <= 2",
     ),
     plant_core(
-        55,
         "writes older than a snapshot count after it",
         "log",
         "        self._writes = deque((number, 0) for number, _ in self._writes)\n",
         "",
     ),
     Mutant(
-        56,
         "a crash between snapshot and log reset",
         (
             Edit(
@@ -51,14 +46,12 @@ STORAGE = (
         ),
     ),
     plant_core(
-        57,
         "a conflicting log survives a snapshot",
         "replication",
         "    if log.matches(snapshot.index, snapshot.term):",
         "    if log.last_index >= snapshot.index:",
     ),
     Mutant(
-        58,
         "a second snapshot is installed again",
         (
             Edit(
@@ -75,21 +68,18 @@ STORAGE = (
         ),
     ),
     plant_core(
-        60,
         "a lost snapshot is never offered again",
         "replication",
         "            if is_snapshot and core.now - progress.snapshot_sent_ms > timeout_ms:",
         "            if is_snapshot and progress.snapshot_sent_ms < 0:",
     ),
     plant_shell(
-        61,
         "a snapshot names the wrong index",
         "shell",
         "self.node.make_snapshot_meta(self.machine.applied_index)",
         "self.node.make_snapshot_meta(self.machine.applied_index - 1)",
     ),
     plant_core(
-        70,
         "a truncated write is acknowledged late",
         "log",
         "        self._writes = deque((number, min(last, index - 1)) "
@@ -97,7 +87,6 @@ STORAGE = (
         "",
     ),
     plant_core(
-        74,
         "a forwarded proposal is forwarded again",
         "proposals",
         "        code = Code.NOT_LEADER\n    else:",
@@ -107,7 +96,6 @@ STORAGE = (
         "                              message.payloads))\n            return\n    else:",
     ),
     plant_shell(
-        75,
         "an unknown outcome is reported as rejected",
         "client_frontend",
         "            for _, _, reply in self._waiting[index]:\n"
@@ -116,7 +104,6 @@ STORAGE = (
         '                reply("refused", "")',
     ),
     plant_core(
-        76,
         "waiting reads are forgotten on step-down",
         "election",
         "    read_index.fail_pending(core)\n",

@@ -13,31 +13,30 @@ from tests.kvstore.sim.mutants.catalogue import MUTANTS, Mutant
 from tests.support.repository import ROOT
 
 DOCUMENT = ROOT / "docs/development/internals/raft.md"
-HEAD = "| line | mutant | seed | caught by |\n|---|---|---|---|\n"
-_ROW = re.compile(r"\| (\d+|own) \| (.+) \| (\d+|-) \| (.+) \|")
+HEAD = "| mutant | seed | caught by |\n|---|---|---|\n"
+_ROW = re.compile(r"\| (.+) \| (\d+|-) \| (.+) \|")
 
 Catch = tuple[int, str]
 """A seed (0: none is known) and the invariant that it breaks."""
 
 
 def format_row(mutant: Mutant, catch: Catch) -> str:
-    """One row; line 0 marks rules of this store's own."""
+    """Return the row of a mutant."""
     seed, caught_by = catch
-    return f"| {mutant.line or 'own'} | {mutant.name} | {seed or '-'} | {caught_by} |"
+    return f"| {mutant.name} | {seed or '-'} | {caught_by} |"
 
 
 def read_catches() -> dict[str, Catch]:
     """What the table knows, by the bug's name."""
     text = DOCUMENT.read_text(encoding="utf-8")
     rows = _ROW.findall(text[text.index(HEAD) :])
-    return {name: (0 if seed == "-" else int(seed), by) for _, name, seed, by in rows}
+    return {name: (0 if seed == "-" else int(seed), by) for name, seed, by in rows}
 
 
 def write_catches(updates: dict[str, Catch]) -> None:
     """Merge these results into the table."""
     catches = read_catches() | updates
     known = [mutant for mutant in MUTANTS if mutant.name in catches]
-    known.sort(key=lambda mutant: (mutant.line, mutant.name))
     seeds = [catches[mutant.name][0] for mutant in known if catches[mutant.name][0]]
     summary = (
         f"{len(seeds)} of {len(MUTANTS)} mutants were caught in the last search, half of them "
