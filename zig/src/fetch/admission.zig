@@ -49,7 +49,8 @@ pub fn acquire(miss: *Miss, origin: *Origin) Error!void {
     try wait(miss);
 }
 
-/// Return the origins at which other requests are waiting for a connection.
+/// Return a bit mask of the origins in a set that have no free connection, so that a new request
+/// would have to queue. Load balancing avoids them.
 pub fn findFullMembers(set: *const origin_set.OriginSet) origin_set.Mask {
     var full: origin_set.Mask = 0;
     for (set.members, 0..) |*member, index| {
@@ -58,7 +59,9 @@ pub fn findFullMembers(set: *const origin_set.OriginSet) origin_set.Mask {
     return full;
 }
 
-/// Whether the origin is working on the request, and has a limit that an abort must not bypass.
+/// Whether a miss must keep its connection slot although its client has left. That is so if the
+/// operator has limited the origin's connections, and the origin has received the request but has
+/// not responded yet. The origin is then still working on it.
 pub fn mustKeepSlot(miss: *const Miss) bool {
     if (miss.admission.slot == null) return false;
     const fetch = miss.fetch orelse return false;
@@ -66,7 +69,8 @@ pub fn mustKeepSlot(miss: *const Miss) bool {
     return fetch.phase == .exchanging and fetch.hasSentRequest() and !fetch.hasHead();
 }
 
-/// End a miss whose response is no longer needed, as soon as it may release its slot.
+/// End a miss whose response is no longer needed. If it must keep its slot (`mustKeepSlot`), it
+/// waits in the stage `aborted` until the origin has responded.
 pub fn abort(miss: *Miss) void {
     const awaits_headers = miss.stage == .fetching or miss.stage == .authorizing;
     if (!awaits_headers or !mustKeepSlot(miss)) return miss.finish();
@@ -117,7 +121,8 @@ fn sendRequest(miss: *Miss) bool {
     );
 }
 
-/// Queue a background request like a client's request, once a client waits for its response.
+/// Give a queued background request the priority of a client's request, if a client now waits for
+/// its response. Background requests normally wait behind those of all clients.
 fn requeueIfAwaited(miss: *Miss) void {
     const self = &miss.admission;
     if (!self.is_queued_last or self.is_granted or !miss.cache.hasWaiters()) return;

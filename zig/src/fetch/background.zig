@@ -1,13 +1,20 @@
 //! Fetches for which no client waits: background revalidations, prefetches and cache warming.
 //!
-//! Such a fetch is an ordinary miss without an exchange. Its response will be served to all
-//! clients, so neither this host nor the client that triggered it may influence it: the request is
-//! an anonymous GET. Clients can trigger such requests at will, so checks have another address.
+//! Such a fetch is an ordinary miss without a client connection. Its response will be served to all
+//! clients, so it must not depend on the client that triggered it, nor on this host's address. The
+//! request is therefore an anonymous GET, with a placeholder as its client address.
 //!
-//! A response is accepted only if it is cacheable and has the status that clients got. An origin or
-//! its firewall may reject just the background request; the next client request shows whether the
-//! error is real. A check removes the stored response for that purpose, but after a status such as
-//! 403, which may reject the client, only a confirming check does.
+//! The background checks use another placeholder than the other fetches. Clients can trigger
+//! prefetches and revalidations at will, and could otherwise make the origin's rate limit block the
+//! address of the checks.
+//!
+//! An origin or its firewall may reject a background request although it serves clients. A response
+//! is therefore accepted only if it is cacheable and has the status that clients have got. After
+//! any other response, the next client's request shows whether the error is real.
+//!
+//! To make that client's request reach the origin, a check removes the stored response, for example
+//! after a 404. A status such as 403 may only mean that the node is blocked. In that case, the
+//! stored response stays until a `confirming_check` has got the same result.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -49,8 +56,9 @@ pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
     return create(parent.misses, parent.input.event.copyWithSnapshot() orelse return null, kind);
 }
 
-/// Start revalidating the stale object that serves a request. If that is a browser prefetch, the
-/// object may be the one for normal requests, whose key is a prefix of the request's.
+/// Start a background revalidation of the stale object that is being served to `parent`. A
+/// browser's prefetch can have a longer cache key than a normal request, and still be served the
+/// object for normal requests. The revalidation then uses the key of that object.
 pub fn revalidate(parent: *const Miss, object: *const Object) void {
     const copy = parent.input.event.copyWithSnapshot() orelse return;
     const key = purge.primaryOf(object.key());
@@ -73,7 +81,8 @@ fn create(misses: *Misses, event: *Blob, kind: Kind) ?*Miss {
     return miss;
 }
 
-/// Create the command for `execute`. It has the event for the result, so sending that cannot fail.
+/// Create the command with which Python starts a background fetch, for `execute`. The event for its
+/// result is allocated now, so that Python gets a result even if memory runs out later.
 pub fn createCommand(account: *MemoryAccount, id: u64, encoded: []const u8) ?*Command {
     const command = Command.create(account, .background, id, encoded) orelse return null;
     const result_event = request_events.createFetchEvent(account, .{
@@ -166,7 +175,10 @@ fn startCommand(misses: *Misses, result_event: *Blob, encoded: []const u8) !void
 
 // ---------------------------------------------------------------- the request
 
-/// Whether the fetch is still needed, given the response or fill that its request selects.
+/// Whether a background fetch should still be sent, given what the cache has for its request now.
+/// The cache may have changed since the fetch was planned. For example, a prefetch is unnecessary
+/// if a client's miss has stored a fresh copy. `found` is the stored response or the fill in
+/// progress, or null if there is neither.
 pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     const loop = miss.loop();
     const kind = miss.background.kind;
@@ -185,8 +197,10 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     };
 }
 
-/// Return the headers that may select a variant of which no copy is stored. Python's requests have
-/// only headers that the site's responses have varied on, so all of theirs count.
+/// Return the names of the request headers to keep if no copy is stored, so that no Vary header
+/// shows which ones select the variant. These are the headers in the site's cache key. If Python
+/// has built the request, all of its headers are kept too, because Python adds only headers on
+/// which the site's responses have varied.
 pub fn listSelectingNames(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const []const u8 {
     const keyed = miss.input.snapshot.site.key.selecting_names;
     if (miss.background.result_event == null) return keyed;
@@ -233,7 +247,8 @@ pub fn tryAcquireSlot(miss: *Miss) bool {
 
 // ---------------------------------------------------------------- the response
 
-/// Whether a response with this status may change the cache.
+/// Whether a background fetch may change the cache with a response of this status. In general, the
+/// status must be 304 or that of the stored copy, or 200 if there is no copy.
 pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
     const stored = if (miss.cache.stale) |stale| stale.status() else 200;
     const expected_status = if (stored == 206) 200 else stored;
@@ -245,7 +260,9 @@ pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
         response_parser.Lines.find(miss.origin.head.headers, "range") != null;
 }
 
-/// Discard a response that is not accepted, and finish. Only a check removes the stored one.
+/// Discard a response that `acceptsStatus` or the caching rules have rejected, and finish. The
+/// stored copy stays, unless the fetch is a check and the response shows that the page is gone or
+/// private.
 pub fn reject(miss: *Miss, reason: Reason) void {
     recordReason(miss, reason);
     if (miss.background.isCheck()) sendHeaderLines(miss);
@@ -262,15 +279,16 @@ pub fn reject(miss: *Miss, reason: Reason) void {
     miss.finish();
 }
 
-/// Let Python name the header or the cookie that keeps a page out of the cache. If the message is
-/// lost, it reports only the reason code.
+/// Send the response's headers to Python, so that the site's status can name the header or cookie
+/// that keeps a page out of the cache. If the message is lost, the status has only the reason code.
 fn sendHeaderLines(miss: *const Miss) void {
     const id: u64 = (miss.background.result_event orelse return).event.serial;
     const lines = miss.fetch.?.reading.head.lines;
     _ = control_plane.send(&miss.input, "download", 0, &.{ std.mem.asBytes(&id), lines });
 }
 
-/// Whether an empty body in this response must not replace the stored response.
+/// Whether the stored response must be kept if this response turns out to have an empty body. A
+/// failing application often sends an empty 200, which would replace a good page for all clients.
 pub fn protectsContent(miss: *const Miss) bool {
     const input = &miss.input;
     const stale = miss.cache.stale orelse return false;
@@ -281,15 +299,16 @@ pub fn protectsContent(miss: *const Miss) bool {
         empty_response.hasContent(stale);
 }
 
-/// Record that an empty response is discarded. It says nothing about the stored one, which stays.
+/// Record that an empty response was discarded. The stored response stays in the cache.
 pub fn recordEmpty(miss: *Miss) void {
     miss.background.result.is_empty = true;
     miss.cache.store_rejection = .background_fetch_rejected;
     if (miss.input.is_background) endStaleWindow(miss);
 }
 
-/// After a revalidation whose response was discarded, end stale-while-revalidate, so that the next
-/// client's request decides.
+/// End the stale-while-revalidate period of the stored response, after the response to its
+/// background revalidation was discarded. The next client then waits for the origin, which shows
+/// whether clients get that response too.
 fn endStaleWindow(miss: *Miss) void {
     const stale = miss.cache.stale orelse return;
     if (miss.background.kind != .revalidation or stale.expires() > miss.loop().wall_s) return;
@@ -321,7 +340,8 @@ fn withdraw(miss: *Miss) void {
     const loop, const key = .{ miss.loop(), miss.input.primaryKey() };
     miss.background.result.is_withdrawn = true;
     if (miss.cache.stale) |stale| object_registration.delete(loop.slab, stale.key()) catch {};
-    // This miss must not count as a fetch, or every private page would enter the purge history.
+    // End this miss's use of the cache first. An invalidation enters the purge history if a fetch
+    // of its key is in flight, so every private page would otherwise add an entry.
     miss.cache.end(loop);
     _ = invalidation.invalidateKey(loop.shared, loop.slab, key);
     const memory = miss.input.arena.allocator();

@@ -9,7 +9,8 @@ const rate_limit = @import("../rules/rate_limit.zig");
 const Input = @import("state/input.zig").Input;
 const Share = @import("../shared/limits/client_counts.zig").Share;
 
-/// The client and the networks in which a miss is counted; empty if it is not counted.
+/// The counters to which a request was added: one for its client, and one for each network that
+/// contains the client. Empty if the request is not counted.
 pub const Shares = []const Share;
 
 /// Count a request that needs an origin, or return false if its client is at the limit. Idempotent.

@@ -302,11 +302,13 @@ fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
     }
 }
 
-/// Between peers, this distinguishes an origin's interim response from a heartbeat.
+/// Marks an origin's 1xx response that one node forwards to another. Nodes also send each other a
+/// 102 as a heartbeat, which lacks this header and must not reach the client.
 const origin_interim = http_headers.Header{ .name = "neurocache-interim", .value = "?1" };
 
-/// Whether the client gets the origin's 103. Over HTTP/1.1, a browser ignores it, and a proxy may
-/// take it for the final response (RFC 8297 section 3).
+/// Whether the origin's 103 (Early Hints) is forwarded to the client. Over HTTP/1.1, a browser
+/// ignores it, and a proxy may take it for the final response, so neither gets it (RFC 8297 section
+/// 3).
 fn forwardsHints(miss: *const Miss) bool {
     const client = miss.client() orelse return false;
     if (client.peer.is_node or client.peer.protocol != .http1) return true;

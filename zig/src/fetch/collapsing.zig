@@ -17,8 +17,9 @@ const waits_max = 2;
 /// How often a fetch whose client has left checks whether another request needs its connection.
 const poll_interval_ms = 250;
 
-/// Take the lock if it is free. Returns true if the miss now waits for another one instead.
-/// `is_cold` means that nothing is stored for the URL.
+/// Take the cache lock of the miss's key, or wait for the miss that holds it. Returns true if this
+/// miss now waits, and false if it should fetch. `is_cold` means that nothing is stored for the
+/// URL.
 pub fn lockOrWait(miss: *Miss, is_cold: bool) error{OutOfMemory}!bool {
     const self = &miss.collapsing;
     const loop = miss.loop();
@@ -50,7 +51,9 @@ pub fn lockOrWait(miss: *Miss, is_cold: bool) error{OutOfMemory}!bool {
     return true;
 }
 
-/// Return true if the miss must continue to wait. Otherwise, end its wait.
+/// Check a miss that waits for another one's cache lock. Returns true if it must continue to wait.
+/// Otherwise, the lock is released or the wait has timed out, and the miss looks up the cache
+/// again.
 pub fn keepsWaiting(miss: *Miss) bool {
     const self = &miss.collapsing;
     const now_ms = miss.loop().now_ms;
@@ -105,7 +108,8 @@ fn isPurgedSince(input: *const Input, sequence: u64) bool {
 
 // ---------------------------------------------------------------- fetches whose client has left
 
-/// Continue the fetch of a lock holder without its client.
+/// Continue the fetch of a miss whose client has left. It holds the cache lock, so other requests
+/// may be waiting for its response. Such a miss is called an orphan.
 pub fn orphan(miss: *Miss) void {
     miss.collapsing.is_orphaned = true;
     _ = miss.loop().shared.background_count.fetchAdd(1, .seq_cst);
@@ -118,7 +122,8 @@ pub fn isAbandoned(miss: *const Miss) bool {
     return miss.collapsing.is_orphaned and !miss.cache.hasWaiters();
 }
 
-/// End an orphaned miss that stores nothing, or whose connection is needed. Call after each step.
+/// End a miss whose client has left if its response will not be stored, or if no request waits for
+/// it while others are queued for a connection to the origin. Call after each step.
 pub fn checkOrphan(miss: *Miss) void {
     if (!miss.collapsing.is_orphaned or miss.query != null) return;
     if (miss.stage == .passing) return miss.finish();

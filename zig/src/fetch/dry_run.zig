@@ -35,8 +35,8 @@ pub const Result = struct {
     validators: Headers = .{},
 };
 
-/// `is_direct_hit` says that proxy/hit.zig would serve the request, so that no miss routes it. The
-/// result points only into `scratch`.
+/// Predict the handling of the request in `event`. `is_direct_hit` says that proxy/hit.zig would
+/// serve it, so that no miss would route it. The result points only into `scratch`.
 pub fn run(
     context: *Context,
     scratch: *Scratch,

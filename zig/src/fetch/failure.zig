@@ -28,8 +28,9 @@ const SiteFlag = @import("../rules/site_table.zig").Flag;
 
 pub const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 
-/// Serve `cache.stale` if that is allowed, or else the error, and finish. The requests that wait
-/// for this one fail with it, because together they would overwhelm a weak origin.
+/// Respond to an origin failure with the stale response if that is allowed, or else with an error,
+/// and finish. The requests that wait for this one get the same failure. If each of them tried
+/// again, they would overwhelm an origin that is already failing.
 pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     report.recordFailure(miss, cause.reason, 0);
     const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, null);
@@ -107,8 +108,9 @@ fn serve(miss: *Miss, scratch: *Scratch, options: client_response.CachedOptions)
     try client_response.sendCached(miss, scratch, miss.cache.stale.?, options);
 }
 
-/// If the origins hang, serve now what a timeout would serve later, and revalidate in the
-/// background. Returns false if the client must wait for the origin.
+/// If the origins have stopped responding, serve the stale response at once, and revalidate it in
+/// the background. The client would get the same response after a timeout anyway. Returns false if
+/// the client must wait for the origin.
 pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!bool {
     const fallback = try findHungOriginFallback(&miss.input, &miss.cache, scratch, stale) orelse
         return false;

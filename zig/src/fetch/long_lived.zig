@@ -24,7 +24,8 @@ const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Socket = @import("../downstream/socket.zig").Socket;
 
-/// Whether this is an upgrade that would get no slot, so that the origin need not see it.
+/// Whether the request asks for an upgrade, such as to WebSocket, although the limit on tunnels is
+/// reached. It can then be rejected without contacting the origin.
 pub fn exceedsTunnelLimit(miss: *const Miss) bool {
     if (!miss.input.snapshot.request.is_upgrade) return false;
     var slot = slotFor(miss);
@@ -105,8 +106,9 @@ fn findAccepted(miss: *const Miss, scratch: *Scratch) Scratch.Error!?[]const u8 
     return upgrade.findAccepted(request.value(.upgrade), response);
 }
 
-/// Make a response that is about to time out a live stream. Returns false if it is not one, or if
-/// there is no slot.
+/// Treat a response as a live stream if its origin has paused for so long that it would time out.
+/// It then gets the longer timeout of streams. Returns false if it has not paused, or if the limit
+/// on streams is reached.
 pub fn admitIfSilent(miss: *Miss) bool {
     if (!miss.fetch.?.is_silent or miss.lease != null) return false;
     const exchange = miss.client() orelse return false;

@@ -41,7 +41,8 @@ const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 const attempts_max = 3;
-/// Variants that a request reads in search of its language. The most common ones were stored first.
+/// The most variants that a request examines for one in its preferred language. The variants of the
+/// most common languages tend to be stored first, so they are within this limit.
 const language_candidates_max = 32;
 
 pub const Plan = enum {
@@ -85,7 +86,8 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
     return .handled;
 }
 
-/// Returns null if the object has changed in the meantime.
+/// Look up the cache once, and serve the response or plan its fetch. Returns null if the stored
+/// object has changed in the meantime, so that the caller must look again.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     const found, const decision = try findAndDecide(&miss.input, scratch);
     if (peers_writes.isOutdated(&miss.input, found.object, &found.meta)) {
@@ -197,8 +199,8 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     return .handled;
 }
 
-/// Forward a HEAD that has nothing to revalidate as it is, because a GET could use up a one-time
-/// link or fail a signature.
+/// Forward a HEAD request as a HEAD if nothing is stored for it. Turning it into a GET would fill
+/// the cache, but could use up a one-time link or invalidate a signature.
 fn planHead(miss: *Miss) void {
     if (!miss.cache.may_collapse or miss.cache.stale != null or
         !std.mem.eql(u8, miss.input.request.method, "HEAD"))
@@ -295,7 +297,9 @@ pub fn isSpeculative(input: *const Input) bool {
     return !input.is_background and browser_prefetch.isSpeculative(&input.snapshot.request);
 }
 
-/// Whether the cache has served a speculative request, or will look it up again.
+/// Serve a browser's prefetch from the cache. Returns false if the cache has no suitable page, so
+/// that the prefetch must be declined. A miss that first waits for a checksum or for Python returns
+/// true.
 fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
     const found, const decision = try findSpeculative(&miss.input, scratch) orelse return false;
     if (try verifying.mustWait(miss, found.object.?)) return true;
@@ -401,8 +405,10 @@ fn decide(
     }, &snapshot.settings.policy);
 }
 
-/// Whether a script has sent a header outside the key of a page that only a rule has made
-/// cacheable; see proxy/audience_check.zig. A file has no other representation.
+/// Whether the cached page may be the wrong response for a script's request. For example, htmx
+/// sends `HX-Request` to get only a part of a page. If only a site rule has made the page
+/// cacheable, its origin had no reason to list such a header in Vary; see proxy/audience_check.zig.
+/// This does not apply to files, which have only one representation.
 fn mayNeedOtherResponse(
     input: *const Input,
     scratch: *Scratch,

@@ -457,15 +457,17 @@ pub const Miss = struct {
         self.downstream.execute(made);
     }
 
-    /// Call this before sending to the client. Once it has the whole response, its next request may
-    /// reach another thread before this miss has finished.
+    /// Stop counting the request toward its client's limit, if the origin has sent everything. Call
+    /// this before sending to the client. Once the client has the whole response, its next request
+    /// may reach another thread before this miss has finished, and would be rejected.
     fn leaveClientLimitIfFetched(self: *Miss) void {
         if ((self.fetch orelse return).phase != .done or self.slices.transfer != null) return;
         client_limit.leave(&self.client_shares, &self.input);
     }
 };
 
-/// Python keeps a copy of the request, and a few objects, until it replies.
+/// Estimate the memory that a pending query takes in Python, for the buffer budget. Python keeps a
+/// copy of the request, and a few objects, until it replies.
 fn estimatePythonBytes(input: *const Input) u64 {
     return input.event.event.data_length + (4 << 10);
 }

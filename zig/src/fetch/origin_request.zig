@@ -93,7 +93,8 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     // Two nodes may be each other's shield.
     const is_direct = miss.input.has_passed_before or snapshot.decision.isForOneUser();
     const shields = if (is_direct) set.findShields() else 0;
-    // During a rolling deployment, a sweep must see one release.
+    // Checks always go to the same origin. During a rolling deployment, the origins run different
+    // releases, and a check of all pages must see only one of them.
     const is_pinned = miss.background.isCheck() or miss.background.kind == .download;
     miss.origin.attempts = .{
         .set = set,
@@ -119,7 +120,8 @@ pub fn hasFailed(origin: *const OriginRequest, fetch: *const Fetch) bool {
     return fetch.phase == .failed;
 }
 
-/// Send a failed request to the next origin. Without one, the failure or the error status stands.
+/// Send a failed request to the next origin. If none is left, the client gets the origin's error
+/// response. If there was no response, the peers are tried.
 pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     const member = miss.origin.attempts.?.retry(fetch, miss.loop().now_ms) orelse
@@ -133,7 +135,8 @@ pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
 
 fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Error!void {
     miss.origin.member = member;
-    // A shield is the last choice for such a request, and might share its response.
+    // A request for one user goes to a shield only if no other origin is left. It fails instead,
+    // because the shield might share the response.
     if (member.is_shield and miss.input.snapshot.decision.isForOneUser()) {
         return failure.respond(miss, scratch, .unavailable);
     }

@@ -281,8 +281,8 @@ fn isReusable(input: *const Input, entry: *const evaluation.Entry) bool {
     return usable_until_s > input.loop().wall_s;
 }
 
-/// Whether the request has a header that may have affected the response, but does not select it.
-/// Such headers are recorded for the report.
+/// Whether the response may be specific to this client, because the request had a header that is
+/// neither in the cache key nor in Vary. The names of such headers are recorded for the report.
 fn isForOneClient(
     miss: *Miss,
     scratch: *Scratch,
@@ -350,8 +350,8 @@ fn awaitBody(miss: *Miss, fetch: *Fetch) void {
     fetch.wake();
 }
 
-/// Forward a response that is not stored. With `is_hit_for_miss`, requests for its key stop
-/// collapsing.
+/// Forward a response that is not stored. With `is_hit_for_miss`, the node remembers for a while
+/// that the key is uncacheable, so that further requests do not wait for each other's fetch.
 fn pass(
     miss: *Miss,
     scratch: *Scratch,
@@ -374,7 +374,8 @@ fn forward(miss: *Miss, scratch: *Scratch, original: Transformed, reason: Reason
     try passthrough.begin(miss, scratch, &response, reason);
 }
 
-/// Forward a response that must not be stored, and delete the stored one if it supersedes that.
+/// Forward a response that must not be stored. If it shows that the resource itself has become
+/// uncacheable, and not only this client's response, also delete the stored copy.
 fn passUncacheable(
     miss: *Miss,
     fetch: *Fetch,
@@ -685,7 +686,8 @@ fn evaluatePost(
     const passed = evaluation.Outcome{ .pass = .method };
     const status = fetch.reading.head.status;
     if (miss.cache.forward != .method) return passed;
-    // The request was complete, so only the origin can declare its response public.
+    // A POST has all of its client's headers, so a site rule must not make its response cacheable.
+    // Only the origin can declare it public.
     if (response.evaluated.has(cache_control.rule_header)) return passed;
     const represents_target = try caching_invalidation.representsTarget(
         scratch,

@@ -146,7 +146,8 @@ pub fn cancel(miss: *Miss) void {
     miss.destroyIfDone();
 }
 
-/// Whether the client has just left. Then its CLOSED event decides what happens.
+/// Whether the client has left, but the miss has not received its CLOSED event yet. The miss must
+/// not advance then, because that event decides whether it continues.
 fn isClosing(miss: *const Miss) bool {
     return miss.downstream.exchange != null and !miss.hasClient() and !miss.isStoring();
 }

@@ -130,7 +130,8 @@ fn logReason(input: *const Input, reason: []const u8, details: [3][]const u8) vo
     });
 }
 
-/// Send the thread's batch, so that a failure does not overtake earlier successes.
+/// Send the thread's pending reports now, so that Python does not see a failure before the
+/// successes that preceded it.
 fn flushEarlier(input: *const Input) void {
     input.context.report_batch.flush(input.loop());
 }

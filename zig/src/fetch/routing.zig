@@ -91,7 +91,8 @@ pub fn findLocalResponse(input: *const Input, headers: Headers) ?failure.Synthet
     return if (is_for_rules) speculation_rules.empty_rules else null;
 }
 
-/// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
+/// Warn once per thread if a request from loopback has X-Forwarded-Proto, but its sender is not a
+/// trusted proxy. The node ignores that header then, which is a common cause of redirect loops.
 fn warnOfUntrustedProxy(input: *const Input) void {
     const kept_flags = abi_types.EventFlag.peer_loopback | abi_types.EventFlag.relayed;
     const flags = input.event.event.flags & kept_flags;
@@ -133,8 +134,9 @@ fn tryAdoptSettings(input: *const Input) bool {
     return true;
 }
 
-/// Apply the current rules, because a table that a reload has replaced gets no more settings.
-/// Returns false if they reject the request or give it another cache key.
+/// Evaluate a waiting request again with the current site table. This is needed after a reload,
+/// because Python adds no more settings to the table that it has replaced. Returns false if the new
+/// rules reject the request or give it another cache key.
 fn moveToCurrentTable(input: *const Input) error{OutOfMemory}!bool {
     const loop = input.loop();
     const snapshot = input.snapshot;

@@ -72,7 +72,8 @@ pub fn beginAttempt(traced: ?*Trace) error{OutOfMemory}![]const u8 {
     });
 }
 
-/// End that span, which lasts until the response headers. Call before the fetch is destroyed.
+/// End the span of an upstream request, which lasts until the response headers. Call before the
+/// fetch is destroyed.
 pub fn endAttempt(traced: ?*Trace, last_fetch: ?*const Fetch) void {
     const trace = traced orelse return;
     const fetch = last_fetch orelse return;
@@ -93,7 +94,7 @@ pub fn endAttempt(traced: ?*Trace, last_fetch: ?*const Fetch) void {
     send(trace, "upstream", span, null, .{ origin, 0 }, error_code);
 }
 
-/// `is_filling` starts the span for storing the response.
+/// Record the response of a traced request. With `is_filling`, also start the span for storing it.
 pub fn recordResponse(
     traced: ?*Trace,
     response: *const abi_types.Response,

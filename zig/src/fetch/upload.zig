@@ -189,7 +189,8 @@ fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfM
     return .waiting;
 }
 
-/// Like `waitUpTo`, but the arrival of bytes does not restart the time.
+/// Begin or continue to wait for the body. Returns false once buffering has lasted for `limit_ms`
+/// in total. Unlike in `waitUpTo`, the arrival of bytes does not restart that time.
 fn bufferUpTo(miss: *Miss, limit_ms: u64) bool {
     const self = &miss.upload;
     self.buffering_since_ms = self.buffering_since_ms orelse miss.loop().now_ms;

@@ -22,7 +22,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Source = @import("../../shared/limits/sampling_rate.zig").Source;
 const Wyhash = std.hash.Wyhash;
 
-/// Offer a response that is not stored. With `has_origin_body`, `miss.body` is open and reads it.
+/// Consider a response that is not stored as a sample for the caching advice. If `has_origin_body`
+/// is set, `miss.body` must be open, and the sample also gets a hash of the body.
 pub fn offerPassed(miss: *Miss, scratch: Scratch, reason: Reason, has_origin_body: bool) void {
     // With `client_headers`, the next request stores the response.
     if (miss.peer.source != null or reason == .client_headers) return;
@@ -48,7 +49,8 @@ pub fn offerPassed(miss: *Miss, scratch: Scratch, reason: Reason, has_origin_bod
     }
 }
 
-/// Offer a response that has been stored or revalidated.
+/// Consider a stored or revalidated response as a sample for the caching advice. It is sampled only
+/// if it will rarely be a hit: it has no TTL, or it varies by Cookie or User-Agent.
 pub fn offerStored(miss: *Miss, object: *Object) void {
     if (miss.peer.source != null) return;
     const input, const fetch = .{ &miss.input, miss.fetch orelse return };
@@ -79,7 +81,8 @@ fn begin(miss: *Miss, status: u16, media_type: []const u8, reason: Reason) ?*Res
     const site = hashSite(input) +% @intFromBool(is_page);
     const event = &input.event.event;
     const network = event.client_address[0..if (event.client_family == 4) 4 else 6];
-    // A private window has its own burst, so that an operator can supply the anonymous responses.
+    // Requests with and without a session cookie have separate sampling quotas. A logged-in
+    // operator can thus still supply anonymous responses from a private browser window.
     const seed = if (input.request.message.has_session_cookie) ~site else site;
     const source = Source{ .site = site, .client = Wyhash.hash(seed, network) };
     var random = std.Random.SplitMix64.init(input.id ^ (loop.now_us << 20));

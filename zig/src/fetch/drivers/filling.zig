@@ -53,9 +53,10 @@ pub fn begin(
     try advance(miss, fill);
 }
 
-/// Whether passing the response through would cost more than one miss. Requests that wait for it,
-/// here or on a peer, would each go to the origin. A file could not be sliced, and an image would
-/// be converted again.
+/// Whether the response must be stored even if the admission policy would reject it, because
+/// passing it through would cost more than one miss. Requests that wait for it, here or on a peer,
+/// would each go to the origin. A large file could not be cached in slices, and an image would be
+/// converted again.
 fn isNeeded(miss: *const Miss) bool {
     return miss.cache.hasWaiters() or
         miss.input.isForPeer() or

@@ -45,7 +45,9 @@ const targeted = struct {
     }
 }{};
 
-/// Return whether the miss may go on. If not, it has finished or continues in a later step.
+/// Start the next request to an authentication server that the site's rules require. Returns true
+/// if none is left, so that the miss may go on. Otherwise, the miss has been rejected, or continues
+/// when the server has responded.
 pub fn authorize(miss: *Miss, scratch: *Scratch) Error!bool {
     const snapshot = miss.input.snapshot;
     if (!snapshot.decision.needs_authorization or miss.input.is_background) return true;
@@ -57,8 +59,10 @@ pub fn authorize(miss: *Miss, scratch: *Scratch) Error!bool {
     return false;
 }
 
-/// Return the client's target, and the one that may be served in its place if that differs. Routes
-/// and origins normalize the path, and the cache drops the parameters that are not in its key.
+/// Return the request targets that the authentication server must allow: the one that the client
+/// sent, and the one that may be served instead, if that differs. Routes and origins normalize the
+/// path, and the cache drops the parameters that are not in its key. Without the second target, a
+/// request for `/public/../admin` could pass as public and get `/admin`.
 fn listTargets(miss: *const Miss, scratch: *Scratch) Error![]const []const u8 {
     const sent = miss.input.snapshot.request.target;
     const path = &miss.loop().rule_scratch.path;
@@ -77,8 +81,9 @@ fn listTargets(miss: *const Miss, scratch: *Scratch) Error![]const []const u8 {
     return targets[0..if (std.mem.eql(u8, sent, served)) 1 else 2];
 }
 
-/// If all servers read the path alike, this is its normal form in RFC 3986 section 6.2.2. That
-/// keeps the escapes of reserved characters, such as the `%40` that URL encoders write for `@`.
+/// Return the normalized path as it is sent to the authentication server. If all servers interpret
+/// the path alike, this is its normal form in RFC 3986 section 6.2.2. That keeps the escapes of
+/// reserved characters, such as the `%40` that URL encoders write for `@`.
 fn spellNormalPath(scratch: *Scratch, path: *const rules_path.Path) Scratch.Error![]const u8 {
     if (path.readings.len == 1) return path.raw;
     if (path.is_unambiguous) {

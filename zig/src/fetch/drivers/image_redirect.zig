@@ -22,8 +22,9 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
 pub const status = 307;
-/// The time that the current page gets for its own files. On a slower link, the redirect takes
-/// longer by itself, because it queues behind those files on the connection.
+/// The delay before a preload is redirected, so that the current page can load its own files first.
+/// On a slow link, the redirect arrives even later, because it queues behind those files on the
+/// connection.
 const delay_ms = 1_500;
 /// Delays end at multiples of this interval, so that a busy thread wakes up once for many of them.
 const delay_step_ms = 125;

@@ -20,7 +20,8 @@ const Stage = @import("../stage.zig").Stage;
 /// Longer than a purge may take without a quorum.
 const purge_timeout_ms = 8000;
 
-/// Apply what the response invalidates. If that takes time, the miss `isWaiting`.
+/// Remove the cached responses that a write request has changed, such as that of a POST's own URL.
+/// If this must wait for the disk or for Python, `isWaiting` is true afterward.
 pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
     miss.cache.has_invalidated = true;
     const input, const fetch = .{ &miss.input, miss.fetch.? };
@@ -34,7 +35,8 @@ pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
         response,
     );
     const current_etag = caching_invalidation.currentEntityTag(method, status, response);
-    // This comes first, so that a peer fetch either states the write or is invalidated below.
+    // Record the write first. A concurrent fetch from a peer then either tells the peer about the
+    // write, or began earlier and is invalidated below.
     try peers_invalidations.record(input, fetch, scratch, found, current_etag);
     const remaining = try invalidation.apply(input, scratch, found, current_etag);
     try purgeAnnouncedPaths(miss, scratch, response);

@@ -10,10 +10,11 @@ const Miss = @import("../miss.zig").Miss;
 const Misses = @import("../miss.zig").Misses;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// A request that has waited this long gets a 102 from every `checkWaiting`, which runs at least
-/// twice per second, so that its sender does not take this node for dead.
+/// After a peer's request has waited this long, it gets a 102 response as a heartbeat, so that the
+/// peer does not consider this node dead. `checkWaiting` sends one at least twice per second.
 const heartbeat_after_us = 200 * std.time.us_per_ms;
-/// A purge takes a few milliseconds to apply. The sender of a lookup waits twice as long as this.
+/// How long a peer's request waits for this node to apply the purges that the peer knows of. A
+/// purge normally takes a few milliseconds. The peer's own timeout for a lookup is twice as long.
 const purge_wait_us_max = 500 * std.time.us_per_ms;
 const purge_poll_ms = 2;
 
@@ -48,7 +49,8 @@ pub fn declineIfCacheOnly(miss: *Miss) error{OutOfMemory}!bool {
     return is_cache_only;
 }
 
-/// Send the peer to its next source, and finish.
+/// Respond that this node cannot serve the request, so that the peer tries its next source, and
+/// finish.
 pub fn decline(miss: *Miss) error{OutOfMemory}!void {
     miss.finish();
     try sendDeclined(miss);
@@ -70,8 +72,8 @@ pub fn recordResponse(miss: *const Miss) void {
     miss.downstream.setPeerResult(peers_serving.findResult(&miss.input, &miss.cache));
 }
 
-/// Send a plain response instead of an entry if the origin has addressed any of `headers` to this
-/// client.
+/// Keep the peer from storing the response if one of `headers`, such as Set-Cookie, is meant only
+/// for the peer's client. The peer then gets a plain response instead of a cache entry.
 pub fn keepPrivateHeaders(
     miss: *const Miss,
     scratch: *Scratch,
@@ -83,7 +85,8 @@ pub fn keepPrivateHeaders(
         try peers_serving.hasPrivateHeaders(&miss.input, scratch, headers);
 }
 
-/// Send a plain response instead of an entry, because this node has refused to store the body.
+/// Keep the peer from storing a response whose body this node has rejected. The peer then gets a
+/// plain response instead of a cache entry.
 pub fn preventCopy(miss: *const Miss) void {
     if (miss.input.isForPeer()) (miss.client() orelse return).from_peer.is_for_one_client = true;
 }

@@ -29,7 +29,8 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
-/// The age of a copy and the duration of a fetch are both in whole seconds.
+/// The allowance for rounding when the age of a copy is compared with the duration of its fetch.
+/// Both are in whole seconds.
 const rounding_error_s = 2;
 
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
@@ -50,7 +51,8 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     try sendToFirst(miss, scratch, null);
 }
 
-/// Whether the copy of a peer cannot answer the request.
+/// Whether this node must send the request to the origin itself, because no peer can do better.
+/// Examples are a download of a sitemap, and a check of a page that this node owns.
 fn needsOrigin(miss: *const Miss) bool {
     const input = &miss.input;
     if (miss.background.isCheck()) {
@@ -68,8 +70,8 @@ pub fn beginSlices(miss: *Miss, scratch: *Scratch, uses_owner: bool) Error!void 
     try sendToNext(miss, scratch);
 }
 
-/// Try the peers that may reach an origin that this node does not. Without any, respond with the
-/// error.
+/// After this node has failed to reach the origin, send the request through peers, whose network
+/// may be working. If no peer is suitable, respond with the error for `cause`.
 pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void {
     if (miss.background.kind == .download) return failure.respond(miss, scratch, cause);
     if (!mayResend(miss.fetch) or !peers_request.mayFallBack(&miss.peer, &miss.input, cause)) {
@@ -238,8 +240,10 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Err
     try passthrough.begin(miss, scratch, &unchanged(headers), .peer);
 }
 
-/// Send the client its part of a range whose object has no TTL, and return whether that was
-/// possible. The peer would decline a lookup of that object, and the origin would send it again.
+/// Serve the client's range directly from a peer's 206 response whose object has already expired,
+/// and return whether that was possible. The usual way is to request the complete object from the
+/// peer. The peer would decline that for an expired object, so the origin would have to send it
+/// again.
 fn tryPassExpiredRange(
     miss: *Miss,
     scratch: *Scratch,
@@ -274,7 +278,8 @@ fn redirect(miss: *Miss, scratch: *Scratch, location: []const u8) Error!void {
     });
 }
 
-/// Decide whether a copy is stored as a manifest, whose transfer then reads the body.
+/// Return whether a peer's copy is a large file that this node caches in slices. If so, only its
+/// manifest is stored now, and a slice transfer reads the body.
 fn trySlice(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!bool {
     if (!copy.needs_slices and !miss.peer.has_range) return false;
     const is_sliced = try slices.interpretCopy(

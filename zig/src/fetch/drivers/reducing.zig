@@ -1,19 +1,24 @@
 //! Keeps a client's headers out of the responses that a site rule shares.
 //!
-//! Such a response must come from a *reduced* request, which lacks the client headers
-//! (rules/origin/anonymity.zig). Any other response must come from the *complete* request. Only a
-//! response shows which case applies to a URL, so the first request is complete. If its response
-//! needs a rule, only that client gets it. The node remembers the URL (shared/shared_urls.zig), and
-//! reduces the next client's request. This is like `proxy_cache_min_uses 2` in nginx.
+//! A site rule can make a page cacheable although its origin sends no caching headers. Such a page
+//! may depend on any header of the request, such as Accept-Language, without saying so in Vary. The
+//! copy for all clients must therefore come from a *reduced* request, which lacks the client's
+//! headers (rules/origin/anonymity.zig). Any other response must come from the *complete* request.
+//!
+//! Only a response shows which case applies to a URL, so the first request is complete. If its
+//! response is cacheable only by a rule, only that client gets it. The node remembers the URL
+//! (shared/shared_urls.zig), and reduces the next client's request. This is like
+//! `proxy_cache_min_uses 2` in nginx.
 //!
 //! | Request  | The response needs a rule     | It needs none | It is not cacheable          |
 //! |----------|-------------------------------|---------------|------------------------------|
 //! | complete | Pass it, and remember the URL | Store it      | Pass it                      |
 //! | reduced  | Store it                      | Store it      | Send the complete request    |
 //!
-//! An origin gets a client's request twice only after a reduced one: in the last cell, or if Vary
-//! lists a header that was removed. That could run an action twice, so it happens only for a URL
-//! that is known to be public; see `Evidence`.
+//! The node repeats a client's request in two cases, both after a reduced request: the response is
+//! not cacheable, or its Vary lists a header that was removed. A repeated request could run an
+//! action twice, such as a link that unsubscribes. The node therefore repeats requests only for
+//! URLs that it knows to be public; see `Evidence`.
 //!
 //! Background requests are reduced too, because they borrow the headers of visitors to select a
 //! variant.
@@ -41,14 +46,16 @@ const Policy = @import("../../http/caching/types.zig").Policy;
 const Lines = @import("../../http/response_parser.zig").Lines;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// A shorter word is too easy to guess for a one-time link. The last group of a UUID has 12 digits.
+/// The length from which a word in a path may be the token of a one-time link. A shorter token
+/// would be too easy to guess. The last group of a UUID has 12 digits.
 const token_bytes_min = 12;
 const if_range = http_headers.staticNames(&.{"if-range"});
 const user_agent = http_headers.staticNames(&.{"user-agent"});
 
 // ---------------------------------------------------------------- the request
 
-/// Return the headers for the origin, complete or reduced. `planned` lack the ignored cookies.
+/// Decide whether the origin request is complete or reduced, and return its headers. `planned` are
+/// the headers of the complete request, without the cookies that the site ignores.
 pub fn chooseHeaders(miss: *Miss, scratch: *Scratch, planned: Headers) Error!Headers {
     const input = &miss.input;
     miss.reduction.request = .{};
@@ -114,8 +121,9 @@ fn splitClientHeaders(input: *const Input, scratch: *Scratch, names: Names) Erro
     return .{ kept.items, removed.items };
 }
 
-/// Fill in the table from the response that the miss revalidates or continues. The table is empty
-/// after a restart, and does not know the copies that came from peers.
+/// Record in the table of shared URLs whether a rule has made the stored response cacheable, if the
+/// table does not know the URL yet. The table is empty after a restart, and lacks the copies that
+/// came from peers.
 fn learnFromStoredCopy(miss: *const Miss, scratch: *Scratch) Scratch.Error!void {
     const input = &miss.input;
     const transfer = miss.slices.transfer;
@@ -153,7 +161,8 @@ fn findEvidence(miss: *const Miss, scratch: *Scratch) Scratch.Error!Evidence {
     };
 }
 
-/// Whether the request is a plain GET that keeps its meaning without these headers.
+/// Whether the request may be sent without the `removed` headers. It must be a plain GET, and none
+/// of them may be an unknown header, which could change its meaning.
 fn mayReduce(miss: *const Miss, scratch: *Scratch, removed: Names) Scratch.Error!bool {
     const input = &miss.input;
     if (input.isAnonymous() or miss.slices.transfer != null) return true;
@@ -181,8 +190,9 @@ fn clientOf(input: *const Input) u64 {
     return address.hash(input.loop().slab);
 }
 
-/// Return the key of a URL. Only plain page views have a directory. Digits do not count, so that
-/// `/2024/05/a/` and `/2025/11/b/` have the same one.
+/// Return the key of the request's URL in the table of shared URLs. For a plain page view, the key
+/// also names the directory, so that its other pages can predict how a new one is cached. Digits
+/// are ignored, so `/2024/05/a/` and `/2025/11/b/` have the same directory.
 fn makeKey(input: *const Input, scratch: *Scratch) Scratch.Error!shared_urls.Key {
     var key = shared_urls.Key{ .url = urlOf(input), .directory = null };
     const url = input.primaryKey();
@@ -201,7 +211,8 @@ fn makeKey(input: *const Input, scratch: *Scratch) Scratch.Error!shared_urls.Key
     return key;
 }
 
-/// Whether a request is for a page, and has no place for the token of a one-time link.
+/// Whether a request is an anonymous page view whose URL cannot be a one-time link. That excludes a
+/// URL with a query, or with a long word in its path that could be a token.
 fn isPlainPageView(input: *const Input, path: []const u8) bool {
     const request = input.request.message;
     if (request.has_implicit_vary or request.isPersonal()) return false;
@@ -229,7 +240,9 @@ pub const Candidate = struct {
     entry: ?*const evaluation.Entry,
     basis: anonymity.Basis,
     policy: *const Policy,
-    /// Whether `entry` results only if a rule overrides `private`, which this request precludes.
+    /// Whether the response is cacheable only by a rule that overrides `private`, although the
+    /// request revealed the client's address. It must not be stored then, because it may depend on
+    /// that address.
     needs_anonymous_address: bool = false,
 
     /// Whether the response is meant to be served to other clients. If not, the cache would keep it
@@ -265,8 +278,9 @@ pub const Action = enum {
     proceed,
     /// Store the response, and mark it as one that only a rule has made cacheable.
     share_by_rule,
-    /// Store a file with the TTL that it would have without rules, which may be 0. Its revalidation
-    /// is reduced, and a 304 then gives it the rule's TTL. It thus costs the origin one transfer.
+    /// Store a file with the TTL that it would have without rules, which may be 0. The next request
+    /// revalidates it with a reduced request, and a 304 then gives it the rule's TTL. This way, the
+    /// origin need not send a large file twice.
     store_without_rule,
     /// Serve the response to this client only. The next request stores the copy for the others.
     withhold,
@@ -278,8 +292,9 @@ pub const Action = enum {
     repeat,
 };
 
-/// Decide whether a response matches the way its request was sent, and record what it shows about
-/// its URL. Calling this again for the same response changes nothing.
+/// Decide whether a response may be stored, given that its request was complete or reduced; the
+/// table at the top of this file has the cases. Also record what the response shows about its URL.
+/// Calling this again for the same response changes nothing.
 pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action {
     if (!miss.input.request.may_share_by_rule) return .proceed;
     try record(miss, scratch, candidate);
@@ -327,7 +342,8 @@ fn record(miss: *const Miss, scratch: *Scratch, candidate: Candidate) Scratch.Er
     }
 }
 
-/// Whether the response is not the one for this request, and a second request does no harm.
+/// Whether to discard the response and send the request again, because the origin needed a header
+/// that was removed. This is false if a second request could run an action twice.
 fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
     const request = miss.reduction.request;
     if (miss.reduction.is_repeated) return false;
@@ -343,8 +359,9 @@ fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
 
 /// Whether an uncacheable response to a reduced request must not be discarded.
 ///
-/// With Retry-After, an overloaded origin has said that it does not want another request. Content
-/// other than a page may be a one-time download, whose URL has shown a "not ready" page before.
+/// Such a response normally makes the node repeat the request with all headers. With Retry-After,
+/// however, the origin is overloaded and does not want another request. Content other than a page
+/// may be a one-time download, whose URL has shown a "not ready" page before, and would be lost.
 fn mustDeliver(miss: *const Miss) bool {
     const head = &miss.fetch.?.reading.head;
     if (Lines.find(head.lines, "retry-after") != null) return true;
@@ -352,7 +369,8 @@ fn mustDeliver(miss: *const Miss) bool {
     return head.status < 300 and !content_type.mayBePage(media_type.value);
 }
 
-/// Whether other requests like this one will be reduced, so that waiting for one of them pays off.
+/// Whether the next request for this URL will be reduced, and thus store a copy for all clients. If
+/// not, concurrent requests gain nothing by waiting for each other.
 fn mayReduceNext(miss: *const Miss, scratch: *Scratch) Error!bool {
     const input = &miss.input;
     if (tableOf(input).isRejected(urlOf(input), null, input.loop().now_ms)) return false;

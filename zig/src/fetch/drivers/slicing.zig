@@ -32,9 +32,10 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transfer = @import("../slices/transfer.zig").Transfer;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
-/// Handle a response that is not stored. If it has more than the client's range, cut that range out
-/// of it. If the client cannot use it at all, let `send` repeat the request in its original form,
-/// or without an unsafe range, and return true.
+/// Adapt an uncacheable response to a request whose range the node has widened to whole slices. If
+/// the response contains the client's range, cut that out of it and return false. If the client
+/// cannot use it at all, repeat the request through `send`, in its original form or without an
+/// unsafe range, and return true.
 pub fn fitOrRepeat(
     miss: *Miss,
     scratch: *Scratch,
@@ -115,7 +116,8 @@ pub fn respond(miss: *Miss, head: *Command) void {
     begin(miss, manifest, head, parts);
 }
 
-/// Continue a cache hit whose next slice is missing (proxy/sliced_body.zig), if that is this miss.
+/// If this miss was created because a cache hit has reached a missing slice
+/// (proxy/sliced_body.zig), continue that response, and return true.
 pub fn tryResumeHit(miss: *Miss) bool {
     const exchange = miss.client() orelse return false;
     const cursor = &(exchange.source.walk orelse return false).cursor;
@@ -172,15 +174,17 @@ fn findBudgetBytes(input: *const Input) u64 {
     return input.snapshot.settings.policy.object_bytes_max;
 }
 
-/// An owner stores slices for all near nodes, so it has all their budgets, up to half of its cache.
-/// Another node assumes that the owner's cache is as large as its own.
+/// Return how many bytes of new slices one response may store on the node that owns the file. The
+/// owner stores slices for all nearby nodes, so it gets the sum of their limits, up to half of its
+/// cache. Other nodes call this too, and assume that the owner's cache is as large as their own.
 fn findOwnerBudgetBytes(input: *const Input) u64 {
     const own_bytes: u64 = input.snapshot.settings.policy.object_bytes_max;
     const all_bytes = own_bytes *| peers_request.countNearNodes(input);
     return @max(own_bytes, @min(all_bytes, input.loop().slab.arena.bytes.len / 2));
 }
 
-/// Do as much as possible without waiting.
+/// Send and fetch slices until the transfer ends, or must wait for the client, the origin or the
+/// disk.
 pub fn advance(miss: *Miss, transfer: *Transfer) Error!void {
     if (isSuspended(miss, transfer)) return;
     miss.dequeue();
@@ -251,8 +255,8 @@ fn sendRequest(miss: *Miss, transfer: *const Transfer, scratch: *Scratch) Error!
     if (!try client_limit.tryEnter(&miss.client_shares, &miss.input)) {
         return failure.reject(miss, scratch, .rate_limited);
     }
-    // The owner has a new budget for each request, so a download in many requests could flush its
-    // cache.
+    // The owner applies its limit to each request separately. A download in many requests could
+    // thus flush its cache, so this node stops using the owner once their sum reaches the limit.
     const is_in_budget = transfer.peer_bytes < findOwnerBudgetBytes(&miss.input);
     try peering.beginSlices(miss, scratch, transfer.uses_owner and is_in_budget);
 }
@@ -337,7 +341,8 @@ fn abort(miss: *Miss, transfer: *const Transfer, detail: []const u8) void {
     if (is_incomplete) miss.abortResponse();
 }
 
-/// Drop a file, and treat the response to a request for its slices as that of an ordinary miss.
+/// Remove a sliced file from the cache because it has changed at the origin. The response to the
+/// request for its slices is then handled like that of an ordinary miss.
 fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
     slices.retire(&miss.input, &miss.cache, file, .changed);
     miss.slices.reset();

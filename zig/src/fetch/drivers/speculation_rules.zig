@@ -5,9 +5,10 @@
 //! the pages of the file that are in the cache at that moment, so a purge need not change any file.
 //! proxy/prediction/browser_prefetch.zig restricts the requests that the rules cause.
 //!
-//! The request for a page's rules tells Python that the page is displayed. A prerendered page sends
-//! that request too early, but applies the rules only once it is displayed. Its rules therefore
-//! include a prefetch of their own URL, which the node takes as that sign instead.
+//! The node counts a page as displayed when the browser requests its rules. A prerendered page
+//! sends that request too early, while it is still hidden, but applies the rules only once it is
+//! displayed. Its rules therefore include a prefetch of their own URL, and the node counts that
+//! prefetch instead.
 //!
 //! Source: HTML Standard section 7.6 (speculative loading).
 
@@ -91,7 +92,8 @@ const Cause = enum {
     activation,
 };
 
-/// Return null for bots and clients with credentials, and for any other prefetch.
+/// Return why the browser requests the rules, or null if it gets none. Bots, clients with
+/// credentials and other prefetches get none.
 fn findCause(input: *const Input, access: *const abi_types.Access) ?Cause {
     if (access.flags == abi_types.AccessFlag.open) return .view;
     if (!prerenders(input)) return null;
@@ -101,7 +103,8 @@ fn findCause(input: *const Input, access: *const abi_types.Access) ?Cause {
     return if (access.flags == 0 and is_prerender) .prerender else null;
 }
 
-/// Whether this client gets rules. Nobody does while the engine is saturated.
+/// Whether this client gets speculation rules now. No client does while the engine is saturated, or
+/// beyond the site's rate limit for them.
 fn admit(input: *const Input) bool {
     const snapshot = input.snapshot;
     return !input.loop().isSaturated() and

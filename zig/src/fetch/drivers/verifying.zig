@@ -10,8 +10,8 @@ const Object = @import("../../arena/object_layout.zig").Object;
 const Slab = @import("../../slab/slab.zig").Slab;
 const Stage = @import("../stage.zig").Stage;
 
-/// Start verifying the object if it needs that. Returns whether the miss must wait to be advanced
-/// again.
+/// Start checking an object's body for corruption in the thread pool, if it needs that. Returns
+/// true if the miss must now wait, and is advanced again when the check has ended.
 pub fn mustWait(miss: *Miss, object: *Object) Error!bool {
     const slab = miss.loop().slab;
     if (miss.cache.has_verified or !verification.isNeeded(slab, object)) return false;

@@ -19,7 +19,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Span = @import("../../http/caching/range.zig").Span;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
-/// A full compression step in `open` counts as this many steps of upstream/scheduler.zig.
+/// The cost of compressing one step's bytes in `open`, in steps of upstream/scheduler.zig. Charging
+/// it limits how many bodies a thread compresses before it serves hits again.
 const fetch_steps_per_step = 8;
 /// How long the encoder may hold bytes back while the origin pauses.
 const flush_after_ms = 20;
@@ -223,7 +224,8 @@ pub fn createVerifier(
     return verifier;
 }
 
-/// Set the window of a fetch whose body is written to the cache. It is small if memory is scarce.
+/// Set how many body bytes a fetch may buffer while it is written to the cache. The limit is small
+/// if memory is scarce.
 pub fn setStoringWindow(input: *const Input, fetch: *Fetch) void {
     fetch.window = if (input.loop().shared.buffer_budget.isUnderPressure())
         upstream_fetch.window_bytes_first

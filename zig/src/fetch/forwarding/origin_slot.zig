@@ -12,8 +12,9 @@ const SlotKind = @import("../../upstream/connection_slots.zig").Kind;
 pub const Admission = struct {
     origin: *Origin = undefined,
     slot: ?SlotKind = null,
-    /// Set while Python has a request and awaits its release. It is allocated in advance, because
-    /// losing it would leak Python's slot.
+    /// The message that releases the slot or leaves Python's queue. It is set from when the slot is
+    /// requested from Python. It is allocated in advance, because Python would keep the slot
+    /// forever if the allocation failed later.
     release_message: ?*Blob = null,
     /// Whether Python has granted the slot.
     is_granted: bool = false,

@@ -12,8 +12,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 pub const client_conditionals =
     http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
-/// Request the content coding of a stored response, or the origin would select another
-/// representation.
+/// Return `headers` with the Accept-Encoding value that has selected a stored response. With
+/// another value, the origin could respond with another representation than the stored one.
 pub fn withStoredCoding(
     scratch: *Scratch,
     headers: Headers,

@@ -7,7 +7,8 @@ const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Python publishes this shortly before an object expires. `expires_s` identifies the lifetime.
+/// An object's hits since `since_ms`, which Python publishes shortly before the object expires.
+/// `expires_s` shows to which lifetime the count belongs, so that an older count is not used.
 const HitCount = extern struct { expires_s: u64, hits: u64, since_ms: u64 };
 
 /// Return the requests per second for the response that the miss replaces, or 0 if that is unknown.

@@ -1,8 +1,9 @@
 //! Notifies Python of the requests that suggest that a site has changed (neuro/features/freshness).
 //!
-//! Only requests with a session or credentials count. No response waits for a notification, and
-//! none removes anything, so a forged one costs only a few background requests. There are two
-//! topics:
+//! Such a notification is a *hint*: it makes the background checks start sooner. For example, an
+//! editor who saves a post sends a POST with a session cookie. Only requests with a session or
+//! credentials count. No response waits for a notification, and none removes a cached response, so
+//! a forged one costs only a few background requests. There are two topics:
 //!
 //! - `hint`, without a payload: the origin has accepted an unsafe request, or has redirected a GET.
 //!   All sites send it, because a headless CMS is another site than the one that it changes.
@@ -40,9 +41,10 @@ pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
     }
 }
 
-/// Send `first-view` for a public page that only the next request will store. It has no copy whose
-/// views Python could count, but it shows under which host and directory visitors use the site. The
-/// payload is the client's hash, and 1 for a crawler or else 0.
+/// Notify Python of an anonymous view of a public page that only the next request will store
+/// (drivers/reducing.zig). Python normally learns of views from cached copies, and this page has
+/// none yet. The view still shows under which host and directory visitors use the site. The payload
+/// is the client's hash, and 1 for a crawler or else 0.
 pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u8) void {
     const request = &input.snapshot.request;
     if (!input.snapshot.settings.has_checks or input.request.message.isPersonal()) return;
@@ -67,7 +69,9 @@ fn hasSession(input: *const Input) bool {
     return false;
 }
 
-/// Links can perform actions too: WordPress moves posts to the trash and switches themes with them.
+/// Whether a logged-in user's request has probably changed the site: a successful write request, or
+/// a GET that was redirected. Links can perform actions too. WordPress, for example, moves posts to
+/// the trash and switches themes with a link, and then redirects.
 fn isHint(request: *const Request, status: u16) bool {
     if (request.method == .get) return isRedirect(status);
     return !classification.isSafe(request.head.method) and classification.isNonError(status);
@@ -85,7 +89,9 @@ fn isPage(request: *const Request, status: u16, header_lines: []const u8) bool {
     return classification.isSuccessful(status) and content_type.isHtml(media_type.value);
 }
 
-/// Browsers send Sec-Fetch-Dest only over HTTPS. Scripts that load pages have the value `empty`.
+/// Whether a request is for a file that a page loads, such as an image. Browsers send
+/// Sec-Fetch-Dest only over HTTPS, so the URL's extension counts too. The value `empty` counts as a
+/// page, because scripts that load pages send it.
 fn isForSubresource(request: *const Request) bool {
     if (content_type.expectedFor(std.mem.sliceTo(request.target, '?')) != null) return true;
     if (!request.has(.sec_fetch_dest)) return false;

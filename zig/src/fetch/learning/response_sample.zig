@@ -1,8 +1,9 @@
 //! One sampled response for the caching advice: hashes its body, and reports it to
 //! neuro/features/advice/samples.py. drivers/advice_sampling.zig selects the responses.
 //!
-//! The hash is keyed with the secret of the cache file, and covers the decoded body, because equal
-//! pages differ after compression: Django pads the gzip header at random. Python gets no body.
+//! The advice compares these hashes to find out whether different clients get the same page. Python
+//! gets no body, and the hash is keyed with the secret of the cache file. It covers the decoded
+//! body, because equal pages can differ after compression: Django pads the gzip header at random.
 
 const std = @import("std");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");

@@ -1,15 +1,18 @@
-//! The engine's side of the staleness budget (neuro/features/learning/stale), which serves expired
-//! responses at once.
+//! The engine's side of the staleness budget (neuro/features/learning/stale). With such a budget, a
+//! site serves expired responses without waiting for the origin, as long as only a small share of
+//! them turns out to be outdated.
 //!
-//! A request for an eligible expired response queries Python. If the budget pays for it, the
-//! response is served and revalidated in the background. Otherwise, or without a reply, the client
-//! waits for the origin as usual. When a fetch ends, Python is notified whether the content had
-//! changed. If the bytes of a page differ, Python gets the old body and compares the content.
+//! For each eligible expired response, the engine queries Python. If the budget has a token left,
+//! Python charges it, and the engine serves the response and revalidates it in the background.
+//! Otherwise, or without a reply, the client waits for the origin as usual. When a fetch ends, the
+//! engine reports whether the content had changed. If it had not, Python refunds the token. If the
+//! bytes of a page differ, Python gets the old body, and checks whether the difference matters.
 //!
-//! On a site with checks, shared/checked_pages.zig decides first. It needs no query and no charge.
+//! On a site with background checks, shared/checked_pages.zig decides first. A page that a check
+//! has found unchanged is served without a query, and costs no token.
 //!
-//! Queries and routine notifications are rate limited. The budget serves no response without a
-//! charge, and only a notification refunds it, so these limits cannot cause it to be exceeded.
+//! Queries and routine reports are rate limited. That cannot cause too many outdated responses:
+//! without a query no expired response is served, and without a report no token is refunded.
 //!
 //! RFC 9111 section 4.2.4 allows stale responses by configuration.
 
@@ -50,8 +53,8 @@ const Reply = enum {
 pub const Action = union(enum) {
     revalidate,
     query,
-    /// Serve it for this reason. With `stale_outdated`, a check replaces it instead of a
-    /// revalidation.
+    /// Serve the response, with this reason in Cache-Status. It is revalidated in the background,
+    /// unless the reason is `stale_outdated`, in which case a background check will replace it.
     serve: Reason,
 };
 
@@ -60,7 +63,8 @@ pub const State = struct {
     queried: ?struct { handle: u64, born_s: u32 } = null,
     /// Null if the client must wait.
     reply: ?Reply = null,
-    /// The site among whose waiting clients this one counts.
+    /// Set if this client waits for an outdated page and counts toward the site's limit on such
+    /// clients. Beyond that limit, further clients get the outdated copy.
     waiting_site_id: ?u32 = null,
     /// The number of fetches that this one represents, or 0 if it is not reported.
     weight: u32 = 0,
@@ -74,7 +78,8 @@ pub const State = struct {
 
 /// The response that a fetch revalidates, as it was before.
 const Previous = struct {
-    /// Only sites with checks report a response that no budget covers.
+    /// Whether a staleness budget could serve this response. If not, its revalidation is reported
+    /// only on sites with background checks.
     is_covered: bool = false,
     is_purged: bool = false,
     status: u16 = 0,
@@ -172,7 +177,8 @@ pub fn coversAsStored(scratch: *Scratch, object: *const Object) Scratch.Error!bo
     return coversResponse(scratch, .of(object), meta.rules_digest);
 }
 
-/// A key's owner also pays for the clients of its peers, because it has the newest copy.
+/// Whether a budget applies to the sender of the request. That includes a peer that fetches for one
+/// of its clients: the key's owner has the newest copy, so its budget pays for that client too.
 fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
     return !input.isAnonymous() and
         (input.from_peer.operation orelse .fetch) == .fetch and
@@ -208,7 +214,8 @@ pub fn decide(
     return .query;
 }
 
-/// Decide by the list of the site's watcher, or return null if that leaves it to the budget.
+/// Decide about an expired response from the results of the site's background checks. Returns null
+/// if they allow no decision, so that the staleness budget decides.
 fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action {
     if (!input.snapshot.settings.has_checks) return null;
     const loop = input.loop();
@@ -269,8 +276,9 @@ pub fn recordReply(state: *State, input: *const Input, reply: []const u8) void {
     if (state.reply == null or state.reply == .scarce) suspendBatching(input);
 }
 
-/// Report results at once for a while. The budget needs them to refund scarce tokens, or to confirm
-/// that a change has not affected other pages.
+/// Send the results of fetches to Python at once for a while, instead of in batches. The budget
+/// needs them quickly to refund tokens when few are left, or to confirm that a change has not
+/// affected other pages.
 fn suspendBatching(input: *const Input) void {
     input.context.urgent_results_until_ms = input.loop().now_ms + urgent_period_ms;
     input.context.learning_batch.flush(input.loop());
@@ -434,7 +442,8 @@ fn sendReport(state: *const State, ending: Ending) void {
     control_plane.notifyPacked(ending.input, priority, "staleness", &numbers, &texts);
 }
 
-/// Keep the slab from evicting a response first once it has expired, if it had a TTL.
+/// Mark a response as still useful after its TTL. The slab normally evicts expired responses first,
+/// but the checks or the budget may serve this one.
 fn retain(input: *const Input, object: *Object) void {
     if (object.status() != 200 or object.expires() <= object.born()) return;
     if (input.loop().slab.arena.probe.isWritable()) object.setRetained(true);
@@ -468,7 +477,8 @@ fn copyPage(ending: Ending) ?[]u8 {
     return body_disk_reads.copyBody(loop.slab, stale, loop.memory.allocator());
 }
 
-/// Withhold the expired responses that stay cached, although they may not be served any more.
+/// Update the set of expired responses that must not be served any more. A response enters it if a
+/// fetch has shown it to be outdated, but has not replaced it in the cache.
 fn updateWithheld(ending: Ending, finding: Finding, current: ?*Object) void {
     const loop = ending.input.loop();
     const withheld = &loop.shared.learned.withheld;
@@ -486,7 +496,8 @@ fn updateWithheld(ending: Ending, finding: Finding, current: ?*Object) void {
     }
 }
 
-/// Whether Python needs a result to settle a charge, or to follow a page that is gone.
+/// Whether this result must be reported in spite of the rate limits. Python needs it if the budget
+/// was charged for the previous response, or if a page is gone.
 fn isRequired(state: *const State, ending: Ending, finding: Finding, current: ?*Object) bool {
     if (state.previous) |previous| {
         if (ending.input.loop().shared.learned.stale_queries.remove(previous.handle)) return true;

@@ -17,8 +17,8 @@ pub const local_responses = perNode("local responses", 5, 400);
 pub const peer_responses = perNode("peer responses", 5, 400);
 pub const directory = fair("directory", 20, 1024);
 
-/// The CPU budget of learning decides which queries are evaluated. This limit only bounds the cost
-/// of the others.
+/// Queries whether to serve an expired response. Python evaluates only as many as its CPU budget
+/// for learning allows, and declines the others. This limit bounds the cost of declining them.
 pub const stale_queries = fair("stale queries", 2000, 1024);
 pub const stale_results = perNode("stale results", 5, 512);
 /// New and unchanged pages of sites with background checks. They decide nothing by themselves, so a
@@ -28,7 +28,8 @@ pub const page_results = fair("page results", 10, 2048);
 pub const changes = perNode("changes", 200, 2048);
 /// Results that include the previous body of a page.
 pub const comparisons = perNode("comparisons", 200, 512);
-/// Sites without a staleness budget only project its effect.
+/// Results on sites without a staleness budget. Python uses them only to estimate what a budget
+/// would gain, so a small sample is enough.
 pub const stale_projections = perNode("stale projections", 5, 128);
 
 /// Each admitted request for rules costs Python an access record, and may cost it a query. One site
@@ -45,14 +46,16 @@ pub fn speculationRules(site_id: u64) [3]Limit {
 pub const image_preloads = perNode("image preloads", 400, 400) ++
     perClient("image preloads", 2, 30);
 
-/// Each site has its own limit, so that a flood on one does not hide the hints of another.
+/// Return the limits on `hint` messages. Each site has its own, so that a flood on one site does
+/// not hide the hints of another.
 pub fn hints(site_id: u64) [2]Limit {
     var limits = comptime perNode("hints", 500, 1000) ++ perNode("site hints", 4, 16);
     limits[1].id ^= site_id;
     return limits;
 }
 
-/// A few views are enough to choose the host of a site. They do not use up the limit of editors.
+/// Return the limits on `first-view` messages. A few are enough to learn a site's host name. They
+/// are separate from `openedPages`, so that anonymous visitors cannot use up the limit of editors.
 pub fn firstViews(site_id: u64) [3]Limit {
     var limits = comptime perNode("first views", 50, 200) ++
         perNode("site first views", 5, 50) ++ perClient("site first views", 1, 5);
@@ -60,7 +63,8 @@ pub fn firstViews(site_id: u64) [3]Limit {
     return limits;
 }
 
-/// It takes 50 clients to use up the limit of a site.
+/// Return the limits on `opened` messages. One client can send 1 per second, so it takes 50 clients
+/// to use up the limit of a site.
 pub fn openedPages(site_id: u64) [3]Limit {
     var limits = comptime perNode("opened pages", 500, 1000) ++
         perNode("site opened pages", 50, 400) ++ perClient("site opened pages", 1, 20);

@@ -1,9 +1,9 @@
 //! Reports the URLs that unsafe requests have changed to
 //! neuro/features/purge/cluster_invalidation.py, which purges them on all nodes.
 //!
-//! Any client can send such requests, so the reports have a budget. It bounds Python's work, and
-//! the share of the cluster's purge history that they take. writes.zig still protects this node
-//! from the peers' copies of a URL that is not reported.
+//! Any client can send such requests, so the reports are rate limited. The limit bounds Python's
+//! work, and the share of the cluster's purge history that they take. If a URL is not reported,
+//! other nodes keep their copies, but writes.zig keeps this node from fetching those.
 
 const std = @import("std");
 const rate_limit = @import("../../rules/rate_limit.zig");
@@ -34,7 +34,8 @@ const Budget = struct {
     is_per_client: bool = false,
 
     const client = Budget{ .id = 1, .urls_per_s = 10, .burst = 200, .is_per_client = true };
-    /// Requests for made-up URLs cannot use up the budget of those that this node had cached.
+    /// URLs that this node had cached have a separate limit, so that write requests for invented
+    /// URLs cannot keep them from being purged.
     const cached = Budget{ .id = 2, .urls_per_s = 25, .burst = 500 };
     const uncached = Budget{ .id = 3, .urls_per_s = 25, .burst = 500 };
 

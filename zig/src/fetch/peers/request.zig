@@ -35,8 +35,8 @@ const Origin = @import("../../upstream/origin_state.zig").Origin;
 const Rating = @import("../../slab/admission.zig").Rating;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// A stale copy up to this size is replaced from its owner. For a larger one, the origin's 304 is
-/// cheaper.
+/// The largest stale copy that is replaced by fetching the whole response from its owner. A larger
+/// one is revalidated at the origin, because a 304 is cheaper than the transfer.
 const revalidation_bytes_max = 256 << 10;
 const peer_header_bytes_max = 192;
 /// No client waits for a background request, so it can wait for a busy control plane.
@@ -111,7 +111,8 @@ pub fn routeOf(input: *const Input) *const cluster.Route {
     );
 }
 
-/// Whether there are peers, and this node can state how recent their responses must be.
+/// Whether the request may be sent to a peer. This node must know its position in the cluster's
+/// purge history, so that the peer can apply the same purges before it responds.
 pub fn mayUsePeers(input: *const Input) bool {
     const loop = input.loop();
     if (loop.cluster.peers.len == 0) return false;
@@ -276,7 +277,9 @@ fn sendsRange(
         (slicing.range != null and !input.request.message.headers.has("accept-encoding"));
 }
 
-/// State in a peer request the age of this node's revalidation round, if it has one.
+/// Add to a peer request how long ago this node began its revalidation round, if it has one. In
+/// such a round, a node that may have missed a purge revalidates all copies, so the peer must not
+/// send one that is older.
 fn describeRound(self: *State, input: *const Input, header: *peer_protocol.Request) void {
     self.round_began_us = input.loop().slab.revalidation.began_us.load(.seq_cst);
     if (self.round_began_us == 0) return;
@@ -354,7 +357,8 @@ pub fn serialize(
 
 // ---------------------------------------------------------------- waiting
 
-/// Return when the peer counts as dead unless it sends something.
+/// Return the time at which this node gives up on the peer, unless the peer sends something before
+/// then.
 pub fn findDeadlineMs(
     self: *const State,
     input: *const Input,

@@ -46,8 +46,8 @@ const Sha256 = @import("../../sha2.zig").Sha256;
 const Spec = @import("../../slab/fill.zig").Spec;
 
 const small_bytes_max = 256 << 10;
-/// Smaller differences between two clocks may be ticks during the transfer, and do not shift any
-/// times.
+/// The difference between two nodes' clocks up to which the times of a copy are not adjusted. A
+/// smaller difference may only be the time that the transfer took.
 const clock_tolerance_s = 2;
 const framing_headers =
     http_headers.staticNames(&.{ "content-length", peer_protocol.lowercase_name });
@@ -111,7 +111,8 @@ pub const Verdict = union(enum) {
     unusable,
     /// The peer's request to the origin has failed.
     origin_failed: Cause,
-    /// A response for one client, which a background request does not have.
+    /// The response is only for the client that has requested it, but this is a background request,
+    /// which has no client.
     without_client: struct { is_cacheable: bool },
     /// An accepted response for this client only.
     plain: Plain,
@@ -425,8 +426,10 @@ fn evaluateCopy(
     return .{ .copy = copy.* };
 }
 
-/// Whether a copy predates a change of the site, which a peer that was down may not know of yet. A
-/// peer that knows, and could have fetched it, has a reason to send it, such as a failing origin.
+/// Whether a peer's copy is older than a change of the site that this node knows of. A peer that
+/// was down may not know of the change yet. If the peer has marked the copy as outdated itself, and
+/// could have fetched a new one, the copy is accepted. That peer has a reason to send it, such as a
+/// failing origin.
 fn isOutdated(
     self: *const request.State,
     input: *const Input,
@@ -454,7 +457,9 @@ fn isOutdated(
     }, input.loop().now());
 }
 
-/// Rate the object, and apply `Rules.decide`. For a sliced file, the size is that of the response.
+/// Decide whether to store a copy of the peer's response, only pass it on, or redirect the client
+/// to the peer. `Rules.decide` bases that on the object's size and its value to the eviction
+/// policy. For a sliced file, the size is that of this response.
 fn chooseHandling(
     self: *request.State,
     input: *const Input,

@@ -32,7 +32,8 @@ pub const Input = struct {
     /// The peer for which this node fetches, or 0.
     requester: NodeId = 0,
     may_fetch: bool = true,
-    /// Whether this node has joined so recently that its keys are still at the nodes next in rank.
+    /// Whether this node has joined the cluster recently. The objects that it now owns are then
+    /// still cached by their previous owners, which are next in rank, so it queries those.
     is_new: bool = false,
     /// Whether to query even the holders that are farther away than the origin.
     accepts_slow: bool = false,

@@ -1,9 +1,11 @@
 //! Keeps a node from getting a response back from a peer after an unsafe request has invalidated it
 //! (RFC 9111 section 4.4).
 //!
-//! A write sends no message. The node records its time, and each later peer request for the URL
-//! states how long ago that was. A peer with an older copy declines a lookup. For any other
-//! operation, it invalidates the URL too and fetches it again.
+//! For example, a client updates `/cart` with a POST through node 1, which removes its copy. The
+//! next GET must not fetch the old copy from node 2. To prevent that without an extra message, node
+//! 1 records the time of the write. Each later peer request for the URL states how long ago that
+//! was. A peer with an older copy declines a lookup. For any other operation, it invalidates the
+//! URL too and fetches it again.
 
 const std = @import("std");
 const entity_tag = @import("../../http/caching/entity_tag.zig");
@@ -62,13 +64,15 @@ pub fn describe(self: *State, input: *const Input, header: *peer_protocol.Reques
     }
 }
 
-/// Whether the peer would fetch its copy again for the next request, because of the margin.
+/// Whether the write that was sent to the peer is at most `margin_s` old. The peer cannot tell yet
+/// that a new copy is newer than that write, so it would fetch the URL again for the next request.
 pub fn isWithinMargin(self: *const State, input: *const Input) bool {
     return nowS(input) <= self.sent.time_s + margin_s;
 }
 
-/// Whether a peer's copy is older than an invalidation of one of its cache groups, which the
-/// request could not name. This records a write to the URL, and the caller must repeat the request.
+/// Whether a peer's copy is older than this node's invalidation of one of its cache groups. The
+/// peer request could not mention that, because only the response shows to which groups a URL
+/// belongs. If so, this records a write to the URL itself, and the caller must repeat the request.
 pub fn detectInvalidatedGroup(
     self: *State,
     input: *const Input,
@@ -108,7 +112,9 @@ pub fn adopt(input: *Input) void {
     input.from_peer.write_age_s = null;
 }
 
-/// The time is late by as long as the request has taken so far, which is safe.
+/// Return the write that the peer's request states, by this node's clock. Its time is too late by
+/// as long as the request has taken so far. That is safe, because it only makes more copies count
+/// as outdated.
 fn receivedWrite(input: *const Input) Write {
     const age_s = input.from_peer.write_age_s orelse return .{};
     return .{ .time_s = nowS(input) -| age_s, .etag_hash = input.from_peer.etag_hash };
@@ -145,14 +151,16 @@ fn columnsOf(input: *const Input, name: []const u8) write_history.Columns {
     return write_history.columnsOf(normalize(name), &input.loop().slab.hash_key);
 }
 
-/// A compressed response has a derived ETag, which gets the hash of the original.
+/// Hash an ETag for a peer request. The ETag that the node derives for a compressed response gets
+/// the same hash as the original.
 fn hashEtag(key: []const u8, etag: []const u8) u32 {
     if (etag.len == 0) return 0;
     const compared = entity_tag.comparedPart(etag) orelse etag;
     return @truncate(peer_protocol.digest(compared, normalize(key)));
 }
 
-/// A write applies under either scheme, with and without implicit Vary.
+/// Return a key without its scheme and without the suffix for implicit Vary, because a write
+/// invalidates all of these forms of a URL.
 fn normalize(key: []const u8) []const u8 {
     const without_scheme = if (std.mem.cut(u8, key, "://")) |parts| parts[1] else key;
     return std.mem.trimEnd(u8, without_scheme, implicit_vary.key_suffix);

@@ -20,7 +20,9 @@ pub fn sourceOf(nonce: u64) u6 {
     return @intCast(nonce % origin_set.members_max);
 }
 
-/// Return the origins to avoid for a version: all except its source and those of a preferred tier.
+/// Return the origins that may have another version of the file than the one with this nonce. These
+/// are all origins except the one that has supplied it, and except those in a preferred tier, such
+/// as a shield.
 pub fn otherOrigins(set: *const origin_set.OriginSet, nonce: u64) origin_set.Mask {
     const source = sourceOf(nonce);
     if (source >= set.members.len) return 0;

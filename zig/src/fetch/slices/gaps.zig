@@ -22,8 +22,8 @@ fn gapAt(transfer: *const Transfer, number: u64, span: Span) ?Gap {
     };
 }
 
-/// Return the first gap that no open response covers. Clients often abandon a range, so only its
-/// start counts.
+/// Return the first missing slice of the response that no request in progress will deliver. Clients
+/// often abandon a range, so only the start of a range is examined.
 pub fn findFirst(transfer: *const Transfer) ?Gap {
     var left: u64 = if (transfer.head.?.response.status == 200)
         checked_slices_max
@@ -83,8 +83,9 @@ pub fn findNext(transfer: *Transfer) ?Gap {
     return null;
 }
 
-/// Return the lock to wait for. A response that has the gap may be paused a few cached slices
-/// before it.
+/// Return the slice lock to wait for in order to get a missing slice. Another request's origin
+/// response may contain that slice, but be paused a few cached slices before it. The result is then
+/// the lock at which that response is paused.
 pub fn findLock(transfer: *const Transfer, gap: Gap) SliceLock {
     for (0..@min(gap.number, transfer.file.numberAt(skip_bytes_max)) + 1) |distance| {
         const lock = transfer.lockOf(gap.number - distance);
@@ -94,7 +95,7 @@ pub fn findLock(transfer: *const Transfer, gap: Gap) SliceLock {
     return transfer.lockOf(gap.number);
 }
 
-/// Whether the open response has the start of the gap.
+/// Whether the transfer's open origin response will deliver the first missing byte of a gap.
 pub fn isComing(transfer: *const Transfer, gap: Gap) bool {
     const stream = transfer.stream orelse return false;
     return stream.at <= gap.at and gap.at < stream.end;

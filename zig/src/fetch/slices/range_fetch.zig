@@ -20,8 +20,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Upstream = @import("../forwarding/body_filter.zig").Upstream;
 const Span = range.Span;
 
-/// Attempts for a client that has received part of the version. One address may have several
-/// servers.
+/// The attempts to get the same version of a file for a client that has already received a part of
+/// it. One origin address may lead to several servers, so another attempt can succeed.
 const attempts_max = 10;
 /// Attempts while the client can still start over. Every origin is tried in any case.
 const early_attempts_max = 2;

@@ -88,7 +88,8 @@ pub const State = struct {
     }
 };
 
-/// Stop serving a version whose missing slices cannot be fetched.
+/// Remove a version of a file whose missing slices cannot be fetched. If the origin does not
+/// support ranges, or the file keeps changing, the node also stops slicing this URL for a while.
 pub fn retire(
     input: *const Input,
     cache: *const CacheUse,
@@ -160,8 +161,8 @@ pub fn plan(
     }
 }
 
-/// Extend a range to slice boundaries. Those of a suffix are unknown until the response has the
-/// length.
+/// Return a Range value that is extended to whole slices. A suffix range such as `bytes=-500` stays
+/// as it is, because its position is unknown until a response shows the file's length.
 fn alignRange(scratch: *Scratch, wanted: range.Spec, slice_bytes: u64) Scratch.Error![]const u8 {
     if (wanted == .suffix_length) return scratch.print("bytes=-{d}", .{wanted.suffix_length});
     const first = wanted.from.first / slice_bytes * slice_bytes;
@@ -339,8 +340,9 @@ fn findContent(
     return if (headers.hasMember("accept-ranges", "bytes")) .ofComplete(length) else null;
 }
 
-/// If the origin has returned other bytes for the client's own range, the client gets those, as it
-/// would without a cache. A 206 describes itself (RFC 9110 section 15.3.7).
+/// Replace the client's range with the one in the origin's 206, if the origin has responded to that
+/// very range with other bytes. The client then gets what it would get without a cache. That is
+/// valid, because a 206 states which bytes it has (RFC 9110 section 15.3.7).
 fn adoptOriginsRange(
     self: *const State,
     input: *Input,
@@ -423,7 +425,8 @@ pub fn ofCompleteFile(
     return complete.extend(scratch, &.{.{ .name = "Accept-Ranges", .value = "bytes" }});
 }
 
-/// Make a response the one that the client has requested. Returns false if that is not possible.
+/// Cut the client's own range out of a response to a range that was extended to whole slices.
+/// Returns false if the response cannot serve the client.
 pub fn fitToClient(
     self: *const State,
     input: *const Input,

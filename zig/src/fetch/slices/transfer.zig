@@ -50,7 +50,8 @@ const Upstream = @import("../forwarding/body_filter.zig").Upstream;
 /// The read-ahead is one slice plus what the client has received, up to this limit. A client that
 /// leaves has then cost the origin at most about twice what it got.
 pub const read_ahead_bytes_max = 16 << 20;
-/// Discarding more than this from an open response takes longer than a new request.
+/// The most bytes that are read and discarded from an open origin response to reach a missing
+/// slice. For a longer distance, a new request is faster.
 pub const skip_bytes_max = 4 << 20;
 /// Bytes queued in one event loop iteration, which bounds the delay to other clients.
 const burst_bytes_max = 4 << 20;
@@ -62,12 +63,13 @@ const head_wait_ms = 500;
 /// How long a client waits for another request to begin a slice, as nginx's
 /// `proxy_cache_lock_timeout`.
 const lock_timeout_ms = 5000;
-/// Retries pause at random, or two clients that need different servers could keep getting each
-/// other's.
+/// The longest random pause before a retry. Behind a round-robin load balancer, two clients that
+/// need different servers could otherwise keep getting each other's server.
 const retry_pause_ms_max = 20;
 /// How long an origin response stays paused for the client. Most servers time out after that.
 const pause_ms_max = 60_000;
-/// The limit if the client no longer needs the response, or other requests need its connection.
+/// How long an origin response stays paused if the client no longer needs it, or other requests
+/// need its connection.
 const linger_ms = 1500;
 /// How long one slice may take to arrive after the client has left.
 const unread_fill_ms_max = 30_000;
@@ -113,7 +115,8 @@ pub const Transfer = struct {
     /// Whether a 200 from the origin replaces the file, and goes to the client. Without a strong
     /// validator, repeating the request could not find the old version.
     accepts_replacement: bool = false,
-    /// The gap whose response confirms that.
+    /// The first missing slice. The response to the request for it confirms that the origin still
+    /// has this version, after which `head` is sent.
     first_gap: ?Gap = null,
     /// What has not been queued for the client yet.
     parts: []Part = &.{},
@@ -460,7 +463,8 @@ pub const Transfer = struct {
         return .progressed;
     }
 
-    /// Begin the next slice of the open response if other requests need it. Returns whether it did.
+    /// Begin to store the next slice of the open origin response, if other requests wait for it.
+    /// Such requests are the transfer's followers. Returns whether a slice was begun.
     fn supplyFollowers(self: *Transfer, scratch: *Scratch) error{OutOfMemory}!bool {
         if (self.isFollowed()) {
             self.recordFollower();
@@ -533,8 +537,8 @@ pub const Transfer = struct {
         return true;
     }
 
-    /// Request everything from a gap to the end of its range, unless another request has its slice
-    /// next.
+    /// Prepare the request for everything from a missing slice to the end of the client's range. If
+    /// another request is about to fetch that slice, wait for it instead.
     fn requestGap(self: *Transfer, gap: Gap) Step {
         const loop = self.file.loop;
         if (loop.now_ms < self.retry_at_ms or self.awaitHolder(gap)) return .blocked;
@@ -727,7 +731,8 @@ pub const Transfer = struct {
         return .progressed;
     }
 
-    /// Lock the next slice before readers can find this one, and only then wake those that wait.
+    /// Let other requests read the slice that is being filled. The next slice is locked first.
+    /// Otherwise, a fast reader could reach it, find no lock, and send its own origin request.
     fn admitReaders(self: *Transfer) void {
         const fill = &self.fill.?;
         const previous = self.state.lock;

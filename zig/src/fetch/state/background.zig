@@ -27,7 +27,8 @@ pub const Kind = enum {
     /// Fetch or revalidate a page in any state, and remove it if it is no longer public. It stays
     /// after a status such as 403, which may concern this node and not the page.
     check,
-    /// A check that accepts such a status, and an empty response; see storing/empty_response.zig.
+    /// A second check, after the first one got a status such as 403 or an empty response. This
+    /// time, the result counts for the page; see storing/empty_response.zig.
     confirming_check,
     /// Send the origin's response to Python, without using the cache.
     download,
@@ -65,7 +66,8 @@ pub const Background = struct {
     /// The key of the variant to refresh, and later that of the stored response.
     key: []const u8 = "",
     has_slot: bool = false,
-    /// Whether the response may reject this node, and so says nothing about the stored one.
+    /// Whether the status, such as 403, may mean that the origin blocks this node. It then says
+    /// nothing about the stored response.
     is_refused: bool = false,
     result: Result = .{},
 

@@ -18,7 +18,8 @@ pub const CacheUse = struct {
     reason: Reason = .uri_miss,
     /// Sequence number of the newest purge before the cache lookup.
     purge_sequence: u64 = 0,
-    /// The same for the purges that the slab enforced by then. Later ones may match `stale`.
+    /// Sequence number of the newest purge that the slab enforced at the lookup. A later purge was
+    /// still pending then, so it may match `stale`.
     enforced_purge_sequence: u64 = 0,
     may_collapse: bool = false,
     /// Whether the origin request has the validators of `stale`.

@@ -31,7 +31,8 @@ pub const Context = struct {
     } = .{},
     /// Until this time, the results of revalidations after a stale query are not batched.
     urgent_results_until_ms: u64 = 0,
-    /// Each failed fetch sends the first batch early, so learning has its own.
+    /// Reports, results for learning and queries have separate batches. A failed fetch sends the
+    /// batch of reports early, and should not send the others too.
     report_batch: ReportBatch = .{},
     learning_batch: ReportBatch = .{},
     query_batch: ReportBatch = .{},

@@ -21,7 +21,8 @@ pub const Reduction = struct {
     is_repeated: bool = false,
     /// Whether that response was to a reduced request, and was not cacheable.
     needs_complete_request: bool = false,
-    /// The same, unless its status shows an overload, which does not depend on the request.
+    /// Whether the origin seems to have rejected the reduced request: its response was not
+    /// cacheable, and had no status such as 429 or 503, which shows an overload instead.
     was_rejected: bool = false,
     /// Whether the response is being stored although only a rule makes it cacheable.
     is_shared_by_rule: bool = false,

@@ -34,7 +34,8 @@ const Spec = @import("../../slab/fill.zig").Spec;
 
 /// The two largest times are reserved.
 const time_s_max = abi_types.time_never - 2;
-/// This many of a URL's oldest variants, and of its newest, are read to represent all of them.
+/// A URL can have many variants, so only a sample is examined: this many of the oldest, and as many
+/// of the newest.
 const variant_sample_half = 16;
 
 /// What to write for one response. All of it outlives the current step.
@@ -205,8 +206,9 @@ pub fn update(
     return .{ objects, is_moved or !is_same or needs_metadata or objects.rejection != null };
 }
 
-/// Whether an outdated object would stay so with a new `born` time, for example if the origin's
-/// clock is behind. Only a new `request_time_s` then shows that it has been revalidated.
+/// Whether a copy from before a change of the site would still count as outdated after a 304 has
+/// given it the time `born_s`. That happens if the origin's clock is behind. The copy's metadata
+/// must then be rewritten, because only its `request_time_s` shows that it has been revalidated.
 fn staysOutdated(input: *const Input, stale: *const Object, born_s: u32) bool {
     if (!input.loop().isOutdated(stale)) return false;
     var copy = checked_pages.Copy.of(stale);
@@ -341,12 +343,13 @@ pub fn hasEntityTag(
     return false;
 }
 
-/// Whether a marker selects by a header on which neither a new response nor a fresh variant
-/// depends.
+/// Whether a URL's Vary marker lists a header on which the origin's responses no longer vary. The
+/// marker is then replaced, so that this header stops splitting the cache.
 ///
-/// Some origins list a header in Vary only if the request has it, so one response with a shorter
-/// list does not retire the header. A variant does not count if the origin has also sent the same
-/// representation with the shorter list: a 304 keeps the old list, and can keep it fresh forever.
+/// Some origins list a header in Vary only if the request has it. One response with a shorter list
+/// is therefore not enough: no fresh variant may depend on the header either. A variant is ignored
+/// if the origin has also sent the same representation with the shorter list. A 304 keeps a
+/// variant's old list, so such a variant could otherwise keep the header in the marker forever.
 fn isTooWide(
     input: *const Input,
     scratch: *Scratch,

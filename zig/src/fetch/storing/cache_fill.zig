@@ -37,7 +37,8 @@ const disk_behind_ms = 2000;
 const watch_interval_ms = 1000;
 /// A fill without readers may use an origin connection for this long.
 const unread_s_max = 30;
-/// The limit if it also gets less than `slow_bytes_per_s`, as an endless stream does.
+/// A fill without readers is aborted after only this long if it also receives less than
+/// `slow_bytes_per_s`, because it is then probably an endless stream.
 const unread_slow_s_max = 2;
 const slow_bytes_per_s = 65536;
 /// How often a response is placed again because other fills have changed its Vary marker.
@@ -79,7 +80,8 @@ pub fn isDiskBehind(input: *const Input, body_length: ?u64) bool {
         input.loop().now_ms > oldest_ms + disk_behind_ms;
 }
 
-/// Return the condition for storing what the miss has fetched.
+/// Return the condition for storing what the miss has fetched: no purge since its lookup may match
+/// the response.
 pub fn noPurgeSince(input: *const Input, cache: *const CacheUse) Precondition {
     return .{
         .history = &input.loop().shared.purge_history,
@@ -88,8 +90,9 @@ pub fn noPurgeSince(input: *const Input, cache: *const CacheUse) Precondition {
     };
 }
 
-/// Return the condition for refreshing or copying `cache.stale`. A copy would be too new for a
-/// purge that was pending during the lookup.
+/// Return the condition for refreshing or copying `cache.stale`. It also covers the purges that
+/// were still pending during the lookup. They would have removed the old object, but would not
+/// match its new copy.
 pub fn noPurgeOfStale(input: *const Input, cache: *const CacheUse) Precondition {
     var condition = noPurgeSince(input, cache);
     condition.since = cache.enforced_purge_sequence;
@@ -181,8 +184,9 @@ pub const CacheFill = struct {
         };
     }
 
-    /// Count a client's request for the eviction policy, and return whether it admits the response.
-    /// A new version takes the place of the old one, and a peer's object has been rated already.
+    /// Count a client's request for the eviction policy, and return whether the policy admits the
+    /// response to the cache. A new version of a stored response is always admitted, and so is a
+    /// peer's object, which has been rated already.
     fn countRequest(self: *const CacheFill, is_needed: bool) bool {
         const slab = self.input.loop().slab;
         if (self.is_check and self.cache.stale == null and !self.cache.hasWaiters()) {
@@ -399,8 +403,8 @@ pub const CacheFill = struct {
         output.replaceRangeAssumeCapacity(0, output.items.len - self.unwritten.len, &.{});
     }
 
-    /// Whether the response is silent, and may be a live stream. A cacheable HTML page is none: its
-    /// origin has stalled.
+    /// Whether the origin has paused the body for so long that it may be a live stream. A cacheable
+    /// HTML page never is one; a pause there means that its origin has stalled.
     pub fn mayBeLiveStream(self: *const CacheFill) bool {
         return self.fetch.is_silent and !self.objects.response.traits.kind.is_page;
     }

@@ -76,8 +76,10 @@ fn listKeys(
 
 /// Invalidate a primary key and its fetches. Returns whether the slab must be flushed.
 ///
-/// Fetches are checked first, because each stores its response before it ends. Other keys stay out
-/// of the purge history and the journal, so that a flood of POST requests fills neither.
+/// A key that is neither stored nor being fetched stays out of the purge history and the journal,
+/// so that a flood of POST requests fills neither. The fetches are checked before the slab, because
+/// a fetch stores its response before it ends. In the other order, it could be missed in both
+/// places.
 pub fn invalidateKey(shared: *Shared, slab: *Slab, key: []const u8) bool {
     const hash = slab.hashKey(key);
     if (shared.cache_locks.isFetching(.{ .collapse = hash.lo, .url = hash.lo })) {
