@@ -319,11 +319,9 @@ fn startBackground(engine: *Engine, id: u64, encoded: []const u8) i64 {
 }
 
 fn setImageList(engine: *Engine, page_hash: u64, content: []const u8) void {
-    const lists = &engine.shared.learned.image_lists;
-    lists.set(page_hash, content);
     const ticket = engine.slab.epochs.enterGuest();
     defer engine.slab.epochs.leaveGuest(ticket);
-    lists.removeEvicted(engine.slab);
+    engine.shared.learned.image_lists.set(page_hash, content, engine.slab);
 }
 
 fn isOutdated(engine: *Engine, key: []const u8, now_ms: u64) bool {

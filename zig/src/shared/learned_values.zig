@@ -130,13 +130,17 @@ pub const Validity = struct {
 /// which is then computed again.
 ///
 /// Most pages of a large site are viewed rarely, so their files would stay long after they could
-/// be used, and the table would grow for hours. Code that adds a file therefore also calls
-/// `removeEnded` or `removeEvicted`. Each call checks the next few slots.
+/// be used, and the table would grow for hours. Each call of `put` or `set` therefore also
+/// removes the obsolete files in the next few slots.
 pub const PageFiles = struct {
     const slot_count = 16384;
     const bytes_max = 8 << 20;
     /// An obsolete file is removed within 512 calls.
     const checked_slots_per_call = 32;
+
+    comptime {
+        std.debug.assert(slot_count % checked_slots_per_call == 0);
+    }
 
     const Entry = struct { key: u64, validity: Validity, content: []const u8 };
 
@@ -158,23 +162,36 @@ pub const PageFiles = struct {
         for (&self.slots) |*slot| self.clear(slot);
     }
 
-    /// Store a copy of a file, unless its version is outdated or memory is short.
+    /// Store a copy of a file, unless its version is outdated or memory is short. Other files are
+    /// obsolete if their validity has ended by `now_ms`.
     pub fn put(
         self: *PageFiles,
         key: u64,
         version: u64,
         validity: Validity,
         content: []const u8,
+        now_ms: u64,
     ) void {
         self.mutex.lock();
         defer self.mutex.unlock();
+        for (self.takeSlotsToCheck()) |*slot| {
+            const entry = slot.* orelse continue;
+            if (entry.validity.hasEnded(now_ms)) self.clear(slot);
+        }
         if (version == self.version) self.insert(key, validity, content);
     }
 
     /// Store a copy of a file that stays valid until it is replaced. Empty content removes it.
-    pub fn set(self: *PageFiles, key: u64, content: []const u8) void {
+    ///
+    /// `key` is the hash of a page's cache key. Other files are obsolete if their pages are no
+    /// longer in `slab`. The caller must be in an epoch of that slab.
+    pub fn set(self: *PageFiles, key: u64, content: []const u8, slab: anytype) void {
         self.mutex.lock();
         defer self.mutex.unlock();
+        for (self.takeSlotsToCheck()) |*slot| {
+            const entry = slot.* orelse continue;
+            if (!slab.containsHash(entry.key)) self.clear(slot);
+        }
         if (content.len > 0) return self.insert(key, .unlimited, content);
         const slot = &self.slots[key % slot_count];
         if (slot.* != null and slot.*.?.key == key) self.clear(slot);
@@ -208,27 +225,6 @@ pub const PageFiles = struct {
         if (entry.key != key or entry.validity.hasEnded(now_ms)) return null;
         entry.validity.use_count -= 1;
         return try memory.dupe(u8, entry.content);
-    }
-
-    /// Remove the files in the next few slots whose validity has ended.
-    pub fn removeEnded(self: *PageFiles, now_ms: u64) void {
-        self.mutex.lock();
-        defer self.mutex.unlock();
-        for (self.takeSlotsToCheck()) |*slot| {
-            const entry = slot.* orelse continue;
-            if (entry.validity.hasEnded(now_ms)) self.clear(slot);
-        }
-    }
-
-    /// Remove the files in the next few slots whose pages have left the cache. The keys of the
-    /// files must be hashes of cache keys, and the caller must be in an epoch of `slab`.
-    pub fn removeEvicted(self: *PageFiles, slab: anytype) void {
-        self.mutex.lock();
-        defer self.mutex.unlock();
-        for (self.takeSlotsToCheck()) |*slot| {
-            const entry = slot.* orelse continue;
-            if (slab.findByHash(entry.key) == null) self.clear(slot);
-        }
     }
 
     fn takeSlotsToCheck(self: *PageFiles) []?*Entry {
@@ -294,13 +290,13 @@ test "a file ends with its time, its uses or its version" {
     defer arena.deinit();
     const memory = arena.allocator();
     const validity = Validity{ .until_ms = 10, .use_count = 1 };
-    files.put(7, 0, validity, "rules");
+    files.put(7, 0, validity, "rules", 0);
     try std.testing.expect(try files.use(7, 10, memory) == null);
     try std.testing.expect(try files.use(7 + PageFiles.slot_count, 9, memory) == null);
     try std.testing.expectEqualStrings("rules", (try files.use(7, 9, memory)).?);
     try std.testing.expect(try files.use(7, 9, memory) == null);
     files.reset(1);
-    files.put(7, 0, validity, "late");
+    files.put(7, 0, validity, "late", 0);
     try std.testing.expect(try files.use(7, 9, memory) == null);
 }
 
@@ -310,7 +306,7 @@ test "the files stay within their memory" {
     files.* = .{};
     defer files.reset(0);
     const content: [64 << 10]u8 = @splat(0);
-    for (0..200) |key| files.put(key, 0, .{ .until_ms = 1, .use_count = 1 }, &content);
+    for (0..200) |key| files.put(key, 0, .{ .until_ms = 1, .use_count = 1 }, &content, 0);
     try std.testing.expectEqual(PageFiles.bytes_max, files.bytes);
 }
 
@@ -323,8 +319,7 @@ test "expired files do not accumulate while new pages are viewed" {
     const calls_per_pass = PageFiles.slot_count / PageFiles.checked_slots_per_call;
     // One page is viewed each millisecond, and its file has one byte.
     for (0..PageFiles.slot_count) |now_ms| {
-        files.put(now_ms, 0, .{ .until_ms = now_ms + lifetime_ms, .use_count = 1 }, "x");
-        files.removeEnded(now_ms);
+        files.put(now_ms, 0, .{ .until_ms = now_ms + lifetime_ms, .use_count = 1 }, "x", now_ms);
         try std.testing.expect(files.bytes >= @min(now_ms, lifetime_ms));
         try std.testing.expect(files.bytes <= lifetime_ms + calls_per_pass);
     }
@@ -336,13 +331,13 @@ test "a file without an expiry time is removed only after its page has been evic
     files.* = .{};
     defer files.reset(0);
     const SlabWithEvenPages = struct {
-        fn findByHash(_: @This(), hash: u64) ?u64 {
-            return if (hash % 2 == 0) hash else null;
+        fn containsHash(_: @This(), hash: u64) bool {
+            return hash % 2 == 0;
         }
     };
-    for (0..PageFiles.slot_count) |key| files.set(key, "x");
+    for (0..PageFiles.slot_count) |key| files.set(key, "x", SlabWithEvenPages{});
     for (0..PageFiles.slot_count / PageFiles.checked_slots_per_call) |_| {
-        files.removeEvicted(SlabWithEvenPages{});
+        files.set(0, "x", SlabWithEvenPages{});
     }
     for (files.slots, 0..) |slot, key| try std.testing.expectEqual(key % 2 == 0, slot != null);
 }

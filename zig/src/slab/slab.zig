@@ -370,6 +370,11 @@ pub const Slab = struct {
         return if (self.purge.match(object) == .none) object else null;
     }
 
+    /// Whether the index has an object with this lower half of a hash, even one that is purged.
+    pub fn containsHash(self: *Slab, hash: u64) bool {
+        return self.index.find(hash, HashIs{ .slab = self, .hash = hash }) != null;
+    }
+
     const HashIs = struct {
         slab: *const Slab,
         hash: u64,

@@ -13,6 +13,7 @@ import pytest
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Level, Load
+from neuro.engine.learned_values import LearnedValues
 from neuro.features.learning import pipeline
 from neuro.features.learning.actions import main_images, visitors
 from neuro.features.learning.actions.rule_file import Validity
@@ -114,6 +115,14 @@ async def test_only_a_browser_without_a_state_gets_the_header(edge: Any) -> None
         {"CDN-Loop": "another-cdn"},
     ):
         assert await list_links(edge, **header) == [], header
+
+
+async def test_removal_of_obsolete_lists_spares_a_cached_page(edge: Any) -> None:
+    """Each call checks 32 of the engine's 16,384 slots, so these calls check all of them twice."""
+    learned = LearnedValues(edge.service.engine)
+    for _ in range(1_024):
+        learned.set_image_list(1, b"")
+    assert await list_links(edge) == [LINK]
 
 
 async def test_not_modified_leaves_the_links_of_the_browsers_copy(origin: Any, edge: Any) -> None:

@@ -165,14 +165,15 @@ fn store(input: *const Input, scratch: *Scratch, file: *const RuleFile, content:
         file.version,
         .unlimited,
         file.selecting_names,
+        loop.now_ms,
     );
     files.put(
         try hashVariant(input, scratch, headers, page_key, file.selecting_names),
         file.version,
         .{ .until_ms = loop.now_ms + file.lifetime_ms, .use_count = file.use_count },
         try scratch.concat(&.{ std.mem.asBytes(&digest), content }),
+        loop.now_ms,
     );
-    files.removeEnded(loop.now_ms);
 }
 
 /// Return the page's file, unless it is too old or a page that its links are from has changed.
