@@ -40,7 +40,7 @@ _IS_CERTAIN: Final = 1 << 31
 _PLAIN_KEY: Final[tuple[object, ...]] = (True, True, [], [], False, [], False, [], ([], [], []))
 
 
-class OriginSettings(NamedTuple):
+class OriginRuleSettings(NamedTuple):
     """The members of `Settings` in zig/src/rules/origin/settings.zig, which documents them."""
 
     ignored_headers: Sequence[str] = []
@@ -142,7 +142,7 @@ class RuleTable:
         key: tuple[object, ...] = _PLAIN_KEY,
         flags: int = 0,
         codings: Sequence[bytes] = (),
-        origin: OriginSettings = OriginSettings(),  # noqa: B008 (immutable)
+        origin: OriginRuleSettings = OriginRuleSettings(),  # noqa: B008 (immutable)
         ignored_cookies: Sequence[bytes] = (),
     ) -> None:
         """The arguments are the members of `Site` in zig/src/rules/site_table.zig."""

@@ -15,7 +15,7 @@ from neuro.edge.sites.application_tags import make_all_tag, make_overflow_tag
 from neuro.edge.sites.compiler import Tag, compile_rules
 from neuro.edge.sites.rule_table import (
     Decision,
-    OriginSettings,
+    OriginRuleSettings,
     RuleTable,
     encode_key_rules,
     list_selecting_names,
@@ -122,11 +122,11 @@ class SiteRules:
             names = self._required_cookies = ["*"]
         self.ignored_cookies = IgnoredCookies(name.encode("ascii") for name in names)
 
-    def _make_origin_settings(self, *, has_default_ttl: bool) -> OriginSettings:
+    def _make_origin_settings(self, *, has_default_ttl: bool) -> OriginRuleSettings:
         config, key, purge = self.config, self.config.key, self.config.purge
         app = b"x-requested-with"
         routes = list(enumerate((config, *config.route)))
-        return OriginSettings(
+        return OriginRuleSettings(
             ignored_headers=[name.lower() for name in key.ignored_headers],
             shares_apps=app in self.vary_names and app not in self.selecting_names,
             has_signed_urls=bool(config.signed.key),

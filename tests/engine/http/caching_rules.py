@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, cast
 
-from neuro.edge.sites.rule_table import OriginSettings, RuleTable
+from neuro.edge.sites.rule_table import OriginRuleSettings, RuleTable
 from neuro.engine.cache import SharedCachePolicy
 from neuro.engine.http.caching import (
     DEFAULT_TARGETS,
@@ -68,7 +68,7 @@ def rewrite_locations(response: Headers, origin: str, host: str, public_url: byt
 
 
 def unkeyed_names(names: tuple[bytes, ...], ignored: tuple[bytes, ...] = ()) -> frozenset[bytes]:
-    table = RuleTable([], origin=OriginSettings(ignored_headers=[n.decode() for n in ignored]))
+    table = RuleTable([], origin=OriginRuleSettings(ignored_headers=[n.decode() for n in ignored]))
     request = [(name, b"") for name in names]
     return frozenset(call_caching_rule("unkeyed_names", table.site.address, request))
 

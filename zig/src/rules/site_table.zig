@@ -13,7 +13,7 @@ const FetchSettings = @import("fetch_settings.zig").FetchSettings;
 const IgnoredCookies = @import("ignored_cookies.zig").IgnoredCookies;
 const KeyRules = @import("cache_key.zig").KeyRules;
 const NetworkSet = @import("../net/network_set.zig").NetworkSet;
-const OriginSettings = @import("origin/settings.zig").Settings;
+const OriginRuleSettings = @import("origin/settings.zig").Settings;
 const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 const row_count = @import("../shared/site_response_counters.zig").row_count;
@@ -40,7 +40,7 @@ pub const Site = struct {
     key: KeyRules = .{},
     /// Codings that the site compresses with, best first.
     codings: []const []const u8 = &.{},
-    origin: OriginSettings = .{},
+    origin: OriginRuleSettings = .{},
     rules: []const rule_table.Rule = &.{},
     cookies: IgnoredCookies = .{},
 
