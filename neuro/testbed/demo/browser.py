@@ -136,7 +136,11 @@ class Browser:
     async def _follow_rules(self, path: str) -> None:
         if (rules := await self._get_document(path, _RULES)) is None:
             return
-        for rule in json.loads(rules.body).get("prefetch", ()):
+        try:
+            prefetch_rules = json.loads(rules.body).get("prefetch", ())
+        except ValueError:  # The user has configured Brotli, which cannot be decoded here.
+            return
+        for rule in prefetch_rules:
             if rule["eagerness"] != "immediate":
                 continue
             purpose = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": f'"{rule["tag"]}"'}
@@ -164,7 +168,8 @@ class Browser:
         if response is None or response.status != HTTPStatus.OK:
             return False
         if max_age := _MAX_AGE.search(response.headers.get("cache-control", "")):
-            remaining_s = int(max_age[1]) - int(response.headers.get("age", 0))
+            age = response.headers.get("age", "")
+            remaining_s = int(max_age[1]) - (int(age) if age.isdecimal() else 0)
             self._fresh_until_s[path] = time.monotonic() + remaining_s
         return True
 
@@ -195,7 +200,7 @@ class Browser:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     return await self._send(port, idle, path, headers)
-            except OSError, h11.ProtocolError:
+            except OSError, h11.ProtocolError, zstandard.ZstdError:
                 if port == self._ports[0]:  # A parallel request may already have moved on.
                     self._ports = [*self._ports[1:], port]
                     self._close_idle_connections()
