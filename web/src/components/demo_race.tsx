@@ -2,15 +2,17 @@
 
 import { useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
-import type { LiveEvent, Training } from "../logic/api_types.ts";
+import type { LiveEvent, PageViewReport, Training } from "../logic/api_types.ts";
 import { compare, meanPerClick, type Period, type RaceReport } from "../logic/demo_race.ts";
 import { bytes, count, duration } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
+import { listElections, listSiteChanges } from "../logic/marks.ts";
 import { Chart } from "./chart.tsx";
 import { ErrorNotice } from "./prose.tsx";
 import { usePoll } from "./use_poll.ts";
 
 const POLL_MS = 2_500;
+const CHANGES_POLL_MS = 10_000;
 /** The summary covers enough clicks to be steady, and still follows a shift. */
 const SUMMARY_S = 30;
 
@@ -18,9 +20,15 @@ export function DemoRace({ live }: { live: LiveEvent }) {
   const [shiftCount, setShiftCount] = useState(0);
   const [shiftError, setShiftError] = useState("");
   const { data: race, errorText } = usePoll<RaceReport>("demo/race", POLL_MS, String(shiftCount));
+  const views = usePoll<PageViewReport>("page-views", CHANGES_POLL_MS).data;
   if (!race) return errorText && <p className="muted">The comparison with a plain cache is only at the dashboard address that the demo has printed.</p>;
   const { periods } = race;
   const listWaits = (cache: "neurocache" | "plain") => periods.map((period) => meanPerClick([period], cache, "wait_s"));
+  const marks = [
+    ...race.shifts_s.map((time) => ({ time, label: "shift", text: "The traffic was shifted" })),
+    ...listSiteChanges(views?.sites ?? []),
+    ...listElections(live.status.store ? [live.status.store] : []),
+  ];
   const shift = () => callApi("demo/shift", {}).then(
     () => {
       setShiftError("");
@@ -37,7 +45,7 @@ export function DemoRace({ live }: { live: LiveEvent }) {
             { label: "NeuroCache", color: "accent", values: listWaits("neurocache") },
             { label: "Plain cache", color: "orange", values: listWaits("plain") },
           ]}
-          marks={race.shifts_s.map((time) => ({ time, label: "shift", text: "The traffic was shifted" }))}
+          marks={marks}
         />
         <p className="footnote">
           {race.visitors} simulated visitors make the same clicks through both caches. Each measures the time until the page and its files, or a
@@ -77,7 +85,7 @@ function FineTuning({ task }: { task: Training | undefined }) {
 
 function describeFineTuning({ state, is_active, collected, required, detail }: Training): string {
   if (is_active) return "has been fine-tuned on this site, and has beaten the pretrained model.";
-  if (state === "collecting") return `is pretrained. Fine-tuning starts at ${count(required)} page views, and has ${count(collected)}.`;
+  if (state === "collecting") return `is pretrained. The nodes have recorded ${count(collected)} of the ${count(required)} page views that fine-tuning needs.`;
   if (state === "training") return "is being fine-tuned on this site.";
   if (state === "not_better") return "has been fine-tuned, but the result was not clearly better. The nodes keep the pretrained model.";
   return `is not being fine-tuned: ${detail}`;
