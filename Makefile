@@ -13,7 +13,7 @@ PYTHON := $(BIN)/python
 # Installs take turns, because they share one environment.
 INSTALL := flock $(VENV) $(PYTHON) build/python_packages.py install
 INSTALL_TORCH := flock $(VENV) $(PYTHON) packaging/runtime.py torch
-# Packages are installed in stages, so that compilation starts early and `make serve` installs little.
+# Packages are installed in stages, so that compilation starts early and `make serve` installs no test tools.
 ZIG_STAMP := $(VENV)/.neurocache-zig
 COMPILERS_STAMP := $(VENV)/.neurocache-compilers
 RUNTIME_STAMP := $(VENV)/.neurocache-runtime
@@ -149,7 +149,8 @@ tools: build $(TOOLS_STAMP)
 
 serve: ## run the demo with three nodes, or with ORIGIN=URL one node in front of your site; stop with Ctrl-C
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native dashboard
-	@$(if $(ORIGIN),,$(INSTALL_TORCH) || echo "setup: torch is missing, so the demo cannot fine-tune GPT-2")
+	@[[ -n '$(ORIGIN)' || $${NEUROCACHE_SKIP_TORCH:-} == 1 ]] || $(INSTALL_TORCH) || \
+		echo "setup: torch is missing, so the demo cannot fine-tune GPT-2"
 	@exec $(BIN)/neurocache $(if $(ORIGIN),serve --origin '$(ORIGIN)' --data build/out/node,test start --demo) $(SERVE_ARGS)
 
 test: export NEUROCACHE_DRAFT := 1

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 _BLOCK_BYTES: Final = 64 << 10
 _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d{1,18})\r\n")
+_LOOPBACK_HOST: Final = re.compile(rb"\r\nhost: *(localhost|127\.0\.0\.1)(:\d+)?\r\n")
 _JSON_HEAD: Final = (
     b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nCache-Control: no-store\r\n"
     b"Content-Length: %d\r\n\r\n"
@@ -32,7 +33,8 @@ async def start_failover_proxy(
 
     Args:
         routes: HTTP requests to which the proxy responds itself. They must have the dashboard's
-            header `X-NeuroCache-Action`, which a page of another site cannot send.
+            header `X-NeuroCache-Action`, which a page of another site cannot send, and a loopback
+            host, which rules out DNS rebinding.
 
     Raises:
         OSError: `port` is in use.
@@ -76,14 +78,16 @@ async def _route_requests(
             headers = head.lower()
             length = _CONTENT_LENGTH.search(headers)
             body_bytes = int(length[1]) if length else 0
-            if handler and b"\r\nx-neurocache-action:" in headers and body_bytes <= _BLOCK_BYTES:
+            is_dashboard = b"\r\nx-neurocache-action:" in headers and _LOOPBACK_HOST.search(headers)
+            if handler and is_dashboard and body_bytes <= _BLOCK_BYTES:
                 await reader.readexactly(body_bytes)
                 document = handler()
                 client.write(_JSON_HEAD % len(document) + document)
                 await client.drain()
                 continue
             node.write(head)
-            if b"\r\ntransfer-encoding:" in headers:  # The end of this body is not looked for.
+            if b"\r\ntransfer-encoding:" in headers:
+                # The proxy does not parse chunks, so it forwards the rest of the connection.
                 await _copy_stream(reader, node)
                 return
             while body_bytes and not node.is_closing():

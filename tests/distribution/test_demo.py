@@ -12,6 +12,7 @@ import subprocess
 import time
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from playwright.async_api import Browser, Page, expect
@@ -27,12 +28,17 @@ from tests.support.program import find_single_binary
 from tests.support.programs import environment_program
 from tests.web import browser as web
 
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
 pytestmark = pytest.mark.slow
 
 POSITIVE = re.compile(r"^[1-9]")
 EDIT_S_MAX = 10
 DEPLOYMENT_S_MAX = 60
 FINE_TUNING_S_MAX = 300
+SHIFT_WINDOW_S = 30
+RECOVERY_S = 120
 CONTROL_S = 180
 CONTROL_WINDOW_S = 60
 
@@ -111,6 +117,21 @@ def test_no_process_outlives_the_demo(tmp_path: Path, how: str) -> None:
         wait_until(lambda: not demo.list_processes(), "no process is left", poll_s=SLOW_POLL_S)
 
 
+def compare_waits(periods: Sequence[dict[str, Any]]) -> float:
+    """Return the mean wait with NeuroCache, divided by that with the plain cache."""
+    own_s, plain_s = (
+        sum(each[cache]["wait_s"] for each in periods)
+        / sum(each[cache]["clicks"] for each in periods)
+        for cache in ("neurocache", "plain")
+    )
+    print(f"mean waits: {1_000 * own_s:.1f} ms and {1_000 * plain_s:.1f} ms")
+    return own_s / plain_s
+
+
+def compare_latest_waits(demo: RunningDemo) -> float:
+    return compare_waits(read_race(demo.dashboard)[-SHIFT_WINDOW_S // PERIOD_S :])
+
+
 @pytest.mark.release
 def test_both_lines_of_the_race_agree_without_the_features(tmp_path: Path) -> None:
     """The control experiment: the demo's own nodes get the configuration of the plain cache."""
@@ -125,18 +146,12 @@ def test_both_lines_of_the_race_agree_without_the_features(tmp_path: Path) -> No
     finally:
         demo.stop()
     for window in itertools.batched(periods, CONTROL_WINDOW_S // PERIOD_S, strict=True):
-        own_s, plain_s = (
-            sum(each[cache]["wait_s"] for each in window)
-            / sum(each[cache]["clicks"] for each in window)
-            for cache in ("neurocache", "plain")
-        )
-        print(f"mean waits: {1_000 * own_s:.1f} ms and {1_000 * plain_s:.1f} ms")
-        assert own_s == pytest.approx(plain_s, rel=0.05)
+        assert compare_waits(window) == pytest.approx(1, abs=0.05)
 
 
 @pytest.mark.release
 @pytest.mark.needs("chromium")
-async def test_the_race_shows_fine_tuning_and_a_shift_on_one_core(tmp_path: Path) -> None:
+async def test_the_race_shows_fine_tuning_and_a_recovery_on_one_core(tmp_path: Path) -> None:
     async with web.open_browser() as browser:
         started_s = time.monotonic()
         with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
@@ -147,14 +162,21 @@ async def test_the_race_shows_fine_tuning_and_a_shift_on_one_core(tmp_path: Path
             await race.get_by_text("simulated link of 9 Mbit/s").wait_for()
             await page.locator(".site-summary").wait_for()
             await expect(page.get_by_role("link", name="Add a site")).to_have_count(0)
-            await race.get_by_text("has been fine-tuned").wait_for(timeout=1e3 * FINE_TUNING_S_MAX)
+            result = race.get_by_text("has beaten the pretrained model")
+            await result.wait_for(timeout=1_000 * FINE_TUNING_S_MAX)
             elapsed_s = time.monotonic() - started_s
             cores = demo.read_cpu_s() / elapsed_s
             print(f"fine-tuned after {elapsed_s:.0f} s, with {cores:.2f} cores")
             assert elapsed_s <= FINE_TUNING_S_MAX
             assert cores <= 1
             await race.get_by_text(re.compile(r"\d+% less waiting")).wait_for()
+            before = compare_latest_waits(demo)
             await web.press(page, "Shift the traffic")
+            await asyncio.sleep(SHIFT_WINDOW_S + PERIOD_S)
+            shifted = compare_latest_waits(demo)
+            await asyncio.sleep(RECOVERY_S - SHIFT_WINDOW_S)
+            recovered = compare_latest_waits(demo)
+            assert shifted > max(before, recovered)
             await race.get_by_text("Table").click()
             await race.get_by_text("The traffic was shifted").wait_for()
             assert not await web.find_accessibility_violations(page)
@@ -200,7 +222,7 @@ async def see_a_deployment(browser: Browser, demo: RunningDemo) -> float:
     await demo.deploy(page)
     deployed_s = time.monotonic()
     async with asyncio.timeout(2 * DEPLOYMENT_S_MAX):
-        for port, path in itertools.product([demo.site, *demo.edges], ["/", "/moors/"]):
+        for port, path in itertools.product(demo.edges, ["/", "/moors/"]):
             while True:
                 await page.goto(f"http://localhost:{port}{path}")
                 if await page.inner_text(".release") == "Release 2":

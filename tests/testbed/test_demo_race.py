@@ -16,8 +16,9 @@ from neuro.config.load import load_config
 from neuro.testbed.cluster_state import ClusterLocation
 from neuro.testbed.demo import browser, visitors
 from neuro.testbed.demo.browser import Browser
+from neuro.testbed.demo.race import SHIFT_PATH, Race
 from neuro.testbed.demo.site import Site, find_resource
-from neuro.testbed.demo.visitors import Cache, Click, simulate_visitors
+from neuro.testbed.demo.visitors import Cache, simulate_visitors
 from neuro.testbed.demo_cluster import Demo
 from neuro.testbed.failover_proxy import start_failover_proxy
 from tests.support.node_process import DEADLINE_S
@@ -99,7 +100,7 @@ async def test_both_caches_get_the_same_clicks_although_the_traffic_keeps_shifti
         return [each for each in server.requests if each[1].endswith("/") or "photo" in each[1]]
 
     async with Server().running() as one, Server().running() as other:
-        caches = [Cache([each.port], lambda _: None) for each in (one, other)]
+        caches = [Cache([each.port]) for each in (one, other)]
         async with visiting(*caches, count_shifts=itertools.count().__next__):
             await wait_until(lambda: min(len(list_clicks(one)), len(list_clicks(other))) >= 60)
     assert list_clicks(one)[:60] == list_clicks(other)[:60]
@@ -113,7 +114,7 @@ async def test_a_shift_changes_the_favorite_link(monkeypatch: pytest.MonkeyPatch
     async def find_first_click(shift_count: int) -> str:
         async with (
             Server().running() as server,
-            visiting(Cache([server.port], lambda _: None), count_shifts=lambda: shift_count),
+            visiting(Cache([server.port]), count_shifts=lambda: shift_count),
         ):
             await wait_until(lambda: sum(path.endswith("/") for path in server.paths) >= 2)
         return [path for path in server.paths if path.endswith("/")][1]
@@ -123,15 +124,41 @@ async def test_a_shift_changes_the_favorite_link(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.usefixtures("hurried")
-@pytest.mark.parametrize("path", ["/", "/view.png"])
-async def test_a_quick_error_counts_as_a_timeout(path: str) -> None:
-    clicks: list[Click] = []
-    async with (
-        Server({path: (503, "", b"")}).running() as server,
-        visiting(Cache([server.port], clicks.append)),
-    ):
-        await wait_until(lambda: clicks)
-    assert clicks[0].wait_s >= browser.TIMEOUT_S
+@pytest.mark.parametrize(
+    ("path", "status", "lines"),
+    [("/", 503, ""), ("/view.png", 503, ""), ("/", 200, "Content-Encoding: br\r\n")],
+)
+async def test_a_quick_error_counts_as_a_timeout(path: str, status: int, lines: str) -> None:
+    async with Server({path: (status, lines, b"")}).running() as server:
+        cache = Cache([server.port])
+        async with visiting(cache):
+            await wait_until(lambda: cache.totals.clicks)
+    assert cache.totals.failures == cache.totals.clicks
+    assert cache.totals.wait_s >= cache.totals.clicks * browser.TIMEOUT_S
+
+
+async def test_what_is_prefetched_on_the_last_page_counts_as_downloaded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each visit ends on its first page, which has no links."""
+    monkeypatch.setattr(visitors, "_PAUSE_S", (0.05, 0.05))
+    monkeypatch.setattr(browser, "ROUND_TRIP_S", 0)
+    rules = {"prefetch": [{"tag": "now", "eagerness": "immediate", "urls": ["/unused"]}]}
+    responses = {
+        "/": (200, 'Speculation-Rules: "/rules"\r\n', b""),
+        "/rules": (200, "", json.dumps(rules).encode()),
+        "/unused": (200, "", bytes(100_000)),
+    }
+    async with Server(responses).running() as server:
+        cache = Cache([server.port])
+        async with visiting(cache):
+            await wait_until(lambda: cache.totals.received_bytes > 10_000 * cache.totals.clicks)
+
+
+def test_a_second_shift_within_one_period_is_ignored() -> None:
+    shift = Race([], [], "localhost", 0).routes["POST", SHIFT_PATH]
+    shift()
+    assert len(json.loads(shift())["shifts_s"]) == 1
 
 
 async def test_parallel_files_share_the_bandwidth_of_the_link() -> None:
@@ -172,7 +199,8 @@ async def test_a_prefetched_page_and_its_preloaded_image_are_not_requested_again
 async def test_the_proxy_responds_only_to_its_routes_and_only_to_the_dashboard() -> None:
     def send_all(port: int) -> list[bytes]:
         action = {"X-NeuroCache-Action": "1"}
-        requests = [("/node", action), ("/own", action), ("/own", {}), ("/node", action)]
+        rebound = action | {"Host": "attacker.test"}
+        requests = [("/node", action), ("/own", action), ("/own", {}), ("/own", rebound)]
         bodies = []
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
             for path, headers in requests:

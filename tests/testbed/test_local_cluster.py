@@ -147,7 +147,7 @@ def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
 @pytest.mark.needs("chromium")
 async def test_every_admin_page_is_readable_on_a_busy_cluster(shell: Shell) -> None:
     nodes = shell.state()["nodes"]
-    cache = Cache([node["edge"] for node in nodes], lambda _: None)
+    cache = Cache([node["edge"] for node in nodes])
     visitors = asyncio.create_task(simulate_visitors([cache], "shop.test", 10))
     root = f"http://127.0.0.1:{nodes[0]['admin']}/"
     try:

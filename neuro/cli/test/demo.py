@@ -57,7 +57,9 @@ The NeuroCache demo is running.
   Demo site   http://localhost:{demo.site_port}/
   Dashboard   http://localhost:{demo.dashboard_port}/
   Login link  {login_link}
-              (only to purge or edit on the dashboard; works once, within 5 minutes)
+
+The login is needed only to purge or edit. The link works once, within 5 minutes.
+Later, `{program} ctl dashboard` prints one for node 1's own dashboard.
 
 {NODE_COUNT} nodes with {CACHE_MIB} MiB of cache each serve a slow site of {site_mib} MiB.
 {VISITOR_COUNT} simulated visitors browse it, through these nodes and through a plain cache

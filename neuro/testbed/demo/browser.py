@@ -136,11 +136,7 @@ class Browser:
     async def _follow_rules(self, path: str) -> None:
         if (rules := await self._get_document(path, _RULES)) is None:
             return
-        try:
-            prefetch_rules = json.loads(rules.body).get("prefetch", ())
-        except ValueError:  # The user has configured Brotli, which cannot be decoded here.
-            return
-        for rule in prefetch_rules:
+        for rule in json.loads(rules.body).get("prefetch", ()):
             if rule["eagerness"] != "immediate":
                 continue
             purpose = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": f'"{rule["tag"]}"'}
@@ -258,6 +254,9 @@ async def _exchange(
         body = zstandard.ZstdDecompressor().decompressobj().decompress(body)
     elif received.get("content-encoding") == "gzip":
         body = gzip.decompress(body)
+    elif "content-encoding" in received:
+        # A page that is not decoded would seem to have no files, and so to load quickly.
+        raise h11.RemoteProtocolError(f"cannot decode `{received['content-encoding']}`")
     return _Response(status, received, body, transferred_bytes)
 
 

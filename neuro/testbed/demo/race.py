@@ -10,11 +10,11 @@ import asyncio
 import json
 import time
 from collections import deque
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.testbed.demo.browser import LINK_BITS_PER_S, ROUND_TRIP_S
-from neuro.testbed.demo.visitors import VISITOR_COUNT, Cache, Click, simulate_visitors
+from neuro.testbed.demo.visitors import VISITOR_COUNT, Cache, Totals, simulate_visitors
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -28,28 +28,14 @@ SHIFTS_MAX: Final = 32
 """More marks would not fit on the chart."""
 
 
-@dataclass(slots=True)
-class Totals:
-    """The sums over the clicks that have ended in one period, with one cache."""
-
-    clicks: int = 0
-    wait_s: float = 0.0
-    received_bytes: int = 0
-
-    def add(self, click: Click) -> None:
-        self.clicks += 1
-        self.wait_s += click.wait_s
-        self.received_bytes += click.received_bytes
-
-
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class Period:
-    """One point of the chart."""
+    """One point of the chart: the clicks that have ended within `PERIOD_S`."""
 
-    ended_s: float = 0.0
+    ended_s: float
     """Unix time."""
-    neurocache: Totals = field(default_factory=Totals)
-    plain: Totals = field(default_factory=Totals)
+    neurocache: Totals
+    plain: Totals
 
 
 class Race:
@@ -64,10 +50,10 @@ class Race:
     def __init__(
         self, ports: Sequence[int], plain_ports: Sequence[int], host: str, cache_bytes: int
     ) -> None:
-        self._caches = (Cache(ports, self._record), Cache(plain_ports, self._record_plain))
+        self._neurocache = Cache(ports)
+        self._plain = Cache(plain_ports)
         self._host = host
         self._cache_bytes = cache_bytes
-        self._current = Period()
         self._periods: deque[Period] = deque(maxlen=PERIODS_MAX)
         self._shifts_s: deque[float] = deque(maxlen=SHIFTS_MAX)
         self._shift_count = 0
@@ -81,26 +67,20 @@ class Race:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._end_periods())
-            await simulate_visitors(
-                self._caches, self._host, count_shifts=lambda: self._shift_count
-            )
-
-    def _record(self, click: Click) -> None:
-        self._current.neurocache.add(click)
-
-    def _record_plain(self, click: Click) -> None:
-        self._current.plain.add(click)
+            caches = (self._neurocache, self._plain)
+            await simulate_visitors(caches, self._host, count_shifts=lambda: self._shift_count)
 
     async def _end_periods(self) -> None:
         while True:
             await asyncio.sleep(PERIOD_S)
-            self._current.ended_s = time.time()
-            self._periods.append(self._current)
-            self._current = Period()
+            period = Period(time.time(), self._neurocache.pop_totals(), self._plain.pop_totals())
+            self._periods.append(period)
 
     def _shift(self) -> bytes:
-        self._shift_count += 1
-        self._shifts_s.append(time.time())
+        """Shift the traffic, unless the chart could not tell this shift from the last one."""
+        if not self._shifts_s or abs(time.time() - self._shifts_s[-1]) >= PERIOD_S:
+            self._shift_count += 1
+            self._shifts_s.append(time.time())
         return self._encode_report()
 
     def _encode_report(self) -> bytes:

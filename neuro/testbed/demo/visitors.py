@@ -12,8 +12,9 @@ import asyncio
 import contextlib
 import re
 import time
+from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from neuro.testbed.demo.browser import TIMEOUT_S, Browser, LoadFailed
 
@@ -21,37 +22,49 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
 VISITOR_COUNT: Final = 40
-"""They make the 2,000 page views that fine-tuning needs in less than 3 minutes."""
+"""They make the 2,000 page views that fine-tuning needs in about 3 minutes."""
 _PAUSE_S: Final = (1.0, 3.0)
 _VIEWS: Final = (3, 14)
 """Ranges of the time on a page, and of the pages in a visit."""
 _POSITION_EXPONENT: Final = 1.7
 """The n-th favorite link is chosen with a weight of 1/n to this power."""
 _PHOTO_SHARE: Final = 0.3
-"""The share of the page views that open a photo. The caches then fill up in about 40 s, which is
-after all pages have been fetched. Background checks add no page to a full cache.
+"""The share of the page views that open a photo. The photos then fill the caches in about 40 s.
+Background checks add no page to a full cache, so with more photos they could not fetch all pages.
 """
 _LINK: Final = re.compile(r'<a href="(/[^"]*)"')
 _PHOTO: Final = re.compile(r'<a class="photo" href="(/[^"]*)"')
 
 
-class Click(NamedTuple):
-    """A visitor's measurement of one click on a link or on a photo."""
+@dataclass(slots=True)
+class Totals:
+    """The sums of what the visitors have measured with one cache."""
 
-    wait_s: float
-    """The time until the page with its subresources, or the photo, had arrived. A click that has
-    failed counts as `TIMEOUT_S` at least, so that a quick error is not a gain.
+    clicks: int = 0
+    """Clicks on a link or on a photo."""
+    failures: int = 0
+    """The clicks whose page, subresource or photo has not arrived."""
+    wait_s: float = 0.0
+    """The time until a page with its subresources, or a photo, had arrived. A click that has failed
+    counts as `TIMEOUT_S` at least, so that a quick error is not a gain.
     """
-    received_bytes: int
-    """All that the browser has received since its previous click, including unused prefetches."""
+    received_bytes: int = 0
+    """All that the browsers have received, including unused prefetches."""
 
 
-class Cache(NamedTuple):
-    """A cache that the visitors browse through, and the receiver of their measurements."""
+@dataclass(slots=True)
+class Cache:
+    """A cache that the visitors browse through."""
 
     ports: Sequence[int]
     """The edges of its nodes."""
-    record: Callable[[Click], None]
+    totals: Totals = field(default_factory=Totals)
+
+    def pop_totals(self) -> Totals:
+        """Return the measurements so far, and start new totals."""
+        totals = self.totals
+        self.totals = Totals()
+        return totals
 
 
 async def simulate_visitors(
@@ -92,8 +105,8 @@ class _Visitor:
     def rank_links(self, view: int, path: str, links: list[str]) -> list[str]:
         """Return the links of the visit's page number `view`, the favorite first.
 
-        The faster cache reaches a page earlier. A shift in between must not part the visits, so
-        the first call for a page decides.
+        The faster cache reaches a page earlier. A shift in between must not make the two visits
+        differ, so the first call for a page decides.
         """
         shift_count = self._shifts_by_view.setdefault(view, self._count_shifts())
         rng = Random(path)
@@ -108,7 +121,7 @@ class _Visit:
     """One visit through one cache."""
 
     def __init__(self, visitor: _Visitor, cache: Cache, host: str) -> None:
-        self._record = cache.record
+        self._cache = cache
         self._visitor = visitor
         self._rng = rng = Random(visitor.seed)
         address = f"127.{rng.randint(1, 254)}.{rng.randint(0, 255)}.{rng.randint(1, 254)}"
@@ -118,6 +131,7 @@ class _Visit:
     async def run(self) -> None:
         with contextlib.closing(self._browser), contextlib.suppress(LoadFailed):
             await self._browse()
+        self._record_bytes()  # What was prefetched on the last page.
 
     async def _browse(self) -> None:
         path = "/"
@@ -144,11 +158,17 @@ class _Visit:
         try:
             yield
         except LoadFailed:
+            self._cache.totals.failures += 1
             self._record_click(max(TIMEOUT_S, time.monotonic() - started_s))
             raise
         self._record_click(time.monotonic() - started_s)
 
     def _record_click(self, wait_s: float) -> None:
+        self._cache.totals.clicks += 1
+        self._cache.totals.wait_s += wait_s
+        self._record_bytes()
+
+    def _record_bytes(self) -> None:
         received_bytes = self._browser.received_bytes
-        self._record(Click(wait_s, received_bytes - self._recorded_bytes))
+        self._cache.totals.received_bytes += received_bytes - self._recorded_bytes
         self._recorded_bytes = received_bytes

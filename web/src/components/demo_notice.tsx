@@ -8,7 +8,7 @@ export function DemoNotice({ live: { status: { members, store }, now, objects_fr
   const term = store?.terms.at(-1);
   return (
     <p className="notice decision demo">
-      <span><b>Demo with simulated visitors.</b> All values are measured.</span>
+      <span><b>Demo with simulated visitors.</b> Their network link is simulated too.</span>
       <a href={makeHref("cluster")}>
         {membersUp(members)} nodes up · {plural(objects_from_peers, "object")} from other nodes ·{" "}
         {term?.leader ? `node ${term.leader} elected leader ${age(now - term.at)} ago` : "no leader"}

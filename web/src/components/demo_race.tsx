@@ -3,7 +3,7 @@
 import { useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 import type { LiveEvent, PageViewReport, Training } from "../logic/api_types.ts";
-import { compare, meanPerClick, type Period, type RaceReport } from "../logic/demo_race.ts";
+import { compare, countFailures, meanPerClick, type Period, type RaceReport } from "../logic/demo_race.ts";
 import { bytes, count, duration } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { listElections, listSiteChanges } from "../logic/marks.ts";
@@ -17,11 +17,17 @@ const CHANGES_POLL_MS = 10_000;
 const SUMMARY_S = 30;
 
 export function DemoRace({ live }: { live: LiveEvent }) {
+  const isNodePort = live.status.admin.address.endsWith(`:${location.port}`);
+  if (isNodePort) return <p className="muted">The comparison with a plain cache is only at the dashboard address that the demo has printed.</p>;
+  return <RaceCard live={live} />;
+}
+
+function RaceCard({ live }: { live: LiveEvent }) {
   const [shiftCount, setShiftCount] = useState(0);
   const [shiftError, setShiftError] = useState("");
   const { data: race, errorText } = usePoll<RaceReport>("demo/race", POLL_MS, String(shiftCount));
   const views = usePoll<PageViewReport>("page-views", CHANGES_POLL_MS).data;
-  if (!race) return errorText && <p className="muted">The comparison with a plain cache is only at the dashboard address that the demo has printed.</p>;
+  if (!race) return <ErrorNotice text={errorText} />;
   const { periods } = race;
   const listWaits = (cache: "neurocache" | "plain") => periods.map((period) => meanPerClick([period], cache, "wait_s"));
   const marks = [
@@ -50,7 +56,8 @@ export function DemoRace({ live }: { live: LiveEvent }) {
         <p className="footnote">
           {race.visitors} simulated visitors make the same clicks through both caches. Each measures the time until the page and its files, or a
           photo, have arrived over a simulated link of {race.link_bits_per_s / 1e6} Mbit/s with a round trip of {duration(race.round_trip_s)}. The
-          plain cache is NeuroCache with the same {bytes(race.cache_bytes)}, but without prediction, learning or checks.
+          plain cache is NeuroCache with the same {bytes(race.cache_bytes)}, but without prediction, learning or checks. These visitors are
+          easier to predict than people, and do not prefetch on hover, so a real site gains less.
         </p>
       </div>
       <div className="race-summary">
@@ -69,6 +76,11 @@ export function DemoRace({ live }: { live: LiveEvent }) {
 function Summary({ periods }: { periods: Period[] }) {
   const wait = compare(periods, "wait_s");
   if (wait === null) return <p className="muted">Waiting for the first clicks…</p>;
+  const failures = countFailures(periods, "neurocache");
+  const plainFailures = countFailures(periods, "plain");
+  if (failures + plainFailures > 0) {
+    return <p className="bad">Failed clicks in the last {SUMMARY_S} s: {count(failures)} with NeuroCache, and {count(plainFailures)} with the plain cache.</p>;
+  }
   return (
     <div>
       <p className="help">With NeuroCache, in the last {SUMMARY_S} s</p>

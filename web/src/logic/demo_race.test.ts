@@ -4,8 +4,8 @@ import { compare, meanPerClick, type Period } from "./demo_race.ts";
 
 const period = (clicks: number, ownS: number, plainS: number): Period => ({
   ended_s: 0,
-  neurocache: { clicks, wait_s: ownS, received_bytes: 0 },
-  plain: { clicks, wait_s: plainS, received_bytes: 0 },
+  neurocache: { clicks, failures: 0, wait_s: ownS, received_bytes: 0 },
+  plain: { clicks, failures: 0, wait_s: plainS, received_bytes: 0 },
 });
 
 test("the mean weights each period by its clicks", () => {

@@ -2,6 +2,7 @@
 
 export interface Totals {
   clicks: number;
+  failures: number;
   wait_s: number;
   received_bytes: number;
 }
@@ -26,6 +27,10 @@ export interface RaceReport {
 export function meanPerClick(periods: Period[], cache: "neurocache" | "plain", field: "wait_s" | "received_bytes"): number | null {
   const sum = (name: keyof Totals) => periods.reduce((total, period) => total + period[cache][name], 0);
   return sum("clicks") > 0 ? sum(field) / sum("clicks") : null;
+}
+
+export function countFailures(periods: Period[], cache: "neurocache" | "plain"): number {
+  return periods.reduce((total, period) => total + period[cache].failures, 0);
 }
 
 /** Compare NeuroCache's mean with that of the plain cache, as in "30% less". Null if either has no click. */
