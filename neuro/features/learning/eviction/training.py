@@ -1,6 +1,7 @@
 """Trains the eviction actor with PPO, on rollouts of the engine's cache simulator.
 
-zig/src/eviction/exploration.zig defines the episodes and their reward.
+zig/src/eviction/exploration.zig defines the episodes, and their reward of a hit minus the rent.
+`explore` subtracts `REVIEW_COST` from that for each lease.
 """
 
 from __future__ import annotations
@@ -26,7 +27,11 @@ HIDDEN_COUNT: Final = 32
 ACTION_COUNT: Final = 5
 """These three mirror zig/src/eviction/actor.zig."""
 REVIEW_COST: Final = 0.0005
-"""What a lease costs apart from its rent, in misses. It discourages needless reviews."""
+"""What a lease costs apart from its rent, in misses.
+
+The engine must review an object at the end of each lease. Without this cost, many short leases
+would be as cheap as one long one.
+"""
 _STEPS_PER_REQUEST_MAX: Final = 6
 _STEP: Final[np.dtype[np.void]] = np.dtype(
     [("features", "f4", FEATURE_COUNT), ("reward", "f4"), ("action", "u4"), ("next", "i4")]

@@ -1,9 +1,18 @@
-"""Reinforcement learning of a node's per-object decisions.
+"""Reinforcement learning of a node's per-object decisions, with three PPO policies.
 
-`ppo` is the complete algorithm, with a critic, for a training process.
+The *eviction* policy observes an object's requests, size and remaining lifetime. It chooses how
+long the object may stay in a full cache. Its reward is 1 for a hit, minus a rent for the space,
+minus a small cost per decision. `ppo` is the complete algorithm, with a critic, and
+`neuro.features.learning.eviction.training` runs it in a training process.
 
-Two decisions are one-step problems, which the node learns online: whether to refresh an object
-(`neuro.features.learning.actions.request_history`), and whether to serve an expired one (the
-duration policy, `neuro.features.learning.stale.change_history`). `learner` learns them, `agent`
-saves them, and `reference` states the update in torch.
+The *refresh* policy observes an object's past requests
+(`neuro.features.learning.actions.request_history`), and chooses whether to revalidate it before it
+expires. The *duration* policy observes past changes
+(`neuro.features.learning.stale.change_history`), and chooses whether to serve an expired object.
+For both, acting earns the avoided wait if it succeeds, and costs a price if it fails. Not acting
+earns 0. These are one-step problems, which the node learns online: `learner` learns them, and
+`agent` saves them.
+
+docs/development/internals/online-policies.md states each observation, action and reward in full.
+tests/features/learning/train/ppo_reference.py has the online update in torch.
 """
