@@ -1,4 +1,9 @@
-"""The load of each site, from its share of the work of learning (`neuro.engine.cpu_budget`)."""
+"""The load of each site, from its share of the work of learning (`neuro.engine.cpu_budget`).
+
+All sites share one CPU budget, and learning does less per request as the load rises. One busy site
+should not cause that for the others. A site that stays within its fair share of the budget
+therefore keeps a lower level of load than the node.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +64,8 @@ class SiteLoads:
         for site, level in zip(sites, levels, strict=True):
             if site.offered_work and level == Level.LOW:
                 self._has_quiet_site = True
-            # At high load the same traffic needs less work, so overload may not be necessary.
+            # The level rises by one step per interval. At high load, the same traffic needs less
+            # work than at low load, so the step to overload may prove unnecessary.
             site.level_max = min(level, site.level_max + 1)
             site.offered_work = site.done_work = 0
 

@@ -1,12 +1,17 @@
 """Admission of prefetches by expected benefit.
 
-An object is admitted if its odds of use, `p / (1 - p)`, reach its price: the threshold for the
-request, plus `policy.origin_cost` for each multiple of the mean object size.
+A prefetch costs origin time, and helps only if a client then requests the object. Each candidate
+therefore has a *price*. It is admitted if its odds of use, `p / (1 - p)`, reach that price. The
+price is a *threshold* for the request, plus `policy.origin_cost` for each multiple of the mean
+object size. For example, with the default cost of 0.25 and a full budget, an object of the mean
+size has a price of 0.5, and so needs a probability of 1/3.
 
-It is then paid from its site's budget of origin time, which belongs to `neuro.features.freshness`.
-The threshold rises as that budget drains, so it settles where spending equals income. Expected
-refunds do not lower it: in dense traffic, the budget would then stay empty and reject good and poor
-candidates alike.
+An admitted prefetch is paid from its site's budget of origin time, which belongs to
+`neuro.features.freshness`. The threshold rises as that budget drains: with half of it left, the
+same object needs 62%. The threshold thus settles where spending equals income.
+
+A prefetch that avoids a miss is refunded, but the threshold does not anticipate such refunds. If it
+did, the budget would stay empty in dense traffic, and reject good and poor candidates alike.
 """
 
 from __future__ import annotations
@@ -29,8 +34,10 @@ Reason = Literal["refresh", "prefetch"]
 THRESHOLD_MIN: Final = 0.05
 """Threshold with a full budget, unless `policy.origin_cost` is higher."""
 THRESHOLD_EMPTY: Final = 40.0
-"""Threshold with an empty budget: a probability of 97.5%. If many candidates exceeded it, the rest
-of the budget would go to the first ones instead of the best.
+"""Threshold with an empty budget. Odds of 40 are a probability of 97.5%.
+
+It is so high that few candidates reach it. Otherwise, the rest of the budget would go to the
+candidates that arrive first, instead of the best ones.
 """
 SAMPLES_MAX: Final = 4_096
 """Observations that an estimate remembers, so that it follows changes."""
@@ -113,7 +120,7 @@ class Admission:
         return max(self.floor, _compute_budget_price(fill))
 
     def compute_price(self, key: bytes, size_bytes: int, reason: Reason) -> float:
-        """Return the odds of use from which a transfer of this size is worthwhile."""
+        """Return the odds of use that a transfer of this size needs, or infinity if not allowed."""
         if reason in self.disabled or (budget := self._open_budget(key)) is None:
             return inf
         return self.compute_threshold(budget.prefetch_fill) + self._price_size(size_bytes)
@@ -125,8 +132,9 @@ class Admission:
     def meets_listed_price(self, key: bytes, p: float) -> bool:
         """Whether to prefetch a page of the sitemap that one visitor opens with probability `p`.
 
-        The checks would fetch it anyway if they could, and it stays cached for later visitors. Its
-        price is therefore 0 with a full budget, and rises like the threshold.
+        Such a page is cheaper than other candidates. The background checks would fetch it anyway if
+        they could, and it stays cached for later visitors even if this one does not open it. Its
+        price is therefore 0 with a full budget, and rises like the threshold as the budget drains.
         """
         if "prefetch" in self.disabled or (budget := self._open_budget(key)) is None:
             return False
@@ -147,7 +155,11 @@ class Admission:
         return None if payment is None else PrefetchRecord(p, payment, would_expire_s)
 
     def record_lost_hit(self, key: bytes, first_byte_s: float) -> None:
-        """Charge for a miss that occurs because an object was fetched, and has expired, early."""
+        """Charge the budget for a miss that a prefetch has caused.
+
+        An object that is fetched early also expires early. A client can then have a miss at a time
+        when the copy from an ordinary miss would still have been fresh.
+        """
         self.hits_lost += 1
         self.lost_s += first_byte_s
         if (budget := self._open_budget(key)) is not None:

@@ -45,20 +45,27 @@ LIFETIME_S_MIN: Final = 1.5
 LIFETIME_S_MAX: Final = 86_400.0
 """Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
 HIGH_LOAD_LIFETIME_S_MAX: Final = 3_600.0
-"""The same under load. A busy cache evicts most such objects before they expire."""
+"""Longest TTL that is tracked under load. A busy cache evicts most objects with a longer one before
+they expire.
+"""
 USAGE_CHECK_S: Final = 5.0
 """A prefetched object is checked for use after this time, then at growing intervals. Until its
 use is known, it counts as wasted and ties up budget.
 """
 CERTAIN_PROBABILITY: Final = 0.9
-"""Probability from which an object is refreshed even if it could be served stale, since that adds
-almost no requests and avoids the risk.
+"""Probability of a request from which an object is refreshed although it could be served stale.
+
+Normally, an object that the staleness budget covers needs no refresh, because no client would wait
+for it. If a request is almost certain, however, the origin gets the revalidation either way. A
+refresh then adds almost no requests, and avoids the risk of an outdated response.
 """
 LEAD_SHARE: Final = 1 / 32
 LEAD_S_MIN: Final = 1.0
 LEAD_S_MAX: Final = 5.0
-"""Upper bound of the lead time before expiry, which lets the origin respond. Jitter of up to 2x
-spreads out objects that were stored together.
+"""Upper bound of the *lead time*: how long before its expiry an object is refreshed.
+
+The lead time lets the origin respond while the old copy is still fresh. Each object's lead time is
+multiplied by 1 to 2, so that objects that were stored together are not refreshed together.
 """
 LEAD_S_LEAST: Final = 0.2
 """Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
@@ -124,7 +131,7 @@ class TrackedObject:
     would_expire_s: float = 0.0
     """Time until which clients would have had hits without refresh-ahead."""
     first_byte_s: float = 0.0
-    """That of the last prefetch."""
+    """The time to first byte of the last prefetch."""
     record: PrefetchRecord | None = None
     outcomes: Outcomes | None = None
     """Counters that receive this prefetch's result, or None for the refresh counters."""
@@ -185,7 +192,7 @@ class ExpiryPolicy:
         self._tracked: OrderedDict[bytes, TrackedObject] = OrderedDict()
         self._order: list[tuple[float, int, TrackedObject]] = []
         self._histories = RecordTable(RequestHistory, objects_max)
-        """By key hash. They outlast the tracking of an object."""
+        """The request histories by key hash. They remain after an object is no longer tracked."""
         self._mean_latency_s = MovingMean()
         self._entered = self._swept = 0
         self._random = Random(0)
@@ -323,7 +330,8 @@ class ExpiryPolicy:
         tracked.due_s = due_s
         self._entered += 1
         heapq.heappush(self._order, (due_s, self._entered, tracked))
-        # An outdated entry would otherwise keep its object in memory for up to a day.
+        # Rescheduling or dropping an object leaves its old entry in the heap. Remove such entries,
+        # because each would keep its object in memory for up to a day.
         if len(self._order) > len(self._tracked) * 5 // 4 + _EXAMINED_MAX:
             self._order = [each for each in self._order if self._is_current(each[0], each[2])]
             self._order = [*{each[2]: each for each in self._order}.values()]  # One per object.
@@ -394,7 +402,13 @@ class ExpiryPolicy:
     def _plan_period(
         self, tracked: TrackedObject, history: RequestHistory, choice: Choice | None, now_s: float
     ) -> None:
-        """Plan a decision, so that the next periodic request comes in the middle of a new TTL."""
+        """Plan a second decision for an object that a client polls less often than once per TTL.
+
+        A refresh at expiry would be wasted, because that copy would also expire before the next
+        poll. The decision is therefore made about half a TTL before the poll is expected. For
+        example, with a TTL of 60 s and a poll every 300 s, it is made about 270 s after the last
+        poll.
+        """
         state = tracked.state
         expected_s = history.requested_s + history.gap * state.ttl_s
         at_s = expected_s - (state.ttl_s - self._lead_s(state, now_s)) / 2
@@ -408,7 +422,8 @@ class ExpiryPolicy:
         """Make the planned decision once it is due, and return whether a refresh was admitted."""
         state = tracked.state
         if now_s < tracked.periodic_s:
-            # A client's revalidation keeps the handle, and only a check reveals it.
+            # If a client revalidates the object in the meantime, its handle stays the same and
+            # nothing reports that. The object is therefore inspected every half TTL.
             self._schedule(tracked, min(tracked.periodic_s, now_s + state.ttl_s / 2))
             return False
         tracked.periodic_s = 0
@@ -491,7 +506,11 @@ class ExpiryPolicy:
         tracked.forecasts = ()
 
     def _settle(self, tracked: TrackedObject, hits: int, now_s: float) -> None:
-        """Settle the current prefetch, assuming that its hits came at random times."""
+        """Count the current prefetch as used or wasted, and refund it if it has avoided a miss.
+
+        That depends on when its hits came, but only their number is known. They are therefore
+        assumed to have come at random times.
+        """
         record, tracked.record = tracked.record, None
         if record is None:
             return

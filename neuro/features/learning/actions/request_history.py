@@ -26,24 +26,40 @@ REFRESH: Final = Decision(
 )
 """Whether to revalidate an object now. It succeeds if a client requests it within the new TTL.
 
-The tolerance is one failure at the highest price. Without the margin, the network raised the misses
-of a public log by 1.8%, to save 1% of the origin requests.
+The tolerance equals the cost of one failure at the highest price, so a single mistake does not take
+the learned policy out of effect. The margin makes the network overrule the baseline only if it is
+confident. Without the margin, the network raised the misses of a public log by 1.8%, to save 1% of
+the origin requests.
 """
 REQUESTS_MIN: Final = 2
 """Minimum of recent requests. Refreshing objects that were requested once gains nothing on public
 logs.
 """
 HISTORY_LIFETIMES: Final = 16
-"""Time constant of an object's *activity*: the decayed count of its lifetimes that had requests."""
+"""The lifetimes over which an object's *activity* decays by a factor of e.
+
+Activity counts the lifetimes that had requests, with older ones weighted less. An object that is
+requested in every lifetime approaches an activity of about 16.
+"""
 STEADY_ACTIVITY: Final = 3.0
 IDLE_LIFETIMES_MAX: Final = 3
-"""From `STEADY_ACTIVITY`, an object may be refreshed after this many lifetimes without a request.
-The front page of a quiet site often has such a pause.
+"""Lifetimes without a request after which a regularly requested object may still be refreshed.
+
+This applies if the object's activity is at least `STEADY_ACTIVITY`. The front page of a quiet site
+often has such a pause.
 """
 BUSY_HITS: Final = 16
-"""Hits in a lifetime after which a pause is not chance, but the end of the demand."""
+"""Hits per lifetime from which an object is not refreshed during a pause.
+
+If an object has had this many hits and then none, the demand has probably ended. With fewer hits, a
+lifetime without any can be chance.
+"""
 PERIOD_TOLERANCE_TTLS: Final = 0.25
-"""Gaps that differ by less than this count as a period, unless they are as close to one TTL."""
+"""The difference, in TTLs, below which two consecutive gaps indicate a polling client.
+
+A gap must also exceed one TTL by this much. Any popular object has gaps of about one TTL, because a
+gap is measured between the last requests of two lifetimes.
+"""
 REPEATS_MAX: Final = 4
 
 
@@ -84,7 +100,11 @@ class RequestHistory:
         return self.activity * exp(-lifetimes / HISTORY_LIFETIMES)
 
     def is_popular(self, state: ObjectState, hits: int, activity: float) -> bool:
-        """Whether a lifetime that ends with these hits calls for a decision."""
+        """Whether an object is requested often enough for a policy to decide on its refresh.
+
+        With hits in the ending lifetime, those and the activity must add up to `REQUESTS_MIN`.
+        Without hits, the object must be in a short pause of a low but steady demand.
+        """
         if hits:
             return hits + round(activity) >= REQUESTS_MIN
         is_pause = abs(state.expires_s - self.expired_s) <= IDLE_LIFETIMES_MAX * state.ttl_s

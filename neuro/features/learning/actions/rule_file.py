@@ -16,7 +16,9 @@ LIFETIME_S: Final = 60
 LIFETIME_S_MAX: Final = 600
 """How long the engine keeps a file at low load, at high load, and at most in overload."""
 LOW_LOAD_USES_PER_VIEW: Final = 1 / 16
-"""How often a file is served at low load, relative to the earlier views of its page."""
+"""How often a file is served at low load before it is computed again, relative to the earlier views
+of its page. For example, the file of a page with 160 views is served 10 times.
+"""
 
 
 class Validity(NamedTuple):
@@ -51,9 +53,10 @@ class RuleFile(NamedTuple):
 
 
 def choose_validity(load: Load, view_count: float) -> Validity:
-    """Return the validity of a file without any visitor's history, for a page with these views.
+    """Return how long and how often the engine may serve a file that uses no visitor's history.
 
-    The counts of a new page change the most, so its file is replaced after fewer uses.
+    `view_count` is the number of the page's views so far. Each new view changes the predictions of
+    a page with few views the most, so its file is replaced after fewer uses.
     """
     if load.level == Level.LOW:
         use_count = int(LOW_LOAD_USES_PER_VIEW * view_count)

@@ -1,13 +1,17 @@
 """Follows the visitors that use speculation rules: their histories, prefetches and byte budgets.
 
-A browser requests the rules of a page when it displays it, and not when it only prefetches it. The
-access record of that request is therefore the only sign that a prefetch was used. The prefetch is
-then learned as a page view, and its bytes return to the visitor's budget, with those of its main
-image. Unused prefetches are never learned, so a prediction cannot confirm itself.
+If a visitor opens a page that the browser has prefetched, the node gets no request for that page.
+However, a browser requests a page's speculation rules when it displays the page, and not when it
+only prefetches it. The request for the rules is therefore the only sign that a prefetch was used.
 
-Several people may share an address, so the history of a *visitor* consists of the rules that were
-requested on its own connection. If a connection may be shared, as behind a proxy, there is no
-history. The engine identifies visitors (zig/src/proxy/prediction/browser_prefetch.zig).
+The prefetch is then learned as a page view. Its bytes and those of its main image return to the
+visitor's budget, which limits only unused downloads. Unused prefetches are never learned, so a
+prediction cannot confirm itself.
+
+Several people may share an address, and one must not get predictions from another's history. The
+history of a *visitor* therefore consists of the rules that were requested on its own connection. If
+a connection may be shared, as behind a proxy, there is no history. The engine identifies visitors
+(zig/src/proxy/prediction/browser_prefetch.zig).
 """
 
 from __future__ import annotations
@@ -32,7 +36,9 @@ if TYPE_CHECKING:
     from neuro.native import UrlTable
 
 BUDGET_BYTES: Final = 1 << 20
-"""Each visitor's token bucket for what it loads in vain: about 8 pages with their images."""
+"""The unused prefetches and preloads that one visitor may download: about 8 pages with their
+images. The budget is a token bucket, which refills in `BUDGET_REFILL_S`.
+"""
 BUDGET_REFILL_S: Final = 600
 PREFETCH_TTL_US: Final = 300_000_000
 """How long Chromium keeps a prefetched page."""
@@ -42,7 +48,9 @@ PREFETCHES_MAX: Final = 16
 IMAGES_MAX: Final = 8
 """Unused image preloads that are remembered per visitor. One view causes at most 2."""
 VISITOR_BYTES: Final = 4_096
-"""Bytes of the table of counts for each visitor that is remembered. A visitor takes about 1 KiB."""
+"""One visitor is remembered for every this many bytes that the table of counts may use. A visitor
+takes about 1 KiB.
+"""
 
 _US_PER_S: Final = 1_000_000
 _SESSION_GAP_US: Final = native.SESSION_GAP_S * _US_PER_S
@@ -166,7 +174,11 @@ class Visitors:
             del prefetches[: -PREFETCHES_MAX * RECORD_BYTES]
 
     def _record_ordinary_view(self, record: _Record) -> None:
-        """A browser that requests a page has discarded its prefetch, which thus stays unused."""
+        """Forget the prefetch of a page that the same address has now requested normally.
+
+        The browser must have discarded the prefetched copy. The next request for the page's rules
+        would otherwise count that copy as used.
+        """
         if prefetches := self._prefetches.get(record.visitor_id >> _ADDRESS_SHIFT):
             _pop_record(prefetches, record.page_hash)
 
@@ -228,13 +240,15 @@ class Visitors:
         view = _RECORD.pack(
             *prefetch._replace(time_us=rules.time_us, visitor_id=rules.client, flags=OPEN_FLAG)
         )
-        # Leaving a page discards its prefetches. An older one was at best used in another tab.
+        # A browser discards its prefetches when it leaves a page. A prefetch from before the
+        # visitor's last view was thus at best used in another tab, and is not refunded.
         if prefetch.time_us < visitor.viewed_us:
             return view
         image_bytes = self._pop_image_bytes(visitor, prefetch.handle)
         if image_bytes:
             self.counts["used_images"] += 1
-        # A refund to a shared budget would let others test which pages were prefetched.
+        # Several people may share a budget, as behind a proxy. One of them could then request a
+        # page's rules, and learn from the refund that another had prefetched that page.
         if prefetch.visitor_id == rules.visitor_id and not _is_shared_connection(rules):
             self._charge(rules, -prefetch.size_bytes - image_bytes)
         self.counts["used"] += 1
@@ -263,7 +277,11 @@ class Visitors:
 
 
 def _is_declined(record: _Record) -> bool:
-    """A prefetch of the rules themselves gets empty ones, and its record has no client's hash."""
+    """Whether the node has declined a speculative request.
+
+    This includes a prefetch of a rule file itself, which gets empty rules. Its record differs from
+    that of a real request for rules in that it lacks the hash of the client's address.
+    """
     has_client = record.client >> _ADDRESS_SHIFT == record.visitor_id >> _ADDRESS_SHIFT
     return record.status not in _SERVED or (record.outcome == Outcome.BYPASS and not has_client)
 

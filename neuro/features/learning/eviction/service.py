@@ -34,7 +34,9 @@ REPLAYED_MAX: Final = 16_384
 WINDOW_REQUESTS: Final = 40_000
 """Sampled requests over which the policies are compared. Half as many suffice for a decision."""
 LOSS_MAX: Final = 0.02
-"""The actor's relative excess in miss cost from which the formula decides, until there is none."""
+"""The formula takes over if the actor's miss cost is higher by this fraction. The actor returns
+once its cost is no longer higher at all.
+"""
 STANDARD_ERRORS_MIN: Final = 3
 """The excess must also be this many standard errors, because a few misses of large objects can
 cause it by chance. The usual 2 would be too few for a test that is repeated every second."""

@@ -48,12 +48,17 @@ class Decision(NamedTuple):
     baseline: str = ""
     """Names of the decision and of its baseline policy, for display."""
     tolerance: float = 0.0
-    """Recent reward by which the learned policy may trail the baseline and stay in effect. Above
-    0, it is in effect from the start.
+    """Recent reward by which the learned policy may trail the baseline and stay in effect.
+
+    Both scores start at 0, so with a positive tolerance, the learned policy decides from the start.
+    With 0, it must first earn more than the baseline.
     """
     margin: float = 0.0
-    """Distance from the price, in log odds, that the network needs to act against the baseline.
-    To prevent the baseline's action, which may cause a wait, it needs twice as much.
+    """How confident the network must be to overrule the baseline, in log odds.
+
+    If the baseline would not act, the network acts only if its log odds exceed those of the price
+    by this margin. If the baseline would act, the network prevents that only if they are twice as
+    far below, because a missing action may make a client wait.
     """
 
 
@@ -109,7 +114,10 @@ class LearnerStatus:
     recent_gain: float
     """Recent reward of the learned policy minus that of the baseline, per outcome."""
     saved_s: float
-    """Waiting time that the choices have saved which only the trained network would make."""
+    """Waiting time that training has saved, or lost if negative.
+
+    It counts only the choices that neither the baseline nor an untrained network would have made.
+    """
     baseline: Score
     learned: Score
     chosen: Score

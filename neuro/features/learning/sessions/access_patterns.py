@@ -41,13 +41,16 @@ VIEWS_MAX: Final = 1_000
 SESSION_VIEWS_MAX: Final = 64
 """Page views after which no further part of a session is published."""
 CLIENTS_MIN: Final = 3
-"""Clients that a published URL needs. A personal link is opened by its recipient, and perhaps by a
-bot.
+"""Different clients that must have requested a URL before it is published.
+
+Two would not rule out a personal link, which is opened by its recipient and perhaps by a bot.
 """
 EARLY_VIEWS_MIN: Final = 200
 EARLY_AGE_S: Final = 20
-"""Once this many page views of open sessions are waiting, those sessions are published in parts, so
-that training need not wait until they end. The age gives the bot filters time to apply.
+"""When sessions are published before they end, so that training need not wait for them.
+
+The sessions must be at least `EARLY_AGE_S` old, which gives the bot filters time to apply.
+Together, they must have at least `EARLY_VIEWS_MIN` unpublished page views.
 """
 _KEPT_SHARE_MIN: Final = 0.25
 _DAY_S: Final = 86_400

@@ -30,15 +30,19 @@ if TYPE_CHECKING:
 PROJECTED_ONE_IN: Final = 1_000
 """Budget (1 in N responses) whose effect is projected when none is configured."""
 RISK_SHARES: Final = 40
-"""Risk accepted per response with a full bucket, as a multiple of the allowed fraction. Most
-responses risk far less.
+"""The accepted probability that one stale response is outdated, as a multiple of the budget.
+
+For example, a budget of 1/1000 with a full bucket accepts up to 4%. That can exceed the budget's
+fraction, because most responses are fresh or have a far lower risk.
 """
 RISK_MAX: Final = 0.25
 CAPACITY_MIN: Final = 10.0
 """Minimum bucket capacity in responses: one page with its subresources."""
 SPARE_TOKENS: Final = 32
 CAPACITY_WINDOW_S: Final = 600.0
-"""The bucket holds this period's income, so that savings cannot pay for a later burst."""
+"""The bucket holds at most the tokens that were added in about this time. Otherwise, a long period
+without changes would save enough tokens for a burst of outdated responses.
+"""
 _LATENCY_FLOOR_S: Final = 0.05
 """Added to origin latencies before they are compared, since smaller differences do not matter."""
 
@@ -152,7 +156,7 @@ class StalenessBudget:
 
     @property
     def has_spare_tokens(self) -> bool:
-        """Whether a late refund would hardly affect the next decisions."""
+        """Whether the bucket has so many tokens that a late refund hardly affects any decision."""
         return self._level >= SPARE_TOKENS
 
     def get_balance(self) -> Balance:
@@ -237,8 +241,9 @@ class StalenessBudget:
         if waited and not self.is_active and self.may_serve_stale(cached, now_s):
             served_stale = waited
             self.charge(waited)
-        # Both policies are scored at the level that they saw, which does not depend on the result.
-        # Without a client there was no decision, and the sample only serves for training.
+        # Score both policies with the tokens that the bucket had before this object was charged.
+        # The level after the refund would reveal the result to them. If no client was involved,
+        # there was no decision: a level of 0 forbids acting, and the sample only trains.
         had_client = served_stale or waited
         level = self._level + self._peer_level + served_stale if had_client else 0
         price = self._price(cached, now_s, level)
@@ -289,8 +294,12 @@ class StalenessBudget:
         )
 
     def _price(self, cached: CachedCopy, now_s: float, level: float) -> float:
-        """Return the cost of an outdated response in waits; infinite if no policy may risk one."""
-        # Only pages have form tokens. The TTL of other objects does not count toward the limit.
+        """Return the cost of an outdated response in waits; infinite if no policy may risk one.
+
+        With a budget of 1/1000, it is 25 while the bucket is full, and 50 when it is half empty.
+        """
+        # A page may contain a form token that expires, so its age counts from when it was fetched.
+        # Other objects have none, and their age counts from the end of their TTL.
         age_s = now_s - (cached.born_s if cached.kind == PAGE else cached.expires_s)
         if level < 1 or age_s > PAGE_AGE_S_MAX:
             return inf

@@ -46,7 +46,11 @@ _log = logging.getLogger("neuro.learning")
 PAGE_VIEWS_MIN: Final = 2_000
 """New page views from which a job starts. Sessions without a click do not count."""
 NEW_SHARE_MIN: Final = 0.25
-"""New page views that a repetition also requires, relative to the data of the last job."""
+"""The new page views that another job requires, as a fraction of the last job's page views.
+
+For example, after a job with 40,000 page views, the next one needs 10,000 new ones instead of
+`PAGE_VIEWS_MIN`.
+"""
 POLL_S: Final = 2.0
 _REST_S: Final = 0.0005
 _SESSIONS_AT_ONCE: Final = 16
@@ -207,9 +211,10 @@ class GptTask(Service):
         return next((node.id for node in nodes if _make_claim(node) == claim), None)
 
     async def _claim(self) -> bool:
-        """Claim a vacant role or give it up, and return whether this node holds it.
+        """Claim the vacant role of trainer or give it up, and return whether this node holds it.
 
-        A new claim counts from the next call, when the last of any concurrent claims has won.
+        Several nodes may write their claims at the same time, and the last write wins. A node that
+        has just written one therefore returns False, and reads the winner at its next call.
         """
         if self._plane is None:
             return False

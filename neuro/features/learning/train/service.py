@@ -205,7 +205,8 @@ class TrainingService(Service):
             await finish_in_thread(partial(shutil.rmtree, self._directory, ignore_errors=True))
 
     async def _train(self, task: TrainingTask, last: _LastJob) -> tuple[_Result, str]:
-        # If the job takes the node down with it, as in a container, the backoff must still grow.
+        # Record a failure in advance. In a container, a job that runs out of memory can end the
+        # whole node, which would otherwise repeat the job after every restart without a backoff.
         await self._record(task, last, "failed", "the node stopped during training")
         result: _Result = "failed"
         try:
