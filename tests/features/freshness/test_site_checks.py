@@ -667,6 +667,18 @@ def test_site_for_any_host_is_warmed_without_a_visitor_and_serves_plain_curl(
 
 
 @pytest.mark.slow
+def test_site_for_localhost_is_warmed_under_the_port_of_the_node(
+    tmp_path: Path, blog: Blog
+) -> None:
+    blog.listed_host = None
+    hosts = 'name = "site.test"\nhosts = ["localhost"]'
+    site = CONFIG.replace('hosts = ["site.test"]', hosts) % blog.url
+    with run_nodes(tmp_path, blog, more=site, has_site=False) as [node]:
+        wait_until_cached(node, len(PATHS))
+        assert is_hit(node, PATHS[2], GZIP | {"Host": f"localhost:{node.edge.port}"})
+
+
+@pytest.mark.slow
 def test_checks_go_to_the_first_origin(tmp_path: Path, blog: Blog) -> None:
     with contextlib.closing(Blog()) as second:
         (config := tmp_path / "site.toml").write_text(CONFIG % f'{blog.url}", "{second.url}')

@@ -79,7 +79,7 @@ test("an offered rule goes before ignored entries", () => {
 test("a bypass is named during a trial, but logins on a site with visitors are normal", () => {
   const facts = { ...makeFacts(), advice: { ...advice, bypasses: [{ site: "blog", text: "A cookie." }] } };
   assert.deepEqual(findNextStep(facts), { tone: "warn", label: "Cache bypassed", text: "A cookie." });
-  assert.match(findNextStep({ ...makeFacts({ state: "out_of_budget" }), advice: facts.advice }).text, /origin time.* A cookie\.$/);
+  assert.match(findNextStep({ ...makeFacts({ state: "out_of_budget" }), advice: facts.advice }).text, /^A cookie\. .*origin time/);
   assert.equal(findNextStep({ ...facts, advice: { ...advice, bypasses: [{ site: "shop", text: "A cookie." }] } }).label, "Nothing to fix");
   facts.report!.sites[0]!.views = 1_000;
   assert.equal(findNextStep(facts).label, "Nothing to fix");

@@ -92,7 +92,7 @@ export function findNextStep(facts: SiteFacts): NextStep {
   if (!facts.report || !facts.advice) return { tone: "neutral", label: "Loading…", text: "" };
   const problem = findProblem(facts, facts.advice, row);
   const bypass = findTrialBypass(facts.site, facts.advice, row);
-  if (problem) return { tone: "warn", label: "To fix", text: [problem, bypass].filter(Boolean).join(" ") };
+  if (problem) return { tone: "warn", label: "To fix", text: [bypass, problem].filter(Boolean).join(" ") };
   if (bypass) return { tone: "warn", label: "Cache bypassed", text: bypass };
   if (!facts.site.has_checks) return { tone: "neutral", label: "No background checks", text: "Pages are cached at their first visit, and a change appears after the TTL or a purge." };
   if (!row?.checks) return { tone: "neutral", label: "Unknown", text: `${capitalize(explainAbsence(facts.report, "the checks have not reported yet"))}.` };

@@ -16,6 +16,7 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from neuro.config.sites.site_value_types import LOCAL_HOSTS
 from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.key import url_of
@@ -305,8 +306,10 @@ class SiteWatcher:
     def _find_configured_base(self) -> bytes:
         if public_url := self.site.rules.config.public_url:
             return self._normalize_base(public_url.encode())
-        host = next((each.encode() for each in self.site.rules.hosts if "*" not in each), b"")
-        return self._make_base(host) if host else b""
+        host = next((each for each in self.site.rules.hosts if "*" not in each), "")
+        if host in LOCAL_HOSTS:  # No proxy or port mapping is expected in front of such a site.
+            return self._make_base(self._add_own_port(host.encode()))
+        return self._make_base(host.encode()) if host else b""
 
     def _guess_base(self) -> bytes:
         """Return the URL at which the site is tried on this host, if the site serves that URL.
@@ -316,10 +319,14 @@ class SiteWatcher:
         edge = self._parts.edge
         if edge.peers is not None and not edge.peers.is_alone():
             return b""
-        authority = b"localhost" if edge.port in (80, 443) else b"localhost:%d" % edge.port
+        authority = self._add_own_port(b"localhost")
         if edge.sites.find_title(authority) != self.site.rules.title:
             return b""
         return self._make_base(authority)
+
+    def _add_own_port(self, host: bytes) -> bytes:
+        port = self._parts.edge.port
+        return host if port in (80, 443) else b"%b:%d" % (host, port)
 
     def _make_base(self, authority: bytes) -> bytes:
         is_plain = self._parts.fetcher.may_download(b"http://" + authority + b"/robots.txt")
