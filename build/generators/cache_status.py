@@ -91,9 +91,11 @@ To find out why a URL is not cached, look up its `detail` below, or run
 | `detail` | The reason for the decision; omitted for ordinary hits and stored misses |
 | `cause` | The cookies and headers behind `detail`, by name only: `"session-cookie:sid"` |
 
-Only a local client gets `cause`: one with a loopback address, or one with a private address that
-requests `localhost`, as through a container's published port. A request with `X-Forwarded-For`,
-`Forwarded` or `Via` is not local.
+Only a local client gets `cause`. That is a client with a loopback or private address that requests
+`localhost`, or a client with a loopback address that is no browser, such as `curl`. A request from
+`edge.trusted_proxies`, or with `X-Forwarded-For`, `Forwarded` or `Via`, is never local. Behind a
+proxy or NAT that shows none of these signs, remote clients can appear to be local. They then learn
+which of their cookies and headers the site's rules test.
 
 A response that the node generates itself, such as a redirect, has only `detail`.
 

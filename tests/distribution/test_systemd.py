@@ -241,8 +241,9 @@ def test_package_serves_a_site_and_moves_it_to_https_as_documented(tmp_path: Pat
         origin.default = lambda request: request.respond(request.target, b"Content-Type: text/html")
         host.run("dpkg --install /opt/package.deb")
 
-        steps = read_commands("install.md", "config init")
-        output = host.run(steps.replace("http://127.0.0.1:8000", origin.url))
+        site_test = read_commands("install.md", "config init")
+        host.run(site_test.replace("http://127.0.0.1:8000", origin.url))
+        output = host.run(read_commands("install.md", "< site.toml"))
         assert "/usr/lib/neurocache/neurocache\n" in output, "doctor finds the program"
         assert "website" in host.run("neurocache ctl site list")
 

@@ -60,7 +60,7 @@ def show_status(
 ) -> None:
     """Show each site's page views, its background checks, and how soon a change appears.
 
-    Counts are since the nodes started. Cookies that have bypassed the cache are named.
+    Counts are since the nodes started. Unknown cookies that cause a bypass are named.
     """
     report = node.get(admin_endpoints.PAGE_VIEWS.with_query(site=name))
     bypasses = node.get(admin_endpoints.ADVICE.with_query(site=name))["bypasses"]

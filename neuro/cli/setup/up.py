@@ -126,7 +126,8 @@ def _choose_rules(recipe: str | None, *, has_new_sites: bool) -> str | None:
     if recipe == _NO_RECIPE:
         return _COMPRESSION
     if recipe not in RECIPES:
-        fail(f"unknown recipe `{recipe}`", f"`--for` with one of {', '.join(_RECIPES)}")
+        names = ", ".join([*_RECIPES, _NO_RECIPE])
+        fail(f"unknown recipe `{recipe}`", f"`--for` with one of {names}")
     if recipe not in _RECIPES:
         fix = f"edit the file of `config init --for {recipe}`, `serve` it, then run `up --adopt`"
         fail(f"the recipe `{recipe}` needs settings that `up` has no options for", fix)

@@ -55,8 +55,8 @@ _UNVERIFIED_PATHS: Final = (
     "private window: the rule requests them without cookies, so protected files would stop loading."
 )
 _FOREIGN_COOKIES: Final = (
-    "On `localhost`, a browser also sends the cookies of other local programs. To see the site as "
-    "an anonymous visitor does, open it in a private window."
+    "That is correct for logged-in users. If you are trying the site on `localhost`, use a private "
+    "window, because a browser also sends the cookies of other local programs."
 )
 _UNKNOWN_PATHS: Final = "They may need a login. If they are public, add them to `public_paths`."
 

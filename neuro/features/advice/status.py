@@ -47,7 +47,10 @@ class AdviceList(TypedDict):
     """The caching advice from the samples of all members."""
 
     advice: Annotated[list[SiteAdvice], "Advice with a rule first, then by origin time"]
-    bypasses: Annotated[list[SiteBypass], "Unlike advice, these are listed from the first request"]
+    bypasses: Annotated[
+        list[SiteBypass],
+        "By site, the page requests whose credentials caused a bypass",
+    ]
     warnings: Annotated[list[str], "Rules that appear to remove a session cookie"]
     gaps: Annotated[
         list[HistoryGap], "Members whose samples are missing, which withholds all rules"

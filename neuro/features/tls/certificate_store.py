@@ -168,6 +168,8 @@ class CertificateStore(Service):
         self._rejected_stamp: _Stamp = ()
         self._issued: dict[str, list[ServerCertificate]] = {}  # Results of `find_issued`.
         self._warning = ExpiryWarner()
+        self.replaced_ca: Path | None = None
+        """The node's previous CA, if that was still valid when the last certificate was issued."""
 
     @property
     def served(self) -> tuple[ServerCertificate, ...]:
@@ -343,6 +345,7 @@ class CertificateStore(Service):
             own = internal_ca.issue_local(self._data_dir, names)
         except CertificateError as error:
             raise ConfigError(error.message, faults=(error.message,)) from error
+        self.replaced_ca = internal_ca.find_replaced_ca(self._data_dir)
         return PreparedCertificates(config, names, (own,), clients, stamp, reader)
 
     async def _run(self) -> None:

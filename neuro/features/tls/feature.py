@@ -215,9 +215,14 @@ class TlsFeature(Feature):
         yield CertificateLoads, {"parsed": self._certificates.parsed_count}
 
     def list_alerts(self, status: TlsFields) -> list[Alert]:
-        return (
-            make_alerts("configuration", _check_https(https)) if (https := status["https"]) else []
-        )
+        rows = list(_check_https(https)) if (https := status["https"]) else []
+        if replaced := self._certificates.replaced_ca:
+            text = (
+                "the built-in CA was about to expire, and has been replaced: make your clients "
+                f"trust the new `ca.pem`, then delete `{replaced}` and reload"
+            )
+            rows.append(("warning", text, "neurocache ctl config reload"))
+        return make_alerts("configuration", rows)
 
     def find_warnings(self) -> list[str]:
         return ["public_url_unusable"] if self.find_public_url_problem() else []

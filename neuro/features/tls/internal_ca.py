@@ -1,8 +1,8 @@
 """Node-local certificate authority, for HTTPS without an external CA.
 
-The CA is created in the data directory, and is replaced only when it expires. Server keys stay in
-memory, and each start generates a new one. Trusting the CA means trusting only those who can read
-its key.
+The CA is created in the data directory, and is replaced in the last 90 days before it expires.
+Server keys stay in memory, and each start generates a new one. Trusting the CA means trusting only
+those who can read its key.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ NAMES_MAX: Final = 1_000
 certificates.
 """
 _HOST_LENGTH_MAX: Final = 24  # A common name is limited to 64 characters.
+_RETIRED_INFIX: Final = "-until-"
+_EXPIRY_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 
@@ -91,6 +93,14 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
     return make_server_certificate([certificate], key, f"the local CA in {ca_file.parent}")
 
 
+def find_replaced_ca(data_dir: Path) -> Path | None:
+    """Return the directory of a replaced CA that is still valid, so that clients may trust it."""
+    directory = get_local_ca_path(data_dir).parent
+    prefix, now = directory.name + _RETIRED_INFIX, f"{datetime.now(UTC):{_EXPIRY_FORMAT}}"
+    replaced = directory.parent.glob(f"{prefix}*")
+    return next((each for each in replaced if each.name.removeprefix(prefix) > now), None)
+
+
 def _read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
         return ca.read_ca(directory)
@@ -103,7 +113,7 @@ def _retire_ca(ca_file: Path, issuer: x509.Certificate) -> None:
     """Move the CA's files aside. They are kept, because this host's clock may be wrong."""
     directory = ca_file.parent
     expiry = issuer.not_valid_after_utc
-    kept = directory.with_name(f"{directory.name}-until-{expiry:%Y%m%dT%H%M%S}")
+    kept = directory.with_name(f"{directory.name}{_RETIRED_INFIX}{expiry:{_EXPIRY_FORMAT}}")
     try:
         directory.rename(kept)
     except OSError as error:

@@ -12,11 +12,13 @@ import pytest
 import yaml
 
 import neuro
+from neuro.cli.main import main
 from neuro.config import load_config
 from tests.distribution.kubernetes.release import CHART
 from tests.support.node_process import clean_environment
 from tests.support.program import SOURCES
 from tests.support.programs import SEARCH_PATH
+from tests.support.recording_origin import RecordingOrigin
 from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
@@ -185,6 +187,19 @@ def test_values_in_the_guide_give_a_valid_configuration(example: str, tmp_path: 
     file = tmp_path / "neurocache.toml"
     file.write_text(render(**yaml.safe_load(example))["ConfigMap"]["data"]["neurocache.toml"])
     load_config({"--data": str(tmp_path)}, {}, config_file=file)
+
+
+@pytest.mark.slow
+def test_result_of_the_site_test_is_a_valid_value_for_config(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with RecordingOrigin() as origin:
+        origin.default = lambda request: request.respond(b"page", b"Content-Type: text/html")
+        assert not main(["config", "init", "-", "--site", f"shop.example.org={origin.url}"])
+    file = tmp_path / "neurocache.toml"
+    file.write_text(render(config=capsys.readouterr().out)["ConfigMap"]["data"]["neurocache.toml"])
+    sites = load_config({"--data": str(tmp_path)}, {}, config_file=file).config.sites
+    assert {site.title: site.recipe for site in sites}["shop.example.org"] == "website"
 
 
 @pytest.mark.slow

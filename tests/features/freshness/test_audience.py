@@ -76,7 +76,9 @@ def test_guess_yields_to_the_first_visitor(visited: bytes) -> None:
 def test_guess_yields_to_the_sitemap_and_to_a_saved_base() -> None:
     base = BaseUrl(b"", b"", [8080], guess=b"http://localhost:8080")
     base.record_listed(CONFIGURED)
-    assert (base.value, base.is_known) == (CONFIGURED, True)
+    assert (base.value, base.is_known) == (CONFIGURED, False)
+    # That may have been the sitemap of the origin's default virtual host.
+    assert visit(base, b"http://real.test", range(1)) == b"http://real.test"
     assert BaseUrl(b"", CONFIGURED, [8080], guess=b"http://localhost:8080").value == CONFIGURED
 
 

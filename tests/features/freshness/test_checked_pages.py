@@ -26,13 +26,14 @@ from neuro.engine.checked_pages import (
     hash_variant,
     to_ms,
 )
+from neuro.engine.explain_query import parse_explain_query
 from neuro.features.freshness.messages import History
 from neuro.features.freshness.watching.serving import Lists
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 from tests.features.freshness.engine_model import WAITING_MAX, Copy, decide, is_outdated
 from tests.support.edge import run_edge, site_rules
 from tests.support.peer_cluster import run_cluster
-from tests.support.waiting import DEADLINE_S, wait_for
+from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -397,13 +398,13 @@ async def test_checked_page_is_decoded_until_its_uncompressed_variant_is_stored(
     async with run_site(origin) as edge:
         await store_compressed(edge, origin, gzip.compress(TEXT), *lines)
         publish(edge, list_pages(b"/a"))
+        query = parse_explain_query(f"{BASE.decode()}/a", headers=[("Accept-Encoding", "")])
+        assert edge.service.explainer.explain(query)["decision"]["cache_status"] != "MISS"
         reply = await edge.get(b"/a", PLAIN)
         assert reply.body == TEXT and detail in reply.cache_status
         assert (reply.get(b"content-encoding"), reply.get(b"etag")) == (None, b'W/"1+nc"')
-        async with asyncio.timeout(DEADLINE_S):
-            while (reply := await edge.get(b"/a", PLAIN)).body == TEXT:
-                await asyncio.sleep(0.01)
-        assert reply.body == b"plain" and b"fwd=stale" not in reply.cache_status
+        await wait_for(lambda: origin.counts[b"/a"] == 2)
+        assert (await edge.get(b"/a", PLAIN)).body == b"plain"
         assert origin.counts[b"/a"] == 2
 
 
@@ -439,3 +440,26 @@ async def test_page_that_cannot_be_decoded_safely_is_fetched(
             publish(edge, list_pages(b"/b" if case == "unlisted" else b"/a"))
         reply = await edge.get(b"/a", PLAIN, *request)
         assert reply.body == b"plain" and b"fwd=" in reply.cache_status
+
+
+async def test_copy_is_decoded_at_most_once_a_second(origin: ScriptedOrigin) -> None:
+    async with run_site(origin) as edge:
+        await store_compressed(edge, origin, gzip.compress(TEXT), *PAGE)
+        origin.gives(b"/a", b"denied", status=b"403 Forbidden")
+        publish(edge, list_pages(b"/a"))
+        started_s = time.monotonic()
+        bodies = [(await edge.get(b"/a", PLAIN)).body for _ in range(20)]
+        assert 1 <= bodies.count(TEXT) <= 2 + time.monotonic() - started_s
+
+
+async def test_variant_that_a_background_request_cannot_select_is_not_decoded(
+    origin: ScriptedOrigin,
+) -> None:
+    vary, other_site = b"Vary: Accept-Encoding, Origin", b"Origin: https://other.test"
+    async with run_site(origin) as edge:
+        origin.gives(b"/a", gzip.compress(TEXT), *PAGE, b"Content-Encoding: gzip", vary)
+        stored = await edge.get(b"/a", other_site, b"Accept-Encoding: gzip")
+        assert stored.cache_status.endswith(b"; stored")
+        origin.gives(b"/a", b"plain", *PAGE, vary)
+        publish(edge, list_pages(b"/a"))
+        assert (await edge.get(b"/a", PLAIN, other_site)).body == b"plain"

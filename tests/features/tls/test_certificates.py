@@ -220,7 +220,8 @@ def test_local_ca_that_would_expire_before_its_certificate_is_replaced(tmp_path:
     issued = internal_ca.issue_local(tmp_path, ())
     assert authority.read_bytes() != old
     _handshake(issued.served, authority, "localhost", tmp_path)
-    assert [file.read_bytes() for file in tmp_path.glob("https/ca-until-*/ca.pem")] == [old]
+    replaced = internal_ca.find_replaced_ca(tmp_path)
+    assert replaced is not None and (replaced / "ca.pem").read_bytes() == old
 
 
 def test_local_ca_with_an_empty_key_is_an_error_with_a_fix(tmp_path: Path) -> None:

@@ -68,7 +68,7 @@ export interface AdviceFix {
 export interface AdviceList {
   /** Advice with a rule first, then by origin time */
   advice: SiteAdvice[];
-  /** Unlike advice, these are listed from the first request */
+  /** By site, the page requests whose credentials caused a bypass */
   bypasses: SiteBypass[];
   /** Rules that appear to remove a session cookie */
   warnings: string[];

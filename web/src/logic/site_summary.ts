@@ -101,7 +101,7 @@ export function findNextStep(facts: SiteFacts): NextStep {
   return { tone: "good", label: "Nothing to fix", text };
 }
 
-/** Why the few pages that an operator has opened were not hits, unless the caching advice says so already. */
+/** The notice about bypassed page requests. It is empty after a trial, or if the caching advice names the cookies. */
 function findTrialBypass(site: Site, { advice, bypasses }: AdviceList, row: SitePageViews | undefined): string {
   const isAdvised = advice.some((each) => each.site === site.name && each.cause === "cookie");
   if (isAdvised || (row?.views ?? 0) > TRIAL_VIEWS_MAX) return "";

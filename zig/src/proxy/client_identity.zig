@@ -70,14 +70,20 @@ pub fn applyAlias(
     return true;
 }
 
-/// Whether a request comes directly from this host. Through a container's published port, the
-/// host's own browser has a private address, but still requests `localhost`.
+/// Whether a request appears to come directly from this host.
 pub fn isLocal(exchange: *const Exchange, request: *const Request) bool {
-    if (exchange.peer.is_node or request.has(.proxy) or request.has(.cdn_loop)) return false;
-    const client = &exchange.client.address;
-    if (sys.isLoopback(client.family, &client.bytes)) return true;
-    return client.isLoopbackOrPrivate() and
-        (exchange.has_local_alias or local_alias.isLocal(request.authority.slice()));
+    if (exchange.peer.is_node or exchange.is_relayed) return false;
+    return isLocalClient(&exchange.client.address, request, exchange.has_local_alias);
+}
+
+/// A proxy on this host may add no header, but then its browsers request a public host name.
+/// Through a container's published port, the host's own browser has a private address.
+fn isLocalClient(client: *const Address, request: *const Request, has_local_alias: bool) bool {
+    if (request.has(.proxy) or request.has(.cdn_loop)) return false;
+    if (has_local_alias or local_alias.isLocal(request.authority.slice())) {
+        return client.isLoopbackOrPrivate();
+    }
+    return sys.isLoopback(client.family, &client.bytes) and !request.has(.sec_fetch_dest);
 }
 
 fn applyForwarded(
@@ -211,6 +217,29 @@ fn expectClient(networks: *const NetworkSet, case: Case) !void {
     try testing.expectEqual(Address.parse(case.client).?, client);
     try testing.expectEqual(case.scheme, request.scheme);
     try testing.expectEqualStrings(case.host, request.authority.slice());
+}
+
+fn expectLocal(is_local: bool, client: []const u8, headers: []const u8) !void {
+    const request_parser = @import("../http/request_parser.zig");
+    var text: [1024]u8 = undefined;
+    const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\n{s}\r\n\r\n", .{headers});
+    var table: [16]request_parser.Header = undefined;
+    var request = Request{};
+    try testing.expect(request_parser.parse(bytes, .{}, &table, &request.head) == .complete);
+    try testing.expectEqual(0, @import("../http/request_semantics.zig").interpret(&request));
+    const address = Address.parse(client).?;
+    try testing.expectEqual(is_local, isLocalClient(&address, &request, false));
+}
+
+test "a client is local by its address, its host and the absence of a proxy" {
+    const browser = "\r\nSec-Fetch-Dest: document";
+    try expectLocal(true, "127.0.0.1", "Host: localhost:8080" ++ browser);
+    try expectLocal(true, "172.17.0.1", "Host: localhost:8080" ++ browser);
+    try expectLocal(true, "::1", "Host: own.example");
+    try expectLocal(false, "127.0.0.1", "Host: own.example" ++ browser);
+    try expectLocal(false, "127.0.0.1", "Host: localhost\r\nX-Forwarded-For: 192.0.2.1");
+    try expectLocal(false, "172.17.0.1", "Host: own.example");
+    try expectLocal(false, "192.0.2.1", "Host: localhost");
 }
 
 const proxy_headers =

@@ -64,7 +64,7 @@ class BaseUrl:
 
         Args:
             configured: Empty if the site has only wildcard hosts.
-            guess: The base URL of such a site until a visitor or the sitemap shows the real one.
+            guess: The base URL of such a site until a visitor shows the real one.
         """
         self._named = configured
         self._guess = guess
@@ -83,16 +83,20 @@ class BaseUrl:
 
     @property
     def is_known(self) -> bool:
-        """Whether the configuration, the sitemap or a visitor has named a host."""
+        """Whether the configuration or a visitor has named a host."""
         return self._is_host_fixed or bool(self._majority.value)
 
     def record_listed(self, base: bytes) -> None:
         """Record the base URL of the sitemap's pages, which the site must serve."""
         # Some applications list whatever host a request names, which proves nothing.
-        if _split_authority(base)[0] != _split_authority(self.value)[0]:
-            self._is_host_fixed = True
+        has_other_host = _split_authority(base)[0] != _split_authority(self.value)[0]
         if not self.is_known:
+            # The guess may have reached another virtual host, so its sitemap is only a guess too.
+            if has_other_host:
+                self._guess = base
             return
+        if has_other_host:
+            self._is_host_fixed = True
         if not self._is_usual(self.value) and self.value != base:  # A client may have chosen it.
             self._has_usual_visitors = True
             self._majority = Majority()

@@ -2,7 +2,8 @@
 //!
 //! The background checks store only the variant for browsers, which is usually compressed. The
 //! first such client gets that copy decoded, and a background request then stores the uncompressed
-//! variant. Later requests are ordinary hits, so a page is not decoded again and again.
+//! variant, so that later requests are ordinary hits. That request may fail, so a copy is decoded
+//! at most once a second. Another request within that second is an ordinary miss.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -13,13 +14,14 @@ const cache_entry = @import("../storing/cache_entry.zig");
 const client_response = @import("../client_response.zig");
 const content_coding = @import("../../rules/origin/content_coding.zig");
 const decoder = @import("../../compression/decoder.zig");
+const http_headers = @import("../../http/headers.zig");
 const lookup = @import("../lookup.zig");
 const passthrough = @import("../passthrough.zig");
 const report = @import("../report.zig");
 const staleness_budget = @import("../learning/staleness_budget.zig");
 const Coding = @import("../../compression/encoder.zig").Coding;
 const Error = @import("../state/error.zig").Error;
-const Headers = @import("../../http/headers.zig").Headers;
+const Headers = http_headers.Headers;
 const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
@@ -28,6 +30,11 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Decoding this much takes about 2 ms. A larger page is fetched from the origin.
 const body_bytes_max = 1 << 20;
+/// Separates the lease for decoding a copy from the lease for revalidating it.
+const lease_salt: u64 = 0x9e3779b97f4a7c15;
+/// The selecting headers that a background request keeps. With any other one, it would store
+/// another variant than the one that the client needs.
+const kept_names = [_][]const u8{ "accept", "accept-language", "user-agent" };
 
 /// Return the copy for browsers, if the request has no variant in `own` and may get that copy.
 pub fn findCopy(
@@ -45,7 +52,15 @@ pub fn findCopy(
     const object = found.object orelse return null;
     if (found.isFilling() or found.meta.slice_bytes > 0) return null;
     if (object.status() != 200 or object.filled() > body_bytes_max) return null;
+    if (!body_disk_reads.isInMemory(input.loop().slab, object)) return null;
+    for (found.meta.vary_names) |name| {
+        const is_kept = http_headers.indexOf(&kept_names, name) != null;
+        if (!is_kept and input.request.message.headers.has(name)) return null;
+    }
     const headers = try Headers.parse(scratch, object.headers());
+    if (try headers.combined(scratch, "content-encoding")) |name| {
+        if (std.meta.stringToEnum(Coding, name) == null) return null;
+    }
     if ((try cache_control.ofResponse(scratch, headers, &.{})).has(.no_transform)) return null;
     const is_current = plan.action == .serve_fresh or
         (plan.forward == .stale and try staleness_budget.isCheckedCurrent(input, scratch, object));
@@ -65,12 +80,15 @@ fn isEligible(input: *const Input) bool {
 }
 
 /// Serve the result of `findCopy`, and finish. Returns false if the request needs a fetch after
-/// all, because the body is on disk or cannot be decoded.
+/// all, because the copy was decoded a moment ago, or is corrupt or too large once decoded.
 pub fn tryServe(miss: *Miss, scratch: *Scratch, own: *const lookup.Found) Error!bool {
     const loop = miss.loop();
     if (!miss.hasClient() or loop.shared.buffer_budget.isUnderPressure()) return false;
     const found, const plan = try findCopy(&miss.input, scratch, own) orelse return false;
     const object = found.object.?;
+    if (!loop.shared.leases.tryTake(object.hash ^ lease_salt, loop.now_ms)) return false;
+    // Variants are unreachable without their marker.
+    if (found.marker) |marker| loop.slab.touch(marker, .unknown);
     const reason: Reason = if (plan.action == .serve_fresh) .fresh else .stale_checked;
     const allocator = loop.memory.allocator();
     const stored = body_disk_reads.copyBody(loop.slab, object, allocator) orelse return false;

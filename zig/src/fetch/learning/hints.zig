@@ -55,7 +55,8 @@ pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u
     notifyOfPage(input, "first-view", &flag);
 }
 
-/// A site that ignores all cookies names its login cookie in a bypass rule instead.
+/// Whether a request has credentials, a session cookie, or a cookie that a bypass rule names. The
+/// last case finds the logins of a site that ignores all cookies.
 fn hasSession(input: *const Input) bool {
     if (input.request.message.isPersonal()) return true;
     const decision = input.snapshot.decision;
