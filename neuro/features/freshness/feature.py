@@ -153,9 +153,10 @@ class FreshnessFeature(Feature):
             self.rates.record(previous, now_s, is_changed=is_changed, omitted_count=omitted_count)
 
     def _record_client_time(self, fetched: FetchedObject) -> None:
-        """Add the income of the misses and revalidations that a report represents.
+        """Add income to a site's budget for the origin requests that clients have caused.
 
-        It does not tell a prefetch from a revalidation, but the engine counts all but prefetches.
+        A report does not show whether a background fetch was a prefetch or a revalidation for a
+        client. The engine's counts include everything but prefetches, so those are used.
         """
         report = fetched.report
         count = min(report.weight, self._learned.count_demand_fetches() - self._counted_fetches)

@@ -43,7 +43,9 @@ class Gap(NamedTuple):
     """A node has started, or its peers have changed, so hints and orders may have been lost."""
 
     history: History
-    """What that node knows, which a watcher that was down has missed."""
+    """What the sending node knows about the site's past changes. A watcher that was down may have
+    missed them.
+    """
 
 
 class Opened(NamedTuple):
@@ -132,11 +134,15 @@ class Step(IntEnum):
     """The purpose of one of the requests that a check can need."""
 
     FIRST = auto()
-    """An empty response or a rejection leaves the copy as it is."""
+    """The normal request. If the response is empty or a rejection such as 403, the cached copy is
+    kept until a second request confirms it.
+    """
     CONTROL = auto()
-    """It requests another page without the cache, to see whether the origin refuses the node."""
+    """A request for another page, which bypasses the cache. It shows whether the origin refuses
+    only the first page, or the node altogether.
+    """
     CONFIRMATION = auto()
-    """It repeats the first request, and accepts any response."""
+    """A repetition of the first request. Its response counts even if it is empty or a rejection."""
     LOOKUP = auto()
     """It only finds out whether the page has a copy, and does not contact the origin."""
 

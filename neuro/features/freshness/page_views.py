@@ -94,13 +94,18 @@ class _Interval(NamedTuple):
 
 @dataclass(slots=True)
 class _Page:
-    """The views of one page that no fetch has confirmed yet."""
+    """The views of one page for which it is not known yet whether they were outdated.
+
+    The page's next fetch shows that.
+    """
 
     site: _SiteCounts
     views: dict[int, tuple[int, float]] = field(default_factory=dict)
     """The number of views and their mean time, by the birth time of their copy."""
     last: _Interval | None = None
-    """It ends with the last fetch, whose report can overtake the access records."""
+    """The time between the page's last two fetches. It is kept because the access records of
+    earlier views can arrive after the report of the last fetch.
+    """
     first_byte_us: int = 0
     awaits_first_view: bool = False
     """Whether it is cached only because a check has fetched it."""
@@ -119,7 +124,9 @@ class _Page:
             del self.views[min(self.views)]
 
     def record_fetch(self, interval: _Interval, born_s: float) -> None:
-        """Settle the views of the copies before the one that was generated at `born_s`."""
+        """Record a fetch of a copy that was generated at `born_s`, and estimate how many views of
+        the earlier copies were outdated.
+        """
         self.last = interval
         for copy_born_s in [each for each in self.views if each < born_s]:
             count, mean_s = self.views.pop(copy_born_s)

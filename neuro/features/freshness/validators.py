@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 REBUILDS_MAX: Final = 2
-"""New validators in a row that count as rebuilds. More show that they contain the time."""
+"""The most probes in a row at which new validators count as a rebuild of the site. If they keep
+changing, the origin probably derives them from the present time.
+"""
 
 
 class ValidatorHistory:
@@ -18,7 +20,8 @@ class ValidatorHistory:
     def record(self, validators: int) -> bool:
         """Record a hash of the validators, and return whether it shows a rebuild.
 
-        A longer series of new validators counts once more when it ends.
+        If the validators change at more than `REBUILDS_MAX` probes in a row, the later changes do
+        not count. The end of such a series counts once, because it may have been a long rebuild.
         """
         previous, self._last = self._last, validators
         if previous is not None and previous != validators:

@@ -66,7 +66,9 @@ class PageTraits(NamedTuple):
     has_varying_urls: bool | None = None
     """Whether a URL differs at each rendering, and may thus expire. None without a comparison."""
     is_recurring: bool = False
-    """Whether only hidden regions have changed, or numbers that have changed before."""
+    """Whether the difference looks like noise: only hidden regions have changed, or only numbers
+    that have also changed before, as in a counter.
+    """
     has_ignored_difference: bool = False
     is_edited: bool = False
     """Whether more has changed than hidden regions and a few numbers."""
@@ -141,7 +143,11 @@ class PageComparer(Service):
         self._sites = {title: each for title, each in self._sites.items() if title in titles}
 
     def record_purge(self) -> None:
-        """Record a purge or a hint. An edit may lie between the renderings before and after it."""
+        """Record a purge or a hint, which suggests an edit.
+
+        A difference between a rendering before it and one after it then does not prove that a
+        region varies by itself.
+        """
         self._purged_s = monotonic()
 
     def list_ignored(self, key: bytes) -> list[str]:

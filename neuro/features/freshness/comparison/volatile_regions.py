@@ -21,9 +21,13 @@ VISIBLE_SHARE_MAX: Final = 0.1
 """The share of a page's bytes that can be ignored, apart from comments and hidden fields."""
 RETEST_S: Final = 86_400.0
 SECOND_RENDERINGS_MAX: Final = 4
-"""Second renderings of one site in `PERIOD_S`."""
+"""The most times in `PERIOD_S` that pages of one site are requested again at once, to learn which
+regions differ at each rendering.
+"""
 CONFIRMATIONS_MAX: Final = 16
-"""The same if an ignored region is not confirmed yet, and so may be hiding an edit."""
+"""The higher limit on second renderings that applies if an ignored region has not been confirmed as
+volatile yet. Such a region may be hiding an edit, so its test is more urgent.
+"""
 PERIOD_S: Final = 300.0
 
 

@@ -24,8 +24,8 @@ class Cutoffs(NamedTuple):
     site_wide_s: float = -inf
     """When all pages have last changed. It applies even to the pages that the checks request."""
     changed_s: float = -inf
-    """The last save or difference. It is no cutoff itself, but shows the next watcher whether
-    `files_s` must still advance.
+    """The time of the last save or observed difference. No copy is compared with it. A new watcher
+    uses it to see that a change was still in progress, so that `files_s` must advance once more.
     """
 
     def merge(self, other: Cutoffs) -> Cutoffs:

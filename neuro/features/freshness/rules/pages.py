@@ -28,34 +28,50 @@ if TYPE_CHECKING:
     from neuro.engine.cache.change_rates import ChangeRates
 
 NODE_PAGES_MAX: Final = 100_000
+"""The most pages in the tables of all sites that one node watches."""
 LISTED_MAX: Final = 20_000
-"""If a sitemap is larger, only the pages that are viewed or named are kept."""
+"""The most sitemap entries of one site that are all kept in its table. With a larger sitemap, the
+table is *partial*: it has only the pages that visitors view or whose entries change.
+"""
 UNLISTED_MAX: Final = 2_000
-"""The pages of a site that are kept because several clients have requested them."""
+"""The most pages of a site that are checked although its sitemap does not list them. Such a page
+qualifies once two different clients have requested it.
+"""
 SURPLUS_MAX: Final = 2_000
-"""The pages by which a partial table may exceed the number that fit into the caches."""
+"""The number of pages by which a partial table may be larger than what the caches can hold. Checks
+of further pages would be useless, because they have been evicted.
+"""
 FIRST_CLIENTS_MAX: Final = 2_000
-"""The unlisted pages of a site whose only client is remembered, in order to recognize a second."""
+"""The most unlisted pages of a site for which the first client is remembered. A request of another
+client then adds the page to the table.
+"""
 CHECK_INTERVAL_S_MIN: Final = 600.0
 """The least time between routine checks of a page."""
 CHECK_INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
 DEMAND_PERIOD_S: Final = 600.0
-"""Views are averaged over a whole number of these periods. A first one then does not seem frequent,
-and a page's due time does not move a little further each time that it is reached.
+"""A page's view rate is its views divided by a whole number of these periods, and at least one.
+
+A single view just after the start then does not look like a high rate. The rate also stays constant
+within a period, so a page's due time does not move a little each time that it is reached.
 """
 MEAN_CHECKS: Final = 32
-"""Checks over which their cost is averaged."""
+"""The number of recent checks over which the origin time of a check is averaged."""
 CHECK_PRICE: Final = 0.005
-"""The outdated views that a routine check must be expected to avoid."""
+"""The cost of one routine check, in outdated page views. With 0.005, 200 checks are worth as much
+as avoiding one outdated view. A higher value makes routine checks rarer.
+"""
 CRAWLER_DEMAND: Final = 0.1
 """The demand that a crawler's request adds. A person's view adds 1."""
 HALF_LIFE_S: Final = 7 * 86_400
 UNCHECKED_RISK_MAX: Final = 0.02
-"""On a site that exceeds the table, the probability of a change up to which a page is served after
-its TTL without the staleness budget. This is 29 minutes if pages change once a day.
+"""A site with a partial table has too many pages to keep them all checked. Such a page is served
+after its TTL, without the staleness budget, only while the probability that it has changed is below
+this value. If pages change once a day, that is the first 29 minutes.
 """
 UNSTABLE_CHANGES: Final = 3
-"""Consecutive changes from which a page is taken to change by itself."""
+"""If a page differs at this many checks in a row, it is taken to change by itself, as with a random
+teaser. Its differences then no longer count as edits.
+"""
 
 
 class State(Enum):
@@ -73,32 +89,36 @@ class Page:
     key: bytes
     added_s: float = -inf
     demand: float = 0.0
-    """Its views, halved every `HALF_LIFE_S`."""
+    """The page's number of views, which is halved every `HALF_LIFE_S`."""
     state: State = State.UNKNOWN
     checked_s: float = -inf
-    """When its last successful check started."""
+    """The start time of the page's last successful check."""
     fetched_s: float = -inf
-    """The same for any request, including those of clients."""
+    """The start time of the page's last fetch from the origin, by a check or for a client."""
     digest: int = 0
     """The checksum of its body at the last check, or 0."""
     variant: int | None = None
     """The checksum of the variant that is checked, or None if that is not known yet."""
     has_lost_copy: bool = False
-    """Whether a client has since stored other bytes, without a comparison."""
+    """Whether a client's fetch has stored a body with another checksum since the last check. The
+    old copy had left the cache, so the two were not compared.
+    """
     differed_s: float = -inf
     changed_s: float = -inf
-    """When it has last differed by more than noise."""
+    """The last time that the page has differed by more than noise, such as a counter."""
     outdated_s: float = -inf
     """When something has shown that this page in particular has changed, such as its `lastmod`."""
     retry_s: float = -inf
     """The earliest time of a check, if it has no copy or its last check has failed."""
     due_s: float = inf
     retry_delay_s: float = 0.0
-    """The delay after its last check, if that has stored nothing."""
+    """The present delay between retries, or 0 if the last check has stored the page."""
     changes_in_a_row: int = 0
     is_failing: bool = False
     has_obstacle: bool = False
-    """Whether the application's headers keep it out of the cache."""
+    """Whether a response header, such as `Set-Cookie` or `Cache-Control: private`, keeps the page
+    out of the cache.
+    """
     has_varying_urls: bool | None = None
     ttl_s: float = 0.0
     kind: int = PAGE
@@ -107,7 +127,9 @@ class Page:
     may_be_stale: bool = True
     """Whether the site's rules allow serving it after its TTL."""
     record: bytes = b""
-    """Its entry in the engines' list, which starts with the hash of its key."""
+    """The page's encoded entry in the list that the watcher sends to the engines. It starts with
+    the hash of the page's key.
+    """
 
     @property
     def is_stable(self) -> bool:
@@ -116,12 +138,19 @@ class Page:
 
     @property
     def lacks_known_copy(self) -> bool:
-        """Whether any copy in the cache would be good enough."""
+        """Whether the watcher knows no copy of the page, and no retry is pending.
+
+        A check for a missing page then needs no origin request if it finds a copy in the cache.
+        """
         return self.state != State.CACHED and not self.retry_delay_s
 
     @property
     def rank(self) -> float:
-        """Its order in the queue. Among pages without demand, short URLs such as `/` go first."""
+        """The page's position in the queue, where lower values go first.
+
+        More visited pages have lower ranks. Among pages without views, short URLs such as `/` go
+        first.
+        """
         return len(self.key) / URL_LENGTH_MAX * CRAWLER_DEMAND - self.demand
 
     def delay_retry(self, delay_s: float, now_s: float) -> None:
@@ -166,9 +195,13 @@ class Pages:
         self.has_removed_many = False
         """Whether the queue may have many requests for removed pages. The plan resets this."""
         self.is_unpublished = True
-        """Whether the engines' list lacks a change. The watcher resets this."""
+        """Whether this table has changed since the watcher last sent its list to the engines. The
+        watcher resets this.
+        """
         self.is_list_urgent = False
-        """Whether that change makes a copy outdated. The watcher resets this too."""
+        """Whether such an unsent change makes a copy outdated, so that the list should be sent at
+        once. The watcher resets this.
+        """
         self.front_key = front_key
         self.have_varying_bytes = False
         """Whether a page has differed only in a region that comparisons ignore."""
@@ -196,7 +229,11 @@ class Pages:
         return key == self.front_key or key in self.entries or key in self._redirect_targets
 
     def open(self, key: bytes, now_s: float) -> Page | None:
-        """Return a page that may be requested, which is added if the limits allow it."""
+        """Return the table's entry for a key, and add it if necessary.
+
+        Returns None if the key is too long or the node's limit is reached. The caller must know
+        that the URL is safe to request.
+        """
         if (page := self.by_key.get(key)) is not None:
             return page
         is_crowded = self.is_partial and self._allowance.free_count <= 0
@@ -240,7 +277,10 @@ class Pages:
         self._forget_first_clients()
 
     def set_entries(self, entries: Collection[bytes], now_s: float) -> Iterator[None]:
-        """Follow a new sitemap, in steps."""
+        """Replace the sitemap's keys, and add their pages unless there are too many.
+
+        This is a generator that yields after each page, so that the event loop is not blocked.
+        """
         self.entries = entries
         # One site leaves half of the free space to the others.
         count_max = min(LISTED_MAX, len(self.by_key) + self._allowance.free_count // 2)
@@ -255,7 +295,10 @@ class Pages:
                 yield
 
     def set_redirect(self, key: bytes, target: bytes) -> None:
-        """Record where a listed page redirects, which makes the target listed. It may be empty."""
+        """Record the key to which a listed page redirects, so that the target counts as listed too.
+
+        An empty `target` means that the page does not redirect.
+        """
         if previous := self._redirects.pop(key, b""):
             self._redirect_targets -= Counter([previous])
         if target:
@@ -267,7 +310,11 @@ class Pages:
         return self._redirects.get(key, key)
 
     def _remove_least_demanded(self, count: int | None = None) -> None:
-        """Remove this many of the optional pages, or else half of them."""
+        """Make room in the table by removing the least visited pages: `count` of them, or else
+        half.
+
+        Only unlisted pages are removed, unless the table is partial.
+        """
         optional = [
             page
             for page in self.by_key.values()
@@ -285,7 +332,11 @@ class Pages:
     def record_view(
         self, key: bytes, client: int, weight: int, now_s: float, *, is_crawler: bool
     ) -> Page | None:
-        """Count views of a cached page, and return it unless it may not be requested."""
+        """Count views of a cached page, and return its entry.
+
+        Returns None for a page that must not be requested in the background. That is an unlisted
+        page until two different clients that are not crawlers have viewed it.
+        """
         if now_s - self._counted_since_s > 2 * HALF_LIFE_S:
             self._halve_demand()
         if key not in self.by_key and not self.is_listed(key):
@@ -324,15 +375,19 @@ class Pages:
                 self.remove(page)
 
     def list_swept(self) -> list[Page]:
-        """Return the pages that sweeps check, the most demanded first.
+        """Return the pages that sweeps check, the most visited first.
 
-        A page without a copy at its owner may have one on another node.
+        This includes pages that have no copy on the node that owns their key, because another node
+        may still have an old one.
         """
         pages = (page for page in self.by_key.values() if self.is_evidence(page))
         return sorted((page for page in pages if not page.has_obstacle), key=lambda p: p.rank)
 
     def list_unswept(self) -> list[Page]:
-        """Return the pages that clients may have invented, the most demanded first."""
+        """Return the pages of the table that sweeps skip, the most visited first.
+
+        The site does not list them, so clients may have made up their URLs.
+        """
         pages = (page for page in self.by_key.values() if not self.is_evidence(page))
         return sorted(pages, key=lambda page: page.rank)
 
@@ -370,7 +425,9 @@ class Pages:
         self.update_record(page)
 
     def find_cutoff_s(self, page: Page) -> float:
-        """Return the time before which the copies of a page's checked variant are outdated."""
+        """Return a page's cutoff: a copy of its checked variant is outdated if it was fetched
+        before this time.
+        """
         if self.is_evidence(page):  # A sweep replaces it, so visitors need not wait.
             return max(page.outdated_s, self.cutoffs.site_wide_s)
         return max(page.outdated_s, self.cutoffs.pages_s, self.cutoffs.files_s)
@@ -388,11 +445,19 @@ class Pages:
         return None if page is None or page.state == State.MISSING else page
 
     def is_evidence(self, page: Page) -> bool:
-        """Whether a page's changes count. Without a sitemap, any URL without a query does."""
+        """Whether a difference in this page counts as a change of the site.
+
+        That holds for listed pages. Any client can add another URL, such as a search, so those do
+        not count. On a site without a sitemap, every URL without a query counts.
+        """
         return self.is_listed(page.key) or (not self.entries and b"?" not in page.key)
 
     def choose_probed(self) -> Page | None:
-        """Return the front page, or else the most popular page that can show a change."""
+        """Return the page that probes compare.
+
+        That is the front page, unless it has no copy, fails or changes by itself. The most visited
+        page without those problems then takes its place.
+        """
         if (front := self.front) is not None and front.is_stable and not front.retry_delay_s:
             return front
         usable = (
@@ -403,13 +468,19 @@ class Pages:
         return min(usable, key=lambda page: page.rank, default=front)
 
     def choose_obstructed(self) -> Page | None:
-        """Return the least recently checked of the pages with the most common obstacle."""
+        """Return one page that the origin's headers keep out of the cache, to try it again.
+
+        Among the pages with the most common reason, it is the one that was checked longest ago.
+        """
         pages = [page for page in self.by_key.values() if page.has_obstacle]
         counts = Counter(page.problem for page in pages)
         return min(pages, key=lambda page: (-counts[page.problem], page.checked_s), default=None)
 
     def retry_obstacle(self, problem: str, now_s: float) -> None:
-        """Make the pages with an obstacle due, because one of them has become cacheable."""
+        """Fetch all pages again that were uncacheable for this reason.
+
+        One of them has become cacheable, so the owner has probably corrected the headers.
+        """
         for page in self.by_key.values():
             if page.has_obstacle and page.problem == problem:
                 page.has_obstacle = False
@@ -446,7 +517,7 @@ class Pages:
         page.has_varying_urls = has_varying_urls
 
     def find_age_s_max(self) -> float:
-        """Return the age up to which a copy of a page counts as checked."""
+        """Return the greatest age at which the checks allow serving a page after its TTL."""
         if not self.is_partial:
             return PAGE_AGE_S_MAX
         # No budget could keep such a site checked, so only a copy's age limits its risk.
@@ -528,7 +599,13 @@ class Pages:
         return page.state != State.CACHED or page.retry_delay_s > 0
 
     def _find_interval_s(self, page: Page, now_s: float) -> float:
-        """Return the interval that minimizes outdated views plus the price of the checks."""
+        """Return the time between routine checks of a page.
+
+        A shorter interval means fewer outdated views, but more checks at `CHECK_PRICE` each. The
+        result minimizes the sum of both, so pages that change often or have many views are checked
+        more often. It is never shorter than the page's TTL, unless that exceeds
+        `CHECK_INTERVAL_S_MAX`.
+        """
         if not page.demand:
             return CHECK_INTERVAL_S_MAX
         change_rate = self._rates.estimate_rate(

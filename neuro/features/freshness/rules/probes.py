@@ -1,4 +1,9 @@
-"""Rule 1: when a site's sitemap and front page are fetched. No I/O and no clock."""
+"""Rule 1: the schedule of a site's probes. This module does no I/O and has no clock.
+
+A *probe* fetches the sitemap and the front page to see whether the site has changed. It normally
+runs every 10 to 50 s: as often as the budget of origin time allows, and early enough for a change
+to appear within a minute. A hint, such as an editor's save, causes additional probes.
+"""
 
 from __future__ import annotations
 
@@ -20,27 +25,36 @@ PROBE_INTERVAL_S_MIN: Final = 10.0
 PROBE_INTERVAL_S_MAX: Final = 50.0
 """This leaves 10 s of the promised minute for replacing the pages, and for a slow response."""
 IDLE_INTERVAL_S: Final = 600.0
-"""The interval while no page has a copy. In such an application, each request may start a
-session.
+"""The time between probes while none of the site's pages is cached. There is then nothing to keep
+current, and such an application may start a session for each request.
 """
 USUAL_SHARE: Final = 0.25
-"""The share of the budget's income for probes that come sooner than the minute requires."""
+"""The share of the budget's income that probes normally spend. They spend more only if a change
+could otherwise not appear within a minute.
+"""
 INCOME_SHARE_MAX: Final = 0.5
-"""The share that probes may take in the long run."""
+"""The largest share of the budget's income that probes may spend in the long run."""
 SAVINGS_SHARE: Final = 0.1
-"""The share of the budget's capacity that a slow origin's probes may spend beyond that. Once it is
-spent, they are too far apart for the minute.
+"""The share of the budget's capacity that probes may spend in addition to `INCOME_SHARE_MAX`. This
+lets a slow origin be probed often enough for a while. Once it is spent, the interval grows, and a
+change can take more than a minute.
 """
 AFTER_HINT_S: Final = (0, 5, 15, 60)
 """The delays of the probes after a hint, because an edit can take effect late."""
 TIME_SHARE_MAX: Final = 1 / 3
-"""The share of the time that slow probes may take from a sweep, which then takes 50% longer."""
+"""The largest share of the elapsed time that probes may occupy. Checks run one at a time, so a
+sweep takes 50% longer at this limit.
+"""
 HINT_TIME_SHARE: Final = 0.1
-"""The share of the time that probes for hints may take from the sweep for the same hints."""
+"""The largest share of the elapsed time that the additional probes after hints may occupy. They
+would otherwise delay the sweep that the same hints have started.
+"""
 MISSED_MAX: Final = 3
 """Consecutive probes that must be missed before the last one is no longer recent."""
 COSTS_MAX: Final = 3
-"""Consecutive probes that must be slow before the interval grows. One may meet a cold origin."""
+"""The number of recent probes whose lowest cost determines the interval. A single slow probe, as at
+an origin with cold caches, therefore does not make probes rarer.
+"""
 
 
 class Probes:
@@ -63,7 +77,9 @@ class Probes:
 
     @property
     def time_s_max(self) -> float:
-        """The origin time that a regular probe can afford without savings."""
+        """The origin time that one regular probe may take, if probes are to stay within their usual
+        share of the income at the longest interval.
+        """
         return USUAL_SHARE * self._budget.share * PROBE_INTERVAL_S_MAX
 
     @property
@@ -73,7 +89,11 @@ class Probes:
 
     @property
     def recent_until_s(self) -> float:
-        """The time until which the last successful probe counts as recent."""
+        """The time until which the last successful probe counts as recent.
+
+        After that, the site is no longer considered watched, and only the staleness budget can
+        allow serving its expired pages.
+        """
         return self.succeeded_s + MISSED_MAX * max(PROBE_INTERVAL_S_MAX, self.interval_s)
 
     def find_due_s(self, hint_s: float, gap_s: float) -> float:
@@ -95,7 +115,7 @@ class Probes:
         return due_s
 
     def record_copy(self) -> None:
-        """Record that a page has a copy, so that there is something to compare."""
+        """Record that a page is cached, which ends the long interval of an uncached site."""
         self._is_idle = False
 
     def begin(self, now_s: float) -> None:
@@ -104,7 +124,11 @@ class Probes:
         self._is_running = True
 
     def end(self, now_s: float, cost_s: float | None, *, has_succeeded: bool) -> None:
-        """Record a probe's result. `cost_s` is None if it has read more than a regular one."""
+        """Record a probe's result.
+
+        `cost_s` is its origin time. It is None if the probe has read the whole sitemap, because
+        that unusual cost must not lengthen the interval.
+        """
         self._is_running = False
         self.failure_count = 0 if has_succeeded else self.failure_count + 1
         pages = self._pages.by_key.values()

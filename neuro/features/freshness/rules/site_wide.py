@@ -27,13 +27,19 @@ if TYPE_CHECKING:
     from neuro.features.freshness.rules.pages import Page, Pages
 
 EDITED_MIN: Final = 10
-"""The edited pages that show a change of all pages."""
+"""The number of edited pages in a sample from which all pages are taken to have changed."""
 UNEDITED_MAX: Final = 1
-"""The other pages that a sample may have, such as one without the menu."""
+"""The number of unedited pages that a sample tolerates, because a site may have one page without
+the menu.
+"""
 SAMPLE_CHECKS: Final = EDITED_MIN + UNEDITED_MAX + 1
-"""The checks that such a sample needs, including the repeated one."""
+"""The number of checks that a successful sample can need. The first edited page is checked twice,
+to rule out that it differs at each rendering.
+"""
 UNCOMPARED_MAX: Final = 2 * EDITED_MIN
-"""The checks of a sample that may show nothing, for example because they fail."""
+"""The number of checks without a comparison, such as failed ones, after which a sample is
+abandoned.
+"""
 GAP_S: Final = 20.0
 """The least time between two samples."""
 
@@ -50,7 +56,7 @@ class _Sample:
 
 
 class SiteWideTest:
-    """The samples of one site."""
+    """The test of whether all pages of a site have changed. It takes one sample at a time."""
 
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
@@ -74,7 +80,10 @@ class SiteWideTest:
             self._due_s = self._started_s + GAP_S
 
     def pop_page(self, now_s: float) -> Page | None:
-        """Return a page to check, unless no sample is due, or its last check has not ended."""
+        """Return the next page of the sample, and start a sample if one is due.
+
+        Returns None if there is no sample, or if the check of its previous page has not ended.
+        """
         self._skip_removed()
         if self.due_s <= now_s:
             self._start(now_s)
@@ -96,7 +105,11 @@ class SiteWideTest:
         self._sample = _Sample(deque(oldest)) if len(oldest) >= EDITED_MIN else None
 
     def _is_comparable(self, page: Page) -> bool:
-        """Whether a page may have a copy that is not outdated. A new watcher knows no copy yet."""
+        """Whether a difference in this page would show a new edit.
+
+        The page must have a copy that is not already known to be outdated, and must not change by
+        itself. A new watcher does not know yet which pages have copies, and assumes that they do.
+        """
         is_outdated = -inf < page.fetched_s < self._pages.find_cutoff_s(page)
         is_usable = page.state != State.MISSING and page.is_stable and not page.is_failing
         return is_usable and not is_outdated and self._pages.is_evidence(page)

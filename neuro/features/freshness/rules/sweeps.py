@@ -1,8 +1,11 @@
-"""Rule 4: checks of a site's pages in order of demand. No I/O and no clock.
+"""Rule 4: sweeps, which check a site's pages from the most to the least visited.
 
-Each sign of a change causes two sweeps: one at once, and one when the origin has had time to
-settle. A difference that these do not explain is a new sign, so a change has ended only when a
-later sweep has found nothing.
+A *sign* is anything that suggests a change, such as a save, a new sitemap or a page that differs.
+Each sign causes two sweeps: one at once, and a repeat 30 s later, because an edit can take effect
+late. If a sweep finds a difference that no recent sign accounts for, that is a new sign. A change
+has therefore ended only when a later sweep has found nothing.
+
+This module does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -24,28 +27,33 @@ if TYPE_CHECKING:
 SETTLE_S: Final = 30.0
 """How long after a sign the origin may still be changing, as with a job queue or an upload."""
 SHORT_SWEEP_S: Final = 20.0
-"""What `SETTLE_S` leaves of the promised minute, with 10 s to spare. A sweep that takes at most
-this long is always complete, and no later one interrupts it.
+"""The duration up to which a sweep always checks all pages, and is not interrupted by a later one.
+A change must appear within 60 s. The repeat starts after 30 s, and 10 s are kept in reserve, which
+leaves 20 s.
 """
 UNCHANGED_MAX: Final = 30
-"""Unchanged pages in a row that end a sweep, unless it is complete."""
+"""If the budget cannot pay for all pages, a sweep ends after this many unchanged pages in a row."""
 SAMPLED_MAX: Final = 4
-"""The same for a sweep that looks only for a change of all pages: after a recurring difference, as
-the repeat of an incomplete sweep, and while its account is low.
+"""The lower limit on unchanged pages in a row, for a sweep that only tests whether all pages have
+changed. That applies after a recurring difference, to the repeat of an incomplete sweep, and while
+the sweep's account is low.
 """
 SPENT_SHARE: Final = 0.15
-"""The share of its account's balance that a longer sweep may spend. It is complete if that pays for
-all pages. The rest is for the most visited pages after the next changes.
+"""The share of its account's balance that a sweep of more than `SHORT_SWEEP_S` may spend. If that
+pays for all pages, the sweep checks them all. The remaining balance is kept, so that the most
+visited pages can still be checked after the next changes.
 """
 UNCOUNTED_MAX: Final = 64
-"""The checks whose results a sweep waits for. Several are in flight only if one hangs."""
+"""The most checks whose results a sweep still expects. Usually there is one, because checks overlap
+only if one of them hangs.
+"""
 GAP_S_MIN: Final = 15.0
 """The least time between two sweeps for one cause."""
 SERIES_PAUSE_S: Final = 120.0
 """The time without a sign that ends a series of signs."""
 CONSTANT_S: Final = 300.0
-"""The length from which a series is constant traffic. Each sweep then doubles the gap, unless it
-finds a change.
+"""If signs keep arriving for this long, they are taken for routine traffic, such as a form that is
+submitted all day. The time between sweeps then doubles with each sweep, until one finds a change.
 """
 GAP_S_MAX: Final = 600.0
 RECURRING_GAP_S_MAX: Final = 3_600.0
@@ -61,20 +69,20 @@ class _Phase(Enum):
 
 @dataclass(slots=True)
 class _Signs:
-    """The recent signs of one cause."""
+    """The recent signs of a change that have one cause, such as saves."""
 
     phase: _Phase = _Phase.NONE
     first_s: float = -inf
-    """The start of their series."""
+    """The time of the first sign since the last pause of `SERIES_PAUSE_S`."""
     last_s: float = -inf
     key: bytes = b""
-    """The page that has given the last one, if any."""
+    """The key of the page whose difference was the last sign, or empty."""
     is_site_wide: bool = False
     awaits_pause: bool = False
-    """Whether the next sweep waits for the end of their series."""
+    """Whether the next sweep waits until no sign has arrived for `SERIES_PAUSE_S`."""
     swept_s: float = -inf
     swept_sign_s: float = -inf
-    """The last one before the start of the last sweep."""
+    """The time of the last sign before the last sweep started."""
     gap_s: float = GAP_S_MIN
 
     @property
@@ -97,18 +105,25 @@ class Sweep:
     unchanged_max: float
     is_repeat: bool
     deferred: list[Page] = field(default_factory=list)
-    """The pages that it checks only if another one differs."""
+    """Pages that are added to the sweep only if another page turns out to differ. A page with a
+    counter always differs, so it says nothing about the others.
+    """
     has_found: bool = False
     _unchanged_count: int = 0
     _requested: deque[Page] = field(default_factory=lambda: deque(maxlen=UNCOUNTED_MAX))
 
     @property
     def is_complete(self) -> bool:
-        """Whether it continues however many pages are unchanged."""
+        """Whether the sweep checks all of its pages, however many of them are unchanged."""
         return self.unchanged_max == inf
 
     def pop_page(self) -> Page | None:
-        """Return the next page to check. The check of any other sweep counts for this one too."""
+        """Return the next page to check, or None if the sweep has ended.
+
+        The sweep ends when it has no pages left, or after `unchanged_max` unchanged pages in a row.
+        If a page has been checked since the sweep started, for example by another sweep, that
+        result is counted and the page is skipped.
+        """
         for page in [page for page in self._requested if page.checked_s >= self.since_s]:
             self._requested.remove(page)
             self._count(page)
@@ -149,7 +164,10 @@ class Sweeps:
 
     @property
     def remaining_count(self) -> int:
-        """The most pages that are still to be checked for the signs so far, without repeats."""
+        """An upper bound on the pages that must still be checked for the signs so far.
+
+        It does not include the repeat of a sweep.
+        """
         if any(signs.phase == _Phase.FIRST for signs in self._signs.values()):
             return self._pages.swept_count
         return max((len(sweep.pages) for sweep in self._running), default=0)
@@ -160,7 +178,10 @@ class Sweeps:
         return max(each.last_s for cause, each in self._signs.items() if cause != Cause.RECURRING)
 
     def estimate_wait_s(self, page: Page) -> float | None:
-        """Return about when a sweep in progress reaches a page, or None if none has it to check."""
+        """Estimate the time until a sweep in progress checks a page.
+
+        Returns None if the page is not waiting in any sweep.
+        """
         positions = [
             sweep.pages.index(page)
             for sweep in self._running
@@ -193,7 +214,7 @@ class Sweeps:
         self._request(cause, now_s, key=key, is_site_wide=is_site_wide)
 
     def record_gap(self, now_s: float) -> None:
-        """Request the sweeps for a time in which a change may have been missed."""
+        """Schedule sweeps after a period in which a change may have been missed."""
         self._request(Cause.PAGE, now_s)
 
     def _request(
@@ -215,7 +236,11 @@ class Sweeps:
         self._schedule()
 
     def record_difference(self, page: Page, cause: Cause, now_s: float) -> None:
-        """Record that a page differs from its last check. That is a sign unless one explains it."""
+        """Record that a page differs from its last check.
+
+        That starts new sweeps, unless a recent sign already accounts for it. For example, a page
+        that differs just after a save is covered by the sweeps for that save.
+        """
         if cause != Cause.RECURRING:
             for each in (Cause.SAVE, Cause.SITEMAP, Cause.PAGE):
                 self._signs[each].gap_s = GAP_S_MIN
@@ -227,7 +252,11 @@ class Sweeps:
             self.record_sign(cause, now_s, key=page.key)
 
     def _explains(self, cause: Cause, page: Page, now_s: float) -> bool:
-        """Whether a sign has come since a page's last check, and is being or was followed up."""
+        """Whether the sweeps for a cause already cover a difference in this page.
+
+        They do if the cause has had a sign since the page's last check, its account is not spent,
+        and a sweep for that sign has started or will start soon.
+        """
         signs = self._signs[cause]
         if signs.last_s <= page.checked_s or self._accounts.find_level_s(cause) <= 0:
             return False
@@ -256,12 +285,16 @@ class Sweeps:
         return sweep
 
     def is_affordable(self, cause: Cause) -> bool:
-        """Whether a sweep for a cause would be complete, whatever it finds."""
+        """Whether a sweep for this cause would check all pages, because it is short or its account
+        can pay for it.
+        """
         return self._is_complete(self._accounts.find_level_s(cause))
 
     @property
     def _is_site_large(self) -> bool:
-        """Whether not even a full account makes the sweep for a changed page complete."""
+        """Whether the site has so many pages that not even a full account could pay for a sweep of
+        them all.
+        """
         return not self._is_complete(self._accounts.get_size_s(Cause.PAGE))
 
     def _is_complete(self, balance_s: float) -> bool:
@@ -290,7 +323,11 @@ class Sweeps:
         return Sweep(cause, now_s, deque(pages), unchanged_max, is_repeat, deferred)
 
     def _add(self, sweep: Sweep) -> None:
-        """Add a sweep. It takes over from the others of its cause, except the oldest one."""
+        """Add a sweep, and drop the earlier ones of its cause except the oldest.
+
+        The oldest one continues, so that the last pages are eventually reached. If a dropped sweep
+        was complete or had found a change, the new one continues however many pages are unchanged.
+        """
         for replaced in [each for each in self._running if each.cause == sweep.cause][1:]:
             self._running.remove(replaced)
             if replaced.has_found or replaced.is_complete:

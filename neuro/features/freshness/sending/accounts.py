@@ -1,9 +1,12 @@
-"""The accounts from which sweeps are paid. No I/O and no clock.
+"""The accounts that limit how much origin time sweeps may spend, by the cause of the sweep.
 
-An account is a limit on how much of the site's budget some sweeps may have spent. Any client can
-forge a save, and a counter on every page looks like a change. Each of the two therefore has its own
-account, and cannot use up what the changes of the sitemap and of pages need. The income that probes
-and required checks leave over repays the debts in equal parts.
+Some causes are unreliable: any client can forge a save, and a counter on every page looks like a
+change. With a single budget, they could spend what real changes need. Saves, evidence from the
+origin, and recurring differences therefore each have an account, which may spend only a share of
+the site's budget.
+
+What an account has spent is its debt. The budget's income first pays for probes and required
+checks, and the rest repays the debts in equal parts. This module does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -32,10 +35,13 @@ class _Account(NamedTuple):
     """The limits of an account. The first two are shares of the budget's capacity."""
 
     debt_max: float
+    """The most that the account's sweeps may have spent."""
     reserve: float
-    """What it leaves unspent if other requests have used the budget."""
+    """The account stops paying when the whole budget has fallen to this level, whichever requests
+    have spent it.
+    """
     income_max: float = 1.0
-    """Its greatest share of the income."""
+    """The largest share of the spare income that repays this account's debt."""
 
 
 _SAVES: Final = _Account(debt_max=0.65, reserve=0.1)

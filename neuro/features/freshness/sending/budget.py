@@ -1,13 +1,16 @@
 """A site's budget of origin time, which pays for all of its background requests.
 
-The budget is a token bucket of seconds. A site with checks gains a share of the time that passes,
-can save a day of that, and starts full, so that it is warmed at once. Every site also gains a share
-of the origin time that its clients cause, and can save `RECENT_S` of that.
+The budget is a token bucket of seconds, with two kinds of income. A site with checks gains a share
+of the elapsed time: with 5%, that is 72 minutes a day. It can save one day of this, and starts
+full, so that it is warmed at once. Every site also gains 40% of the origin time that its clients
+cause, and can save about a minute of that.
 
-A prefetch pays an estimate when it is admitted, and is refunded once it has replaced a client's
-origin request. The limit therefore holds however wrong the predictions are. Prefetches never spend
-a day's savings: their unrefunded cost stays within what a site without checks could save. This
-module does no I/O and has no clock.
+A prefetch pays an estimate when it is admitted, and is refunded if it later replaces a client's
+origin request. Wrong predictions are therefore what spends the budget, and the limit holds however
+many there are. Prefetches cannot spend the day's savings, which the checks need: their unrefunded
+cost stays within what a site without checks could save.
+
+This module does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -17,16 +20,20 @@ from math import exp
 from typing import Final
 
 SAVED_S: Final = 86_400
-"""The period whose steady income the bucket holds."""
+"""The budget can save the steady income of this period, which is one day."""
 RECENT_S: Final = 60.0
-"""The same for the income from clients. A busy site has many prefetches to pay in advance."""
+"""The period for which the income from clients' requests raises the budget's capacity. A busy site
+needs more capacity, because it pays for many prefetches before they are refunded.
+"""
 CAPACITY_S_MIN: Final = 10.0
 CLIENT_SHARE: Final = 0.4
 """Income for each second of origin time that clients cause."""
 COST_S_MIN: Final = 0.005
-"""What a faster response is charged, because it costs this node time too."""
+"""The least that a request is charged. Even a response that costs the origin almost nothing takes
+time on this node.
+"""
 MEAN_REQUESTS: Final = 32
-"""Prefetches over which their cost is averaged."""
+"""The number of recent prefetches over which the cost of a prefetch is averaged."""
 
 
 class OriginBudget:
@@ -131,7 +138,9 @@ class OriginBudget:
         self._prefetch_mean_s = mean_s + (cost_s - mean_s) / MEAN_REQUESTS
 
     def record_lost_hit(self) -> None:
-        """Charge for a miss that occurs because an object was fetched, and has expired, early."""
+        """Charge the prefetches for a miss that they have caused: an object was prefetched early,
+        so it also expired early, and a client then had to wait.
+        """
         self.pay_for_prefetch((1 + CLIENT_SHARE) * self._prefetch_mean_s)  # It is no income either.
 
 

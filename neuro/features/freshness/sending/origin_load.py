@@ -1,7 +1,7 @@
 """The limit on concurrent prefetches from one origin. This module does no I/O and has no clock.
 
-Only as many may run as together take `PARALLEL_S` at the origin's recent latency. An origin that
-slows down therefore gets fewer.
+The limit is 2 s divided by the origin's recent latency, and at most 48. For example, an origin that
+responds in 100 ms gets 20 prefetches at once, and only 4 if it slows down to 500 ms.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from neuro.engine.cache.change_rates import RECENT
 
 PARALLEL_S: Final = 2.0
 PARALLEL_MAX: Final = 48
-"""Leaves most of a site's background requests to the revalidations that clients cause."""
+"""The upper limit. A site's background requests are limited too, and most of that limit must remain
+for the revalidations that clients cause.
+"""
 
 
 class OriginLoad:

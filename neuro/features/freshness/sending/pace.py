@@ -14,7 +14,9 @@ REPEATS_MAX: Final = 2
 REPEAT_PERIOD_S: Final = 1.0
 """Apache's mod_evasive bans a client at its third request for one page in a second."""
 REMEMBERED_MAX: Final = 64
-"""The requests among which repetitions are counted. This covers a second at 8 times the default."""
+"""The number of recent requests that are searched for repetitions of a URL. This covers one second
+at 64 requests per second, which is 8 times the default rate.
+"""
 
 
 class Pace:
@@ -41,9 +43,12 @@ class Pace:
         self.next_s = min(self.next_s, now_s)
 
     def record_end(self, key: bytes, duration_s: float, gap_s: float, now_s: float) -> None:
-        """Record a response, and count the gap from the time when its request may have arrived.
+        """Record a response, and postpone the next request if this one may have reached the origin
+        late.
 
-        A request that has taken longer than the previous one may have been delayed on its way.
+        A rate limit measures the gap between arrivals. If this request took longer than the
+        previous one, the extra time may have been spent on the way, so the gap is counted from that
+        later arrival.
         """
         arrived_s = now_s - min(duration_s, self._duration_s)
         self.next_s = max(self.next_s, arrived_s + gap_s)

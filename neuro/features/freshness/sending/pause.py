@@ -20,7 +20,9 @@ from neuro.util.bounded_table import BoundedTable
 FAILED_URLS_MIN: Final = 2
 """Different URLs that must fail in a row before a pause. One may concern only its page."""
 LONE_FAILURES_MAX: Final = 256
-"""The URLs that are remembered to fail while others work."""
+"""The most URLs that are remembered to fail while other URLs work. Their failures do not count
+toward a pause.
+"""
 PAUSE_S_MIN: Final = 10.0
 PAUSE_S_MAX: Final = 300.0
 """A pause doubles up to this while the requests after it fail too."""

@@ -48,14 +48,23 @@ class Reason(IntEnum):
 PROBE_RESERVE: Final = 0.02
 """The share of the budget that only probes may spend."""
 EDITOR_RESERVE: Final = 0.15
-"""Anyone can forge a session, so opened pages leave this share to the sitemap's changes."""
+"""The share of the budget that checks of pages opened by logged-in users leave unspent. Any client
+can forge a session, and must not be able to spend what changes of the sitemap need.
+"""
 PREFETCH_RESERVE: Final = 0.5
+"""The share of a day's savings that prefetches leave unspent."""
 LARGE_SITE_RESERVE: Final = 0.6
-"""If the income cannot keep all pages cached, doing so leaves this share to sweeps."""
+"""On a site that is too large for its income to keep all pages cached, fetches of missing pages
+leave this share of the budget unspent. Sweeps after a change can then still be paid.
+"""
 OPTIONAL_RESERVE: Final = 0.8
-"""The share that is kept for sweeps, so that one spent account leaves enough for the others."""
+"""The share of the budget that optional checks leave unspent. It is high, so that even after one
+account of sweeps has been spent, enough is left for the others.
+"""
 OPTIONAL: Final = (Reason.VIEWED, Reason.UNLISTED, Reason.ROUTINE)
-"""The reasons of the checks on which the promise does not depend."""
+"""The reasons of the optional checks. A change appears within a minute even if these are never
+sent.
+"""
 RESERVES: Final = {
     Reason.PROBE: 0.0,
     Reason.NAMED: PROBE_RESERVE,
@@ -98,7 +107,9 @@ class Request:
     site_title: str = field(default="", compare=False)
     origin: str = field(default="", compare=False)
     gap_s: float = field(default=0.0, compare=False)
-    """The time that a job takes of its origin's pace, or 0 if the pace does not apply."""
+    """The time for which this job delays the next request to its origin, or 0 if the job is exempt
+    from the origin's pace.
+    """
     job: Job | None = field(default=None, compare=False)
 
 

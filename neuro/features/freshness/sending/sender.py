@@ -1,11 +1,12 @@
 """Decides when the background requests of a node's sites may be sent.
 
-A site's watcher pops its checks from the site's queue, and waits in `take_turn`. The sender itself
-pops and starts the jobs, which are prefetches and the operator's warming. All of them obey the
-pause of their site, and the node's limits on requests and bytes.
+There are two kinds. A *check* is sent by the site's watcher, which first waits in `take_turn`. A
+*job* is a prefetch or a URL that the operator warms, and the sender starts it by itself. Both wait
+while their site is paused, and obey the node's limits on requests and bytes.
 
-They also obey the origin's `pace`, except the prefetches of a site without checks, whose number
-follows its clients' misses. If checks wait, warming gets every second turn, and prefetches none.
+Both also obey the origin's `pace`, which spaces requests evenly. The prefetches of a site without
+checks are exempt, because its clients' misses already limit their number. While checks are waiting,
+warming gets every second turn at the origin, and prefetches get none.
 """
 
 from __future__ import annotations
@@ -51,11 +52,16 @@ WAITING_MAX: Final = 1_024
 RETRY_S: Final = 0.25
 """The interval at which a request that must wait is tried again."""
 PAUSED_RETRY_S: Final = 1.0
-"""The same for a check whose site is paused. A hint may end the pause early."""
+"""The interval at which a check of a paused site tests whether the pause has ended. It cannot
+simply sleep until the end, because a hint may shorten the pause.
+"""
 OVERDUE_S: Final = 5.0
 """The time after which a check that hangs lets the next one start."""
 PROBE_TURNS: Final = 4
-"""The turns from one probe to the next at an origin. A probe usually takes 2 of them."""
+"""The number of requests to one origin from the start of one probe to the start of the next. A
+probe usually needs 2 requests, so half of the turns remain for sweeps even if many sites share the
+origin.
+"""
 
 
 @dataclass(slots=True)
@@ -107,7 +113,7 @@ class Origin:
     """Allows one check at a time, unless a benchmark replays a log faster."""
     pace: Pace = field(default_factory=Pace)
     probes: TokenBucket = field(default_factory=lambda: TokenBucket(1))
-    """The seconds of the pace that the probes of its sites have reserved."""
+    """A bucket of seconds, from which each probe reserves `PROBE_TURNS` turns at this origin."""
     job_count: int = 0
     """The jobs in flight."""
     waiting_check_count: int = 0
@@ -301,9 +307,10 @@ class Sender(Service):
     def record_exchange(
         self, site: Site, exchange: Exchange, key: bytes = b"", *, is_listed: bool = True
     ) -> None:
-        """Charge a check to its site and to the node, and pause the site if necessary.
+        """Charge a check to its site and to the node, and pause the site if the origin is failing.
 
-        Clients choose the URLs that are not listed, so their failures do not count.
+        A failure of an unlisted URL does not count toward a pause. Clients choose those URLs, and
+        could otherwise stop the checks with one that always fails.
         """
         origin, now_s = self._open_origin(site, key), monotonic()
         if not exchange.duration_s:
@@ -316,14 +323,20 @@ class Sender(Service):
             self.open_host(site, key).record_response(key, exchange.status, exchange.retry_after_s)
 
     def reserve_probe(self, site: Site) -> float:
-        """Return how long a probe must wait, so that many sites leave turns for their sweeps."""
+        """Reserve the turns for a probe, and return how long it must wait.
+
+        If many sites share an origin, their probes would otherwise leave no turns for sweeps.
+        """
         probes, now_s = self._open_origin(site).probes, monotonic()
         delay_s = probes.compute_debt_s(now_s)
         probes.charge(PROBE_TURNS * find_gap_s(site), now_s)
         return delay_s
 
     def record_remote_check(self, key: bytes, exchange: Exchange) -> None:
-        """Pause a site here too, if a check for another node's watcher has found it busy."""
+        """Record a check that this node has executed for another node's watcher.
+
+        If the origin was busy, this node pauses its own background requests for that site too.
+        """
         if (site := self._find_site(key)) is not None:
             host = self.open_host(site, key)
             _record_status(host, key, exchange.status, exchange.retry_after_s)
@@ -331,7 +344,11 @@ class Sender(Service):
     # ------------------------------------------------------------------ jobs
 
     def prefetch(self, key: bytes, job: Job, p: float, wait_s: float) -> None:
-        """Queue a prefetch that is paid for, by its probability of use, for at most `wait_s`."""
+        """Queue a prefetch that the budget has already paid for.
+
+        Prefetches with a higher probability of use `p` go first. The job is dropped if it cannot
+        start within `wait_s`.
+        """
         self._submit(Request(Reason.PREFETCH, -p, key, deadline_s=monotonic() + wait_s, job=job))
 
     def warm(self, key: bytes, job: Job, wait_s: float) -> None:
@@ -490,7 +507,10 @@ def _record_status(host: VirtualHost, key: bytes, status: int, retry_after_s: in
 
 
 def find_gap_s(site: Site, key: bytes = b"") -> float:
-    """Return the time from a site's request to its origin's next one. A directory needs none."""
+    """Return the least time between two background requests to the origin of a key.
+
+    It is 0 if that origin is a local directory.
+    """
     members = _choose_origins(site, key).settings.members
     if all(member.origin.directory is not None for member in members):
         return 0.0

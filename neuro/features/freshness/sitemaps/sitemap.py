@@ -58,15 +58,21 @@ __all__ = ["Download", "Sitemap", "SitemapReader", "State"]
 
 SEARCH_INTERVAL_S: Final = 600.0
 REGENERATED_READS: Final = 3
-"""Consecutive reads with a new lastmod from which it is taken to be the time of the request."""
+"""If a page has a new lastmod at this many reads in a row, the origin probably writes the time of
+the request there. Its further new dates are then not reported as edits.
+"""
 DATED_S_MAX: Final = 6.0
-"""Origin time after which a read leaves the other files with dates to the next one."""
+"""Once a read of the sitemap has taken this much origin time, the remaining files with lastmod
+dates are left to the next read.
+"""
 FEW_FILES_MAX: Final = 10
 """The files that one step of a read requests. Only an index with more is trusted to date them."""
 VALIDATED_BYTES_MIN: Final = 64 << 10
 """A smaller file is requested without its `ETag`, which may stay the same after a change."""
 FAILURE_TIME_SHARE: Final = 0.1
-"""The share of the time that requests for a file that hangs may take."""
+"""The largest share of the elapsed time that requests for one failing file may occupy. A file that
+times out is therefore retried rarely.
+"""
 COMPLETE_S_MAX: Final = 3.0
 """Origin time after which a complete read leaves the rest of the rotation to later reads."""
 READ_S_MAX: Final = 60.0
@@ -150,7 +156,10 @@ class _File:
         return not self.is_lastmod_usable or bool(self.modified_keys)
 
     def set_lastmod(self, lastmod_hash: int) -> None:
-        """Apply a read of its index. A lastmod that changes twice in a row may be the time."""
+        """Record the lastmod that the sitemap index gives for this file.
+
+        If it changes at two reads in a row, it may just be the time of the request.
+        """
         has_changed = lastmod_hash != self.lastmod_hash and bool(self.lastmod_hash)
         is_repeated = has_changed and self.has_lastmod_changed
         if lastmod_hash != self.lastmod_hash and not is_repeated:

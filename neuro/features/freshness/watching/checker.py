@@ -182,7 +182,12 @@ class Checker:
             pinned.release()
 
     async def _send(self, check: Check, headers: Headers) -> tuple[FetchResult, Exchange]:
-        """Send one request. A client's fetch may predate an edit, so this waits for its end."""
+        """Send one request for a check.
+
+        If a client is already fetching the page, this waits for that fetch and then sends its own
+        request. The client's request may have started before an edit, so its response proves
+        nothing.
+        """
         deadline_s = monotonic() + WAIT_S
         while (started_s := monotonic()) < deadline_s:
             if (fetch := self._start(check, headers)) is None:

@@ -43,7 +43,9 @@ if TYPE_CHECKING:
 BATCH_S: Final = 0.25
 """The least time between two messages with events."""
 EVENTS_MAX: Final = 2_048
-"""Optional events that may wait."""
+"""The most events that may wait to be sent, apart from those that must arrive. Losing another
+event, such as a view, only delays a check.
+"""
 BATCH_ORDERS_MAX: Final = 2_048
 BATCH_LIST_BYTES: Final = 256 << 10
 """A message takes no further list once it has this many bytes of them."""
@@ -99,7 +101,10 @@ class Handler(Protocol):
 
 @dataclass(slots=True)
 class _Outbox:
-    """What waits for one node. A site's new list replaces its previous one."""
+    """The messages that wait to be sent to one node.
+
+    A site's new list of checked pages replaces an unsent earlier one.
+    """
 
     orders: dict[tuple[str, Order], None] = field(default_factory=dict)
     lists: dict[str, tuple[CheckedList, History]] = field(default_factory=dict)

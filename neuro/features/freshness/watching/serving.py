@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 REVALIDATIONS_PER_S: Final = 4
 REVALIDATIONS_BURST: Final = 2_000
-"""The files of one site that its cutoffs may make a node revalidate. Beyond that, the node keeps
-its previous cutoff for files. On a busy site that changes all the time, most requests for files
-would otherwise wait for the origin.
+"""Each advance of a site's cutoff for files makes the next request for every file wait for a
+revalidation. On a busy site that changes all the time, that would affect most requests. A node
+therefore allows this many such revalidations at once, and `REVALIDATIONS_PER_S` after that. Beyond
+the limit, it keeps its previous cutoff.
 """
 DEBT_S_MAX: Final = 3_600.0
 """However many files a site has, a replaced one appears within about an hour."""

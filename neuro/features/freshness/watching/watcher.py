@@ -75,22 +75,27 @@ _log = logging.getLogger("neuro.edge")
 SAVED_PAGES_MAX: Final = 2_000
 """The most visited pages of a site, which are still known after a restart."""
 OVERDUE_MAX: Final = 2
-"""The checks of a site that may hang while the others continue."""
+"""The most checks of a site that may hang at once without stopping its other checks."""
 ACTIVE_S: Final = 600.0
 """The time after a visitor for which a site counts as active."""
 ACTIVE_PROBES_PER_S: Final = 20
 IDLE_PROBES_PER_S: Final = 4
 """A node's limits for the sites with and without recent visitors."""
 CONTROLS_MAX: Final = 2
-"""Other pages that must be refused too before a pause. One may have become private as well."""
+"""If the origin refuses a page, up to this many other pages are requested to find out whether it
+refuses the node altogether. One is not enough, because that page may have become private too.
+"""
 CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
-"""The wait before a rejection is confirmed. It exceeds the time that a rate limit has needed to
-admit the control request, so that such a limit does not remove a page.
+"""The number of turns to wait before a refused page is requested again. The refusal may have come
+from a rate limit, which then admitted a later control request. Waiting longer than that took keeps
+a rate limit from removing a public page.
 """
 PUBLISHED_PAGES_PER_S: Final = 2_000
 """Limits how often a site's list of checked pages is sent. This is 48 kB/s for each peer."""
 URGENT_LISTS_S: Final = 30.0
-"""The burst of that limit for lists with newly outdated pages. It allows 2 of the largest."""
+"""A list that makes pages outdated may be sent this much earlier than `PUBLISHED_PAGES_PER_S`
+allows. That is enough for 2 lists of the largest size in a row.
+"""
 PROBED_PAGES_MAX: Final = 2
 """If the first page of a probe fails or cannot be stored, another one takes its place."""
 _WITHOUT_COMPARISON: Final = (Outcome.FAILED, Outcome.NOT_STORED, Outcome.CACHE_FULL)
@@ -103,9 +108,13 @@ class Delays(NamedTuple):
     """What delays the changes of a site, apart from its own plan."""
 
     shared_s: float
-    """The time that a sweep after a save waits for the related sites on the same server."""
+    """The time that a sweep after a save loses because related sites on the same server are swept
+    too, and take turns with it.
+    """
     files_s: float
-    """The time until the cutoff for its files may advance."""
+    """The time until the cutoff for the site's files may advance again. It is above 0 if the
+    previous cutoffs have caused too many revalidations.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +245,11 @@ class SiteWatcher:
         return not self._base.is_known and split_key(key).base != self._planned_base
 
     def _record_gap(self, now_s: float) -> None:
-        """Follow a gap, whose history `Watchers` has already merged into this node's."""
+        """Handle a period in which messages may have been lost.
+
+        `Watchers` has already merged the history of the reporting node into this node's, so its
+        base URL and cutoffs can be adopted.
+        """
         if not self._base.is_known and (base := self._history.base):
             # A site with only wildcard hosts need not wait for a visitor after a failover.
             self._base.record_visit(base, 0, now_s)
@@ -606,11 +619,12 @@ class SiteWatcher:
         await asyncio.sleep(_reserve(self._parts.active_probes))
 
     def _follow_listed_base(self, sitemap: Sitemap) -> bool:
-        """Adopt the base URL of the sitemap's entries, if the node may request it.
+        """Switch the checks to the scheme and host that the sitemap's entries use, if the node may
+        request that URL.
 
-        Returns:
-            Whether the base has changed. The plan has then been replaced, because its keys all
-            begin with the old base.
+        Returns whether the base URL has changed.
+
+        The plan has then been replaced, because all of its keys begin with the old base URL.
         """
         listed = sitemap.listed_base
         if not listed and self._serves(sitemap.foreign_base):
@@ -625,7 +639,10 @@ class SiteWatcher:
         return True
 
     def _serves(self, base: bytes) -> bool:
-        """Whether a site that names no host serves a base URL, as in a trial on `localhost`."""
+        """Whether this site has only wildcard hosts, and is the one that would serve a base URL.
+
+        A site on trial at `localhost` can then adopt the public host that its sitemap names.
+        """
         if not base or self._find_configured_base():
             return False
         return self._parts.edge.sites.find_title(split_key(base).authority) == self.site.rules.title
@@ -645,7 +662,10 @@ class SiteWatcher:
 
 
 def _reserve(limit: TokenBucket) -> float:
-    """Take a token, and return the time until it may be used. A second's worth needs no wait."""
+    """Take a token from a rate limit, and return how long the caller must wait.
+
+    The tokens of one second can be used at once.
+    """
     delay_s = limit.compute_debt_s(monotonic())
     limit.charge(1, monotonic())
     return max(0.0, delay_s - 1)
