@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class DisplayedPrefetches:
-    """The displayed prefetches since startup, which it adds to the engine's counters."""
+    """A counter of displayed prefetches. It also reads the engine's counters, and adds its own."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

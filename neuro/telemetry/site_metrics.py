@@ -27,6 +27,7 @@ _PAGE_VIEWS: Final = struct.Struct("=128x4Q")
 """The traffic counters and the page views in one nc_site_counts."""
 REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 8, 9
 _VIEWS, _VIEWS_WITHOUT_WAIT = 16, 17
+"""The indexes of `page_views[0]` among the 64-bit words of nc_site_counts."""
 TIME_BOUNDS_S: Final = tuple(4**index / 1_000 for index in range(6))
 SITES_MAX: Final = 100
 """Number of sites with their own label. The rest are combined."""

@@ -87,7 +87,14 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         ),
     ),
     "Requests": (
-        Panel("Requests/s", "reqps", nodes(rate("requests_total"))),
+        Panel(
+            "Requests/s",
+            "reqps",
+            {
+                **nodes(rate("requests_total")),
+                "all nodes, including prefetches": rate("http_requests_total", by="job"),
+            },
+        ),
         Panel(
             "Requests by cache status", "reqps", {"{{cache}}": rate("requests_total", by="cache")}
         ),

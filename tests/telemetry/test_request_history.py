@@ -105,25 +105,29 @@ def test_quiet_site_has_exact_lists_and_totals_without_own_responses(tmp_path: P
 
 
 @pytest.mark.slow
-def test_prefetches_are_in_no_total_but_those_that_load_the_origin_are_listed(
-    tmp_path: Path,
-) -> None:
+def test_prefetches_count_only_if_they_fail_but_their_client_is_listed(tmp_path: Path) -> None:
     prefetch = {"Sec-Purpose": "prefetch"}
     options = ("--no-cluster", "--access-log")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *options) as node:
+        origin.responses[b"/broken"] = lambda each: each.respond(b"", status=b"500 Error")
         views = 1
         while "; hit; ttl" not in request(node.edge, "GET", "/page")[1]["cache-status"]:
             views += 1
             assert views < 50
         assert "; hit" in request(node.edge, "GET", "/page", headers=prefetch)[1]["cache-status"]
         request(node.edge, "GET", "/uncached", headers=prefetch)
+        assert request(node.edge, "GET", "/broken", headers=prefetch)[0] == 500
         request(node.edge, "POST", "/form", b"", prefetch)  # No browser prefetches with POST.
-        wait_until(lambda: node.output_file.read_text().count(" HTTP/1.1") == views + 3, "the log")
+        wait_until(lambda: node.output_file.read_text().count(" HTTP/1.1") == views + 4, "the log")
         assert node.output_file.read_text().count(" HIT browser-prefetch ") == 1
-        assert read_total(node) == (views + 1, [])
+        assert read_total(node) == (views + 2, [])
+        assert (
+            b'neurocache_responses_total{status_class="5xx"} 1'
+            in request(node.admin, "GET", "/metrics")[2]
+        )
         listed = {row["value"]: row["requests"] for row in summarize(node, "all")["urls"]}
-        url = f"http://{node.edge}"
-        assert listed == {f"{url}/page": views, f"{url}/uncached": 1, f"{url}/form": 1}
+        counts = {"page": views + 1, "uncached": 1, "broken": 1, "form": 1}
+        assert listed == {f"http://{node.edge}/{name}": count for name, count in counts.items()}
 
 
 def test_few_samples_are_reported_as_a_minimum(tmp_path: Path) -> None:

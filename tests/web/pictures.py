@@ -1,4 +1,4 @@
-"""Regenerates the screenshots in docs/pictures from the demo, in about 4 minutes.
+"""Regenerates the screenshots in docs/pictures from the demo, in about 6 minutes.
 
 python -m tests.web.pictures
 """
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 DEPLOY_S = 70
 """By then, all pages are cached."""
-TRAFFIC_S = 180
-"""Long enough for the charts to show a trend, and shorter than the life of the login link."""
+TRAFFIC_S = 270
+"""By then, GPT-2 is fine-tuned."""
 SHOW_DEFAULT_DIRECTORY = """(temporary) => {
   const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
   for (let text; (text = texts.nextNode()); ) {
@@ -46,11 +46,11 @@ async def save(page: Page, name: str, last: str = "main > :last-child") -> None:
 async def take_pictures(demo: RunningDemo) -> None:
     async with web.open_browser() as browser:
         editor = await browser.new_page()
+        page = await web.open_page(browser, demo.login_link)  # The link expires after 5 minutes.
         await asyncio.sleep(DEPLOY_S)
         await demo.deploy(editor)
         await asyncio.sleep(TRAFFIC_S - DEPLOY_S)
         status = demo.read("status")
-        page = await web.open_page(browser, demo.login_link)
         await page.get_by_text("Waiting time saved").wait_for()
         await save(page, "overview")
         await page.locator(".site-summary h2 a").click()

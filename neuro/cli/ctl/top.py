@@ -38,14 +38,8 @@ _LISTS: Final = ("urls", "hosts", "statuses", "misses", "clients", "networks", "
 _HITS: Final = ("HIT", "STALE", "PREFETCHED")
 _LOOKUPS: Final = (*_HITS, "MISS", "REVALIDATED", "COLLAPSED")
 """The denominator of the hit ratio, as in neuro.server.reports.node_status."""
-_OWN_REASONS: Final = (
-    "speculation-rules",
-    "browser-prefetch",
-    "prefetch-declined",
-    "image-preload",
-    "readiness",
-)
-"""Responses that no visitor waits for, which zig/src/proxy/request_logging.zig does not count."""
+_OWN_REASONS: Final = ("speculation-rules", "prefetch-declined", "image-preload", "readiness")
+"""The node's own responses, which zig/src/proxy/request_logging.zig also leaves uncounted."""
 _DEFAULT_INTERVAL_MS: Final = duration("2s")
 
 app = App()
@@ -63,14 +57,20 @@ class Window:
         self._durations_s: list[float] = []
 
     def add(self, entry: LogLine) -> None:
-        """Count one access log entry, unless no visitor has waited for its response."""
+        """Count one access log entry, unless it is for one of the node's own responses.
+
+        A browser's prefetch is not a visitor's request, so only its client and its bytes count.
+        """
         if entry["reason"] in _OWN_REASONS:
+            return
+        self.body_bytes += entry["bytes"]
+        self._add_client(entry)
+        if entry["reason"] == "browser-prefetch":
             return
         cache_status = entry["cache"]
         self.requests += 1
         self.hits += cache_status in _HITS
         self.lookups += cache_status in _LOOKUPS
-        self.body_bytes += entry["bytes"]
         self.lists["urls"].add(f"{entry['host']}{entry['target']}")
         self.lists["hosts"].add(entry["host"])
         self.lists["statuses"].add(str(entry["status"]))
@@ -78,12 +78,14 @@ class Window:
             self.lists["misses"].add(
                 " ".join((cache_status, entry["reason"], *entry.get("causes", ())))
             )
+        self._sample(entry["duration_s"])
+
+    def _add_client(self, entry: LogLine) -> None:
         if client := entry["client"]:
             network = ipaddress.ip_network((client, 48 if ":" in client else 24), strict=False)
             self.lists["clients"].add(client)
             self.lists["networks"].add(str(network))
         self.lists["user_agents"].add(entry["user_agent"] or "-")
-        self._sample(entry["duration_s"])
 
     def describe(self, elapsed_s: float, count: int) -> dict[str, Any]:
         """Return the statistics as a JSON document, with at most `count` rows in each list."""

@@ -29,7 +29,7 @@ class UpstreamStats:
         return {
             **engine_stats,
             "requests": self.requests + engine_stats["miss_requests"],
-            # Python sends only health checks to an origin.
+            # Python sends only health checks to an origin, so all of its requests are background.
             "background_requests": self.requests + engine_stats["background_requests"],
             "queued_requests": queued_count,
             "probes": self.probes,

@@ -18,7 +18,9 @@ CHART_INTERVAL_S: Final = 5
 CHART_POINTS_MAX: Final = 720
 """One hour, about 250 kB."""
 ALERT_POINTS: Final = 3
-"""The minutes that the alert evaluates, or the seconds during the first minute."""
+"""The number of points that the error rate alert evaluates. Each covers a minute, or a second until
+the node has run for a minute.
+"""
 _QUANTILES: Final = (0.50, 0.95, 0.99)
 _EARLY_S: Final = 0.5
 """Tolerance for an early point, because the once-per-second readings have jitter."""

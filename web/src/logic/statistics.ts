@@ -33,7 +33,7 @@ export function describeHitRatio(total: Traffic): Statistic {
 
 /** What the nodes' own work costs the origins. */
 export function describeBackgroundRequests({ origin_requests, background_requests }: SavingsTotal): Statistic {
-  return ["Background requests", count(background_requests), `of ${plural(origin_requests, "origin request")}; checks and prefetches`];
+  return ["Background requests", count(background_requests), `of ${plural(origin_requests, "origin request")}, started by the nodes`];
 }
 
 export function describeBrowserClicks({ browser_clicks, browser_prefetches }: SavingsTotal): Statistic {

@@ -49,7 +49,7 @@ fn sampleForHistory(miss: *Miss, command: *const Command, reason: Reason, lines:
     const history = loop.history orelse return;
     if (input.isForPeer() or input.is_background) return;
     if (miss.client()) |exchange| {
-        if (!request_logging.belongsInHistory(exchange, command.response.outcome)) return;
+        if (!request_logging.belongsInHistory(exchange)) return;
     }
     const peer_reason, const peer_causes, const peer_lines = miss.peer.progress.rejection;
     const is_peers = peer_reason.len > 0 and command.response.outcome != abi_types.Outcome.err;

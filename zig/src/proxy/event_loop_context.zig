@@ -48,9 +48,18 @@ pub const Account = struct {
 pub const Attribution = struct {
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
-    /// Whether a browser loads the response before a click, and may never display it. Only its
-    /// bytes are counted. If the page is displayed, neuro/edge/displayed_prefetches.py adds a hit.
-    is_prefetch: bool = false,
+    purpose: Purpose = .visit,
+};
+
+/// Why a client has sent a request. A browser may never display what it loads before a click, so
+/// request_logging.zig counts only the bytes of such a response.
+pub const Purpose = enum(u8) {
+    visit,
+    /// The node's speculation rules or `Link` headers have caused it. If the page is displayed
+    /// later, neuro/edge/displayed_prefetches.py adds a hit.
+    predicted,
+    /// Any other prefetch, such as one by the site's own markup. Every client can claim this.
+    prefetch,
 };
 
 /// The latency histogram that a response counts in. Rejections, tunnels and aborts count in none.

@@ -130,7 +130,7 @@ pub fn route(
     const serial = request_logging.recordTexts(loop, exchange, request);
     errdefer failed_serial.* = serial;
     image_preloads.classify(loop, exchange, request, site);
-    exchange.attribution.is_prefetch = browser_prefetch.isPrefetchOrPreload(request);
+    exchange.attribution.purpose = browser_prefetch.findPurpose(request);
     const key = site.writeKey(request, &loop.key) orelse return error.UrlTooLong;
     const hash = loop.slab.hashKey(key);
 

@@ -37,11 +37,11 @@ pub fn markOwnResponse(exchange: *Exchange) void {
     if (!exchange.peer.is_node) exchange.attribution.row = own_response_row;
 }
 
-/// Whether the request history may sample the exchange's current request. A prefetch that is not a
-/// hit belongs there, or a client could load the origin unseen by sending `Sec-Purpose`.
-pub fn belongsInHistory(exchange: *const Exchange, outcome: u8) bool {
-    if (exchange.attribution.row == own_response_row) return false;
-    return !(exchange.attribution.is_prefetch and site_response_counters.isHit(outcome));
+/// Whether the request history may sample the exchange's current request. Prefetches that the node
+/// has not caused belong there, or a client could stay out of the top lists with `Sec-Purpose`.
+pub fn belongsInHistory(exchange: *const Exchange) bool {
+    const attribution = exchange.attribution;
+    return attribution.row != own_response_row and attribution.purpose != .predicted;
 }
 
 /// Record the responses of the current batch after they have been sent.
@@ -88,10 +88,10 @@ fn record(loop: *LoopContext, account: *Account) void {
     access.duration_us = std.math.cast(u32, duration_us) orelse std.math.maxInt(u32);
     access.time_us = loop.wallUs();
     if (row != own_response_row) {
-        if (account.attribution.is_prefetch) {
-            recordPrefetch(loop, account);
-        } else {
+        if (countsAsRequest(account)) {
             countResponse(loop, account, duration_us);
+        } else {
+            recordPrefetch(loop, account);
         }
     }
     logResponse(loop, access);
@@ -106,6 +106,17 @@ fn record(loop: *LoopContext, account: *Account) void {
         loop.is_access_awaited.store(false, .monotonic);
         loop.shared.events.wake();
     }
+}
+
+/// Whether a response is in the statistics about visitors. An error in response to a prefetch is,
+/// because alerts and canaries must see it, whichever headers the client sends.
+fn countsAsRequest(account: *const Account) bool {
+    const access = &account.access;
+    return switch (account.attribution.purpose) {
+        .visit => true,
+        .predicted => false,
+        .prefetch => access.status >= 400 and access.status != client_closed_request,
+    };
 }
 
 /// Count the bytes of a browser's prefetch or preload, and mark a hit as such in the access log.
@@ -169,7 +180,7 @@ pub fn sampleResponse(
     response: request_history.Response,
 ) void {
     const history = loop.history orelse return;
-    if (exchange.peer.is_node or !belongsInHistory(exchange, response.outcome)) return;
+    if (exchange.peer.is_node or !belongsInHistory(exchange)) return;
     const weight = history.sample(request, response, loop.now_ms);
     if (weight == 0) return;
     history.write(request, exchange.client.address, response, weight, loop.wallUs());

@@ -53,7 +53,7 @@ export function RequestChart({ timeline }: { timeline: Timeline }) {
     <Chart
       {...describeTimeAxis(timeline)} title="Requests/s" format={rate}
       series={[
-        { label: "visitors", color: "accent", values: listRates(timeline, "requests"), isFilled: true },
+        { label: "all", color: "accent", values: listRates(timeline, "requests"), isFilled: true },
         { label: "hits", color: "teal", values: listRates(timeline, "hits") },
       ]}
     />
@@ -66,7 +66,7 @@ export function OriginChart({ timeline }: { timeline: Timeline }) {
     <Chart
       {...describeTimeAxis(timeline)} title="Origin requests/s" format={rate}
       series={[
-        { label: "visitors", color: "accent", values: forVisitors },
+        { label: "for visitors", color: "accent", values: forVisitors },
         { label: "background", color: "orange", values: listRates(timeline, "background_requests") },
       ]}
     />

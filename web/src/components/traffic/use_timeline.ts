@@ -11,6 +11,7 @@ import type { Series } from "../chart.tsx";
 import { usePoll } from "../use_poll.ts";
 
 const POLL_INTERVAL_MS = 5_000;
+const MARKS_INTERVAL_MS = 15_000;
 /** The ranges that the nodes' histories cover. */
 const FINE_RANGES_S: Partial<Record<Range, number>> = { "5m": 300, hour: HISTORY_S };
 
@@ -33,8 +34,8 @@ export interface Timeline extends Values {
 /** The histories do not distinguish sites, so the charts of one site have a point per minute. */
 export function useTimeline(data: Analytics, { site, node, range }: Scope): Timeline {
   const history = useHistory();
-  const views = usePoll<PageViewReport>(`page-views?${new URLSearchParams({ site })}`, POLL_INTERVAL_MS).data;
-  const revisions = usePoll<Revisions>("config/history", POLL_INTERVAL_MS).data;
+  const views = usePoll<PageViewReport>(`page-views?${new URLSearchParams({ site })}`, MARKS_INTERVAL_MS).data;
+  const revisions = usePoll<Revisions>("config/history", MARKS_INTERVAL_MS).data;
   const lengthS = site ? undefined : FINE_RANGES_S[range];
   const values = useMemo(() => (lengthS ? readHistory(history, node, lengthS) : readAnalytics(data)), [history, data, node, lengthS]);
   const marks = [...listElections(history?.nodes ?? []), ...listSiteChanges(views?.sites ?? []), ...listRevisions(revisions?.revisions ?? [])];

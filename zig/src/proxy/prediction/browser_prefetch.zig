@@ -30,6 +30,7 @@ const SiteFlag = @import("../../rules/site_table.zig").Flag;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
 const Template = @import("../../rules/action.zig").Template;
 const LoopContext = @import("../event_loop_context.zig").LoopContext;
+const Purpose = @import("../event_loop_context.zig").Purpose;
 const Exchange = @import("../exchange.zig").Exchange;
 const Request = @import("../../http/request_semantics.zig").Request;
 const Site = @import("../../rules/site_table.zig").Site;
@@ -73,10 +74,11 @@ pub fn findFallback(request: *const Request, site: *const Site) ?*const Template
     return if (isForRules(request, site)) &empty_rules else null;
 }
 
-/// Whether a browser loads the response before a click, because of the node's hints or the site's.
-pub fn isPrefetchOrPreload(request: *const Request) bool {
-    if (request.image_preload != .none) return true;
-    return request.has(.purpose) and request.method == .get;
+/// Return whether a visitor waits for the response, or who has made the browser load it early.
+pub fn findPurpose(request: *const Request) Purpose {
+    if (request.image_preload != .none) return .predicted;
+    if (!request.has(.purpose) or request.method != .get) return .visit;
+    return if (isSpeculative(request)) .predicted else .prefetch;
 }
 
 /// Whether only the node's rules have caused the request. The site's settings do not matter,
