@@ -70,7 +70,10 @@ class Accounts:
         self._settled_s = budget.income_s - budget.charged_s
 
     def find_level_s(self, cause: Cause) -> float:
-        """Return the origin time that a cause may still spend. It can be negative."""
+        """Return the seconds of origin time left for the checks that one kind of event causes.
+
+        Each kind, such as an editor's save, has its own account. The result can be negative.
+        """
         account = _ACCOUNTS[cause]
         own_s = self.get_size_s(cause) - self._debts_s[account]
         return min(own_s, self._budget.level_s - account.reserve * self._budget.capacity_s)

@@ -291,5 +291,5 @@ class PrefetchJob:
         return self.scheduler.fetcher.fetch(offer.key, offer.headers, is_listed=offer.is_listed)
 
     def end(self, result: FetchResult, duration_s: float) -> None:
-        """Record the result."""
+        """Record how this background fetch has ended, and how long it has taken."""
         self.scheduler.record_result(self, result, duration_s)

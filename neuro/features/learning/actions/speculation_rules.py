@@ -259,7 +259,7 @@ class SpeculationRules(Service):
         return _View(query, page, cached, history, headers, site, load)
 
     def _is_worthwhile(self, key: bytes, page: Url | None, load: Load) -> bool:
-        """Whether the load allows computing a page's rules.
+        """Whether the node has the CPU time to compute which links of a page browsers prefetch.
 
         Under load, the first visitor of a page that was not cached gets none, because most such
         pages have no second one.

@@ -33,7 +33,9 @@ const remaining_ttl_s_min = 10;
 /// One image must not take a visitor's whole budget.
 const image_bytes_max = PrefetchBudgets.budget_bytes / 2;
 
-/// Decline the request, or start its delay, or redirect it if the delay has ended.
+/// Respond to a browser's request to preload an image. The request is held for `delay_ms`, and then
+/// redirected to the image's real URL. It is declined if the image is not cached, or if the visitor
+/// has wasted too many preloaded bytes. This runs again when the delay has ended.
 pub fn serve(miss: *Miss, scratch: *Scratch) Error!void {
     const exchange = miss.client() orelse return miss.finish();
     const input = &miss.input;

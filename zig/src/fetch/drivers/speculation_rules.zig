@@ -194,8 +194,9 @@ fn findCachedFile(
     return if (digest == std.mem.bytesToValue(u64, content[0..@sizeOf(u64)])) file else null;
 }
 
-/// Return a hash of the bodies that a file's links are from, or null if one of them is gone. A
-/// revalidation may replace an object, but keeps this hash.
+/// Return a hash of the cached pages from which Python has taken the links in a file of speculation
+/// rules, or null if one of them has left the cache. The file is valid only while this hash stays
+/// the same. A revalidation that finds a page unchanged does not alter it.
 fn hashSources(
     input: *const Input,
     file: *const RuleFile,

@@ -230,8 +230,9 @@ pub fn correctStatus(origin: *const OriginRequest, fetch: *Fetch, received: Head
     }
 }
 
-/// Decide whether the caching rules evaluate a response as the complete file, and set `content` and
-/// `layout` accordingly.
+/// Decide whether an origin's response, which may have only a part of a file, is cached as that
+/// whole file with status 200. If so, set `self.content` to the bytes that it has. If the file is
+/// cached in slices, also set `self.layout` to their size and number.
 pub fn interpret(
     self: *State,
     input: *Input,
@@ -310,7 +311,8 @@ fn beginManifest(
     self.setLock(.of(input.loop().shared, layout.nonce, content.span.offset / layout.slice_bytes));
 }
 
-/// Return the content of a requested 206, or of a 200 that only slices can hold.
+/// Return which bytes of a file a response has, and the file's total length. Returns null unless
+/// the response is a 206 to a range request, or a 200 that is too large for one cached object.
 fn findContent(
     self: *const State,
     input: *const Input,
