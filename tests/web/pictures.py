@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 DEPLOY_S = 70
 """By then, all pages are cached."""
 TRAFFIC_S = 270
-"""By then, GPT-2 is fine-tuned."""
+"""By then, an idle host has fine-tuned GPT-2."""
 SHOW_DEFAULT_DIRECTORY = """(temporary) => {
   const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
   for (let text; (text = texts.nextNode()); ) {
