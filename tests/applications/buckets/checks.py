@@ -88,6 +88,9 @@ class BucketSite:
         lines = {name.replace("_", "-"): value for name, value in headers.items()}
         response = Response(*request(self.node.edge, method, target, body, lines))
         text = f"{response.headers} {response.body[:4096]!r}".lower()
+        # A local client's Cache-Status names the headers of its own request that prevent caching.
+        for name in lines:
+            text = text.replace(f"header:{name.lower()}", "")
         assert not re.findall(rf"private|<\?xml|x-amz|evil|{KEY_ID.lower()}", text)
         return response
 
