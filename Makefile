@@ -271,8 +271,8 @@ soak: tools ## run the soak test NAME, by default that of the KV store; NAME=lis
 freeze: tools | $(filter test-programs,$(MAKECMDGOALS))
 	@$(PYTHON) packaging/freeze.py
 
-generate: native $(TOOLS_STAMP) ## update the generated reference pages and the dashboard's API types
-	@PYTHONPATH=build $(PYTHON) -m generators
+generate: native $(TOOLS_STAMP) ## update the generated reference pages, the dashboard's API types and the Grafana dashboard
+	@PYTHONPATH=build:packaging $(PYTHON) -m generators
 
 docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error
 	@$(PYTHON) build/docs_site.py

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from generators import admin_api, cache_status, cli, configuration
+from grafana import make as grafana
 from tests.support.repository import ROOT
 from tests.telemetry import log_events, samples
 
@@ -18,6 +19,7 @@ def render_files() -> dict[Path, str]:
     return {
         admin_api.TYPES: admin_api.render_types(),
         admin_api.PAGE: admin_api.render_page(admin_api.PAGE.read_text(encoding="utf-8")),
+        grafana.FILE: grafana.render(),
         reference / "cache-status.md": cache_status.render_page(),
         reference / "cli.md": cli.render_reference(),
         reference / "configuration.md": configuration.render_reference(),

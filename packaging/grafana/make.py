@@ -1,4 +1,4 @@
-"""Generates the Grafana dashboard: `python packaging/grafana/make.py` writes neurocache.json.
+"""Generates the Grafana dashboard: `make generate` writes neurocache.json.
 
 A test fails if the file is out of date or a panel uses a metric that nodes do not export.
 """
@@ -201,7 +201,3 @@ def _make_panel(panel: Panel, position: dict[str, int]) -> dict[str, Any]:
 def render() -> str:
     """Return the contents of neurocache.json."""
     return json.dumps(make_dashboard(), indent=1) + "\n"
-
-
-if __name__ == "__main__":
-    FILE.write_text(render(), encoding="utf-8")
