@@ -155,7 +155,7 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
             ],
         ),
         [{"requests": 10.0, "errors": 1.0}, {"requests": 20.0, "errors": 2.0}],
-        TlsFeature.list_alerts(Mock(), {"https": https}),
+        TlsFeature.list_alerts(Mock(_certificates=Mock(replaced_ca=None)), {"https": https}),
         [problem for each in members for problem in list_member_problems(each)],
     )
     levels = [row["level"] for row in rows]
