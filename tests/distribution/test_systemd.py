@@ -13,11 +13,10 @@ import itertools
 import json
 import os
 import platform
+import runpy
 import shutil
 import socket
 import ssl
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -191,6 +190,14 @@ def test_install_script_and_up_start_a_service_on_a_host_without_python(tmp_path
         assert host.run(fetch) == "/about/"
 
 
+def build_package(directory: Path) -> Path:
+    """Build the Debian package without the ML libraries, whose compression takes minutes."""
+    find_single_binary()  # Building it has also built the contents of the package.
+    (learning := directory / "learning").mkdir()
+    build = runpy.run_path(str(ROOT / "packaging/debian/build.py"))["build"]
+    return Path(build(learning=learning, target=directory))
+
+
 def read_commands(page: str, text: str) -> str:
     """Return the shell block of a tutorial that contains `text`, as root would run it."""
     blocks = read_blocks(ROOT / "docs/getting-started" / page)
@@ -221,8 +228,7 @@ def requesting(host: SystemdHost, *urls: str) -> Iterator[None]:
 
 @pytest.mark.needs("dpkg-deb")
 def test_package_serves_a_site_and_moves_it_to_https_as_documented(tmp_path: Path) -> None:
-    find_single_binary()  # Building it has also built the contents of the package.
-    built = subprocess.check_output([sys.executable, ROOT / "packaging/debian/build.py"], text=True)
+    package = build_package(tmp_path)
     host, file = SystemdHost(tmp_path / "host", get_address(0)), "/etc/neurocache/config.toml"
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, host.root)
@@ -234,7 +240,7 @@ def test_package_serves_a_site_and_moves_it_to_https_as_documented(tmp_path: Pat
             )
             (host.root / "opt/root.pem").write_bytes(pebble.read_root())
         shutil.copyfile(pebble.ca_file, host.root / "etc/acme.pem")
-        shutil.copyfile(ROOT / built.removeprefix("deb: ").strip(), host.root / "opt/package.deb")
+        shutil.copyfile(package, host.root / "opt/package.deb")
         with network.enter(0):
             origin = stack.enter_context(RecordingOrigin())
             stack.enter_context(host.booted())
