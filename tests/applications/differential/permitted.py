@@ -10,7 +10,7 @@ import re
 
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, CHECK_ADDRESS
 from tests.applications.differential.comparison import Difference, Exchange
-from tests.applications.differential.messages import Received
+from tests.applications.differential.messages import Received, Response
 from tests.applications.differential.resources import TEXT_TYPES
 from tests.applications.differential.site_model import split_target
 
@@ -122,9 +122,15 @@ def compression(difference: Difference, exchange: Exchange) -> bool:
         case ("request header", "if-match", str(direct), str(proxied)):
             return _strip_coding(direct) == _strip_coding(proxied) and "+nc" not in proxied
         case ("response header", "etag", str(direct), str(proxied)):
+            if _is_decoded(response):
+                return _may_get_decoded_page(exchange) and _strip_coding(direct) == _strip_coding(
+                    proxied
+                )
             may_be_encoded = expected.coding or response.coding or response.status == 304
             return bool(may_be_encoded) and _strip_coding(direct) == _strip_coding(proxied)
         case ("response header", "accept-ranges", _, None):
+            if _is_decoded(response) or (not response.coding and "etag" not in response.headers):
+                return _may_get_decoded_page(exchange)
             return bool(response.coding)
     return False
 
@@ -138,12 +144,15 @@ def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
         case ("status", _, 304, 200 | 206 | 416):
             if "if-none-match" not in request.headers:
                 return "fwd=" in _get_cache_status(exchange)
-            return exchange.proxied.copy.coding != response.coding
+            copy = exchange.proxied.copy
+            return copy.coding != response.coding or _is_decoded(copy) != _is_decoded(response)
         case ("status", _, 412, 200 | 206 | 416):
             # A weak tag never satisfies If-Match, but the node's client may hold a strong one.
             is_weak = exchange.direct.request.headers.get("if-match", "").startswith("W/")
             return is_weak and exchange.has_current_copy
         case ("status", _, _, 412):
+            if _is_decoded(exchange.proxied.copy):
+                return "if-match" in request.headers  # The client holds a weak tag.
             # The reverse: the origin compressed for the node only, and weakened its own tag.
             tag = request.headers.get("if-match", "")
             is_origin_tag = tag == exchange.complete.headers.get("etag") or "via" in request.headers
@@ -278,6 +287,21 @@ def _strip_coding(entity_tag: str) -> str:
     return re.sub(r'^W/|(-br|-deflate|-gzip)?(\+nc)?(?="$)', "", entity_tag)
 
 
+def _is_decoded(response: Response) -> bool:
+    """Whether an uncompressed text has the `ETag` of a body that the node has changed."""
+    is_text = response.headers.get("content-type") in TEXT_TYPES.values()
+    return is_text and not response.coding and "+nc" in response.headers.get("etag", "")
+
+
+def _may_get_decoded_page(exchange: Exchange) -> bool:
+    """Whether a complete text is a hit for a client that accepts no compression."""
+    request, response = exchange.proxied.request, exchange.proxied.response
+    if any(map(request.accepts, ("br", "gzip", "zstd"))) or "range" in request.headers:
+        return False
+    is_text = response.headers.get("content-type") in TEXT_TYPES.values()
+    return is_text and "; hit" in _get_cache_status(exchange)
+
+
 def _is_hidden_by_bucket(difference: Difference, exchange: Exchange) -> bool:
     if difference.kind == "status":
         if "//" in exchange.proxied.request.target:
@@ -296,7 +320,8 @@ def _may_resume_compressed_copy(exchange: Exchange) -> bool:
         is_multipart = "," in headers["range"]  # Its headers do not show the media type.
         may_be_compressed = is_text or is_multipart or "accept-encoding" in exchange.complete.vary
         return may_be_compressed and headers.get("accept-encoding", "identity") != "identity"
-    return "if-range" in headers and bool(exchange.proxied.copy.coding)
+    copy = exchange.proxied.copy
+    return "if-range" in headers and (bool(copy.coding) or _is_decoded(copy))
 
 
 def _is_correct_range(exchange: Exchange) -> bool:
