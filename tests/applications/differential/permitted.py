@@ -122,10 +122,8 @@ def compression(difference: Difference, exchange: Exchange) -> bool:
         case ("request header", "if-match", str(direct), str(proxied)):
             return _strip_coding(direct) == _strip_coding(proxied) and "+nc" not in proxied
         case ("response header", "etag", str(direct), str(proxied)):
-            if _is_decoded(response):
-                return _may_get_decoded_page(exchange) and _strip_coding(direct) == _strip_coding(
-                    proxied
-                )
+            if _is_decoded(response) and _may_get_decoded_page(exchange):
+                return _strip_coding(direct) == _strip_coding(proxied)
             may_be_encoded = expected.coding or response.coding or response.status == 304
             return bool(may_be_encoded) and _strip_coding(direct) == _strip_coding(proxied)
         case ("response header", "accept-ranges", _, None):
@@ -151,8 +149,8 @@ def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
             is_weak = exchange.direct.request.headers.get("if-match", "").startswith("W/")
             return is_weak and exchange.has_current_copy
         case ("status", _, _, 412):
-            if _is_decoded(exchange.proxied.copy):
-                return "if-match" in request.headers  # The client holds a weak tag.
+            if _is_decoded(exchange.proxied.copy) and "if-match" in request.headers:
+                return True  # The client holds a weak tag.
             # The reverse: the origin compressed for the node only, and weakened its own tag.
             tag = request.headers.get("if-match", "")
             is_origin_tag = tag == exchange.complete.headers.get("etag") or "via" in request.headers
@@ -288,9 +286,16 @@ def _strip_coding(entity_tag: str) -> str:
 
 
 def _is_decoded(response: Response) -> bool:
-    """Whether an uncompressed text has the `ETag` of a body that the node has changed."""
-    is_text = response.headers.get("content-type") in TEXT_TYPES.values()
-    return is_text and not response.coding and "+nc" in response.headers.get("etag", "")
+    """Whether a hit is an uncompressed text with a weak `ETag` and without `Accept-Ranges`."""
+    headers = response.headers
+    if (
+        response.coding
+        or "accept-ranges" in headers
+        or "; hit" not in headers.get("cache-status", "")
+    ):
+        return False
+    is_text = headers.get("content-type") in TEXT_TYPES.values()
+    return is_text and headers.get("etag", "").startswith("W/")
 
 
 def _may_get_decoded_page(exchange: Exchange) -> bool:
