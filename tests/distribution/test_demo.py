@@ -145,7 +145,9 @@ def test_both_lines_of_the_race_agree_without_the_features(tmp_path: Path) -> No
             time.sleep(1)
     finally:
         demo.stop()
-    for window in itertools.batched(periods, CONTROL_WINDOW_S // PERIOD_S, strict=True):
+    # On a slow host, another period may have ended before the last poll.
+    measured = periods[: CONTROL_S // PERIOD_S]
+    for window in itertools.batched(measured, CONTROL_WINDOW_S // PERIOD_S, strict=True):
         assert compare_waits(window) == pytest.approx(1, abs=0.05)
 
 
