@@ -190,7 +190,7 @@ async def compare_gains(page: Page, visitor: Visitor) -> None:
 
 
 async def compare_totals(page: Page, node: ServedNode, visitor: Visitor, blog: Blog) -> None:
-    """Rule files, preloads and the prefetches that nobody has opened are in no statistic."""
+    """Rule files, preloads and prefetches that were never displayed are in no statistic."""
     assert not visitor.is_hit(PHOTO, IMAGE)
     await asyncio.to_thread(visitor.preload, PHOTO)
     for path in PUBLIC:  # The site's own markup can ask for prefetches too.

@@ -9,9 +9,9 @@ The *refresh* policy observes an object's past requests
 (`neuro.features.learning.actions.request_history`), and chooses whether to revalidate it before it
 expires. The *duration* policy observes past changes
 (`neuro.features.learning.stale.change_history`), and chooses whether to serve an expired object.
-For both, acting earns the avoided wait if it succeeds, and costs a price if it fails. Not acting
-earns 0. These are one-step problems, which the node learns online: `learner` learns them, and
-`agent` saves them.
+For both, the reward is the avoided wait if the action succeeds, a negative price if it fails, and 0
+without an action. These are one-step problems, which the node learns online: `learner` learns them,
+and `agent` saves them.
 
 docs/development/internals/online-policies.md states each observation, action and reward in full.
 tests/features/learning/train/ppo_reference.py has the online update in torch.

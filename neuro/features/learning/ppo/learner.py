@@ -1,6 +1,6 @@
 """Online PPO for one two-action decision, and the choice between it and the baseline policy.
 
-Rewards are in avoided client waits. Not acting earns 0. Acting earns its *benefit* if it succeeds:
+Rewards are in avoided client waits. Not acting gets 0. A successful action gets its *benefit*:
 the waits that it avoided, weighted by origin latency. If it fails, it costs the *price*, which the
 caller sets from the state of its budget. The learned policy acts if its odds of success exceed the
 price. Training draws the prices at random, so one network serves every state of the budget.
@@ -179,7 +179,7 @@ class Learner:
 
         Args:
             prior: Log odds of success as estimated without learning, which the network corrects.
-            price: Cost of acting in vain, in client waits. Positive; infinity forbids acting.
+            price: Cost of a failed action, in client waits. Positive; infinity forbids acting.
             baseline_acts: The baseline policy's action.
         """
         log_odds_min = self._compute_log_odds_min(price, baseline_acts=baseline_acts)

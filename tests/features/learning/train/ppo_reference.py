@@ -8,8 +8,8 @@ from `neuro/features/learning/ppo/ppo.py` in two ways, both because of the probl
 - The outcome reveals the reward of both actions. The expectation over actions is therefore an exact
   sum instead of a sample, and the state value is computed instead of being learned by a critic.
 
-Action 0 does nothing and earns 0. Action 1 earns the sample's benefit if that is positive, and
-otherwise costs the price. Prices are drawn at random and are part of the observation.
+Action 0 does nothing, and its reward is 0. The reward of action 1 is the sample's benefit if that is
+positive, and otherwise the negative price. Prices are drawn at random and are part of the observation.
 
 Source: Schulman et al., "Proximal Policy Optimization Algorithms", 2017 (arXiv 1707.06347),
 equations 7 and 9. The layout follows CleanRL's `ppo.py` (Huang et al., JMLR 2022).
