@@ -1,4 +1,5 @@
-//! Messages from a miss to the Python control plane; neuro/engine/queries.py receives them.
+//! Sends messages from the engine's handling of a cache miss to Python, where
+//! neuro/engine/queries.py receives them.
 //!
 //! A message has a topic, a payload and a copy of the request. A notification is one-way. A query
 //! (`Miss.sendQuery`) suspends the miss until Python replies or a deadline passes, so a stalled
@@ -13,16 +14,19 @@ const report_batch = @import("../state/report_batch.zig");
 const Input = @import("../state/input.zig").Input;
 const Text = @import("../../proxy/head_writer.zig").Text;
 
-/// Limit on the messages that Python has not read yet, in case it stalls.
+/// The most messages from the engine that Python may have left unread. Beyond this, optional
+/// messages are dropped, so that a stalled Python process cannot make the queue grow without bound.
 const unread_messages_max = 4096;
 
-/// Send a notification. It is dropped if Python is far behind.
+/// Send a one-way message about this request to Python. It is dropped if Python has too many unread
+/// messages.
 pub fn notify(input: *const Input, topic: []const u8, payload: []const u8) void {
     if (isResponsive(input)) _ = send(input, topic, 0, &.{payload});
 }
 
-/// Like `notify`, but on a busy node the notification joins a batch
-/// (state/report_batch.zig), so other messages may overtake it.
+/// Send a one-way message that is not urgent to Python. On a busy node, it waits in `batch` for up
+/// to 500 ms, so that Python wakes up once for many messages (state/report_batch.zig). Later
+/// messages may then overtake it. It is dropped if Python has too many unread messages.
 fn notifyRoutine(
     input: *const Input,
     batch: *report_batch.ReportBatch,
@@ -35,7 +39,9 @@ fn notifyRoutine(
     batch.add(input.loop(), message, report_batch.notification_interval_ms);
 }
 
-/// Like `send`, for a query whose reply is not urgent. On a busy node, it joins a batch.
+/// Send Python a query whose reply is not urgent. On a busy node, the query waits in a batch for up
+/// to 250 ms, so that Python wakes up once for many of them. Returns false if it was not sent,
+/// because Python has too many unread messages or memory has run out.
 pub fn queryRoutine(input: *const Input, topic: []const u8, id: u64, payload: []const u8) bool {
     if (!isResponsive(input)) return false;
     const message = createMessage(input, topic, id, &.{payload}) orelse return false;
@@ -47,13 +53,15 @@ pub fn queryRoutine(input: *const Input, topic: []const u8, id: u64, payload: []
     return true;
 }
 
-/// Send a notification even if Python is far behind. The caller must bound their number, for
-/// example to one per query that Python has received.
+/// Send a one-way message to Python, even if Python has so many unread messages that others are
+/// dropped. The caller must bound the number of such messages, for example to one per query that
+/// Python has received.
 pub fn notifyAlways(input: *const Input, topic: []const u8, payload: []const u8) void {
     _ = send(input, topic, 0, &.{payload});
 }
 
-/// Count an optional message against node-wide rate limits, and return whether they admit it.
+/// Count an optional message to Python against rate limits that all threads share. Returns true if
+/// all of the limits allow it, and false if the caller must not send it.
 pub fn admit(input: *const Input, limits: []const rate_limit.Limit) bool {
     const event = &input.event.event;
     const limiter = rate_limit.Limiter{
@@ -66,15 +74,17 @@ pub fn admit(input: *const Input, limits: []const rate_limit.Limit) bool {
     return limiter.findWait(limits[0..1]) == 0 and limiter.take(limits) == 0;
 }
 
-/// Whether Python keeps up with the messages.
+/// Whether Python keeps up with the engine's messages: the unread ones are within their limits,
+/// both in number and in memory.
 pub fn isResponsive(input: *const Input) bool {
     const shared = input.loop().shared;
     return shared.unread_events.load(.monotonic) < unread_messages_max and
         shared.buffer_budget.hasSpaceForMessages();
 }
 
-/// Send a message with a payload in parts, or return false if out of memory. The `query_id` of a
-/// notification is 0.
+/// Send a message about this request to Python, however many are unread. The parts of `payload` are
+/// concatenated. `query_id` identifies the reply, and is 0 if none is expected. Returns false if
+/// out of memory.
 pub fn send(
     input: *const Input,
     topic: []const u8,
@@ -85,7 +95,8 @@ pub fn send(
     return true;
 }
 
-/// Allocate a message for `post`, or return null if out of memory.
+/// Build a message to Python without sending it, so that `post` can send it later and cannot fail.
+/// The message includes a copy of the request. Returns null if out of memory.
 pub fn createMessage(
     input: *const Input,
     topic: []const u8,
@@ -108,10 +119,14 @@ pub fn post(input: *const Input, message: *request_events.Blob) void {
     request_events.sendToPython(input.loop(), message);
 }
 
-/// Whether a notification may be delayed, and in which batch; see `notifyRoutine`.
+/// How soon a one-way message is sent to Python. An `immediate` one is sent at once. On a busy
+/// node, the other two kinds wait for up to 500 ms, each in a batch of its own: `routine` for
+/// reports about requests, and `learning` for the results of revalidations.
 pub const Priority = enum { immediate, routine, learning };
 
-/// Send a notification that Python reads with a `PackedReader`.
+/// Send Python a one-way message that consists of 64-bit integers followed by length-prefixed
+/// strings. Python decodes it with a `PackedReader`. The message is dropped if memory has run out,
+/// or if Python has too many unread messages.
 pub fn notifyPacked(
     input: *const Input,
     priority: Priority,
@@ -133,8 +148,9 @@ pub fn notifyPacked(
     }
 }
 
-/// Count an event in `unreported`. Returns how many events its report represents, or 0 if `limits`
-/// do not admit a report.
+/// Decide whether an event is reported to Python, under the rate limits in `limits`. Returns 0 if
+/// it is not, and counts the event in `unreported`. Otherwise, returns the weight of the report:
+/// after 9 skipped events, for example, the next report stands for 10.
 pub fn sample(input: *const Input, unreported: *u32, limits: []const rate_limit.Limit) u32 {
     unreported.* +|= 1;
     if (!admit(input, limits)) return 0;

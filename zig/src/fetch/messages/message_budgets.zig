@@ -1,4 +1,4 @@
-//! Rate limits on the optional messages to Python, so that its work does not follow the request
+//! Rate limits on the optional messages to Python, so that its work does not grow with the request
 //! rate. All threads share each limit. A message costs Python 0.2 to 1 ms.
 //!
 //! docs/concepts/engine-and-control-plane.md says what happens beyond each limit, and
@@ -7,7 +7,8 @@
 const std = @import("std");
 const Limit = @import("../../rules/rate_limit.zig").Limit;
 
-/// Routine notifications and queries beyond these limits are sent in batches.
+/// The rates up to which the engine sends Python each non-urgent notification or query at once.
+/// Beyond them, it collects these messages into batches, which cost Python less.
 pub const unbatched = perNode("unbatched", 2, 768);
 pub const unbatched_queries = perNode("unbatched queries", 2, 256);
 
@@ -17,23 +18,31 @@ pub const local_responses = perNode("local responses", 5, 400);
 pub const peer_responses = perNode("peer responses", 5, 400);
 pub const directory = fair("directory", 20, 1024);
 
-/// Queries whether to serve an expired response. Python evaluates only as many as its CPU budget
-/// for learning allows, and declines the others. This limit bounds the cost of declining them.
+/// The rate limit on queries to Python about whether an expired response may be served without
+/// waiting for the origin. Python evaluates only as many as its CPU budget for learning allows, and
+/// declines the others. This limit bounds the cost of declining them.
 pub const stale_queries = fair("stale queries", 2000, 1024);
 pub const stale_results = perNode("stale results", 5, 512);
-/// New and unchanged pages of sites with background checks. They decide nothing by themselves, so a
-/// weighted sample is enough. The results of the checks have no limit.
+/// The rate limit on reports to Python that a fetched page was new or unchanged. It applies to
+/// sites with background checks, which poll the origin for changed pages. Such a report decides
+/// nothing by itself, so a weighted sample is enough. The results of the checks themselves have no
+/// limit.
 pub const page_results = fair("page results", 10, 2048);
-/// Changed responses on those sites have their own limit, so that routine results cannot hide them.
+/// The rate limit on reports to Python that a fetch has found a changed response, on sites whose
+/// pages are checked in the background. It is a separate limit, so that the many reports of
+/// unchanged pages cannot hide a change.
 pub const changes = perNode("changes", 200, 2048);
-/// Results that include the previous body of a page.
+/// The rate limit on reports that carry the previous body of a changed page. Python compares it
+/// with the new body to see whether the change matters.
 pub const comparisons = perNode("comparisons", 200, 512);
-/// Results on sites without a staleness budget. Python uses them only to estimate what a budget
-/// would gain, so a small sample is enough.
+/// The rate limit on reports about revalidations for sites without a staleness budget, which would
+/// let them serve expired responses while few turn out to be outdated. Python uses these reports
+/// only to estimate what such a budget would gain, so a small sample is enough.
 pub const stale_projections = perNode("stale projections", 5, 128);
 
-/// Each admitted request for rules costs Python an access record, and may cost it a query. One site
-/// can use half of the node's limit.
+/// Return the rate limits on browsers' requests for speculation rules, which list the pages to
+/// prefetch. For each admitted request, Python must process an access record, and may have to
+/// compute the rules. One site can use half of the node's limit.
 pub fn speculationRules(site_id: u64) [3]Limit {
     var limits = comptime perNode("rules", 8000, 2000) ++ perNode("site rules", 4000, 1000) ++
         perClient("rules", 2, 30);
@@ -41,21 +50,25 @@ pub fn speculationRules(site_id: u64) [3]Limit {
     return limits;
 }
 
-/// Each admitted image preload costs Python an access record. It also occupies a request slot for
-/// its delay, so this limit keeps them below 1,000 slots.
+/// The rate limits on browsers' requests to preload an image of the likely next page. Python must
+/// process an access record for each admitted request. The node also holds each one open for about
+/// 1.5 s before it responds, and this limit keeps fewer than 1,000 of them open.
 pub const image_preloads = perNode("image preloads", 400, 400) ++
     perClient("image preloads", 2, 30);
 
-/// Return the limits on `hint` messages. Each site has its own, so that a flood on one site does
-/// not hide the hints of another.
+/// Return the rate limits on `hint` messages, which notify Python that a logged-in user may have
+/// edited a site. Each site has its own limit, so that a flood on one site does not hide the edits
+/// of another.
 pub fn hints(site_id: u64) [2]Limit {
     var limits = comptime perNode("hints", 500, 1000) ++ perNode("site hints", 4, 16);
     limits[1].id ^= site_id;
     return limits;
 }
 
-/// Return the limits on `first-view` messages. A few are enough to learn a site's host name. They
-/// are separate from `openedPages`, so that anonymous visitors cannot use up the limit of editors.
+/// Return the rate limits on `first-view` messages, which notify Python that an anonymous visitor
+/// has viewed a page that is not cached yet. A few are enough to learn a site's host name. The
+/// limits are separate from those for logged-in users (`openedPages`), so that anonymous visitors
+/// cannot use up the limit of editors.
 pub fn firstViews(site_id: u64) [3]Limit {
     var limits = comptime perNode("first views", 50, 200) ++
         perNode("site first views", 5, 50) ++ perClient("site first views", 1, 5);
@@ -63,7 +76,8 @@ pub fn firstViews(site_id: u64) [3]Limit {
     return limits;
 }
 
-/// Return the limits on `opened` messages. One client can send 1 per second, so it takes 50 clients
+/// Return the rate limits on `opened` messages, which notify Python that a logged-in user has
+/// opened a page, and may have edited it. One client can cause 1 per second, so it takes 50 clients
 /// to use up the limit of a site.
 pub fn openedPages(site_id: u64) [3]Limit {
     var limits = comptime perNode("opened pages", 500, 1000) ++
@@ -78,7 +92,8 @@ pub fn announcedPaths(site_id: u64) [2]Limit {
     return limits;
 }
 
-/// Each cookie that an origin sets is reported once in 10 minutes. `id` covers its site and name.
+/// Return the rate limits on reporting to Python the name of a cookie that an origin sets. Each
+/// cookie is reported at most once in 10 minutes. `id` is a hash of the site and the cookie's name.
 pub fn originCookie(id: u64) [2]Limit {
     const interval_ns = 10 * std.time.ns_per_min;
     const own = Limit{ .id = id, .interval_ns = interval_ns, .burst = 1, .is_per_client = false };
@@ -100,7 +115,8 @@ fn perClient(name: []const u8, per_s: u64, burst: u64) [1]Limit {
     return limits;
 }
 
-/// Return a limit of which one client can use half.
+/// Return a node-wide rate limit together with a per-client limit of half its size, so that one
+/// client cannot use up the node's limit.
 fn fair(name: []const u8, per_s: u64, burst: u64) [2]Limit {
     return perNode(name, per_s, burst) ++ perClient(name, per_s / 2, burst / 2);
 }
