@@ -1,4 +1,5 @@
-//! Finds the request rate from which http/caching/freshness.zig computes an adaptive heuristic TTL.
+//! Finds how often a cached response is requested. If the origin states no TTL, and the site has
+//! enabled adaptive TTLs, http/caching/freshness.zig estimates a TTL from this rate.
 
 const std = @import("std");
 const metadata = @import("../../http/caching/metadata.zig");
@@ -7,11 +8,14 @@ const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// An object's hits since `since_ms`, which Python publishes shortly before the object expires.
-/// `expires_s` shows to which lifetime the count belongs, so that an older count is not used.
+/// The number of hits on a cached object since the Unix time `since_ms`. Python publishes it
+/// shortly before the object expires. `expires_s` is the object's expiry at that time, so that a
+/// count from before a later revalidation can be recognized and ignored.
 const HitCount = extern struct { expires_s: u64, hits: u64, since_ms: u64 };
 
-/// Return the requests per second for the response that the miss replaces, or 0 if that is unknown.
+/// Return how many requests per second the stale response that this miss replaces has received, as
+/// the input to an adaptive TTL. Returns 0 if the rate is unknown, if the site has no adaptive
+/// TTLs, or if that response's TTL was not heuristic.
 pub fn findRequestRate(
     input: *const Input,
     cache: *const CacheUse,

@@ -1,14 +1,15 @@
 //! Notifies Python of the requests that suggest that a site has changed (neuro/features/freshness).
 //!
-//! Such a notification is a *hint*: it makes the background checks start sooner. For example, an
-//! editor who saves a post sends a POST with a session cookie. Only requests with a session or
-//! credentials count. No response waits for a notification, and none removes a cached response, so
-//! a forged one costs only a few background requests. There are two topics:
+//! Such a notification is a *hint*: it makes the background checks, which poll the origin for
+//! changed pages, start sooner. For example, an editor who saves a post sends a POST with a session
+//! cookie. Only requests with a session or credentials count. No response waits for a notification,
+//! and none removes a cached response, so a forged one costs only a few background requests. There
+//! are two topics:
 //!
 //! - `hint`, without a payload: the origin has accepted an unsafe request, or has redirected a GET.
 //!   All sites send it, because a headless CMS is another site than the one that it changes.
-//! - `opened`, with the client's hash: the origin has sent a page of a site with checks. The key of
-//!   the message is the one that an anonymous visitor has for that page.
+//! - `opened`, with the client's hash: a logged-in user has opened a page of a site with checks.
+//!   The cache key in the message is the one that an anonymous visitor has for that page.
 //!
 //! A third topic concerns anonymous visitors, and is no hint; see `notifyFirstView`.
 
@@ -24,9 +25,11 @@ const Input = @import("../state/input.zig").Input;
 const Lines = @import("../../http/response_parser.zig").Lines;
 const Request = @import("../../http/request_semantics.zig").Request;
 
-/// Send the notifications for the response of an origin or a peer.
+/// Notify Python if a response from an origin or a peer suggests that a logged-in user has edited
+/// the site, or shows that such a user has opened a page. Python can then check the site for
+/// changes sooner. Requests without a login cause no notification.
 pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
-    // The node that relays a request reports it.
+    // For a peer's request, the node to which the client is connected sends the notifications.
     if (input.is_background or input.isForPeer() or !hasSession(input)) return;
     const request = &input.snapshot.request;
     if (isHint(request, status) and
@@ -41,10 +44,11 @@ pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
     }
 }
 
-/// Notify Python of an anonymous view of a public page that only the next request will store
-/// (drivers/reducing.zig). Python normally learns of views from cached copies, and this page has
-/// none yet. The view still shows under which host and directory visitors use the site. The payload
-/// is the client's hash, and 1 for a crawler or else 0.
+/// Notify Python that an anonymous visitor has viewed a public page that is not cached yet, because
+/// only the next request will store it (drivers/reducing.zig). Python normally learns of views from
+/// cached copies. This view still shows under which host name and directory visitors use the site.
+///
+/// The payload is a hash of the client's address, followed by 1 for a crawler or else 0.
 pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u8) void {
     const request = &input.snapshot.request;
     if (!input.snapshot.settings.has_checks or input.request.message.isPersonal()) return;
@@ -55,8 +59,9 @@ pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u
     notifyOfPage(input, "first-view", &flag);
 }
 
-/// Whether a request has credentials, a session cookie, or a cookie that a bypass rule names. The
-/// last case finds the logins of a site that ignores all cookies.
+/// Whether a request seems to come from a logged-in user: it has credentials, a session cookie, or
+/// a cookie for which a site rule bypasses the cache. The last case finds the logins of a site that
+/// otherwise ignores all cookies.
 fn hasSession(input: *const Input) bool {
     if (input.request.message.isPersonal()) return true;
     const decision = input.snapshot.decision;
@@ -82,7 +87,8 @@ fn isRedirect(status: u16) bool {
     return status >= 300 and status < 400 and status != 304;
 }
 
-/// Whether the response is a page, or shows that a page has moved or has been withdrawn.
+/// Whether the response to a GET is an HTML page, or shows that a page has moved (a redirect) or is
+/// no longer available (403, 404 or 410). Requests for subresources such as images do not count.
 fn isPage(request: *const Request, status: u16, header_lines: []const u8) bool {
     if (request.method != .get or isForSubresource(request)) return false;
     if (isRedirect(status) or status == 403 or status == 404 or status == 410) return true;
@@ -102,7 +108,8 @@ fn isForSubresource(request: *const Request) bool {
     return true;
 }
 
-/// Send the key of a page and the hash of its client, followed by `more`.
+/// Send Python a notification about a view of a page. The message has the cache key that a normal
+/// visit to the page would have. Its payload is a hash of the client's address, followed by `more`.
 fn notifyOfPage(input: *const Input, comptime topic: []const u8, more: []const u8) void {
     if (!control_plane.isResponsive(input)) return;
     const slab = input.loop().slab;
@@ -111,7 +118,9 @@ fn notifyOfPage(input: *const Input, comptime topic: []const u8, more: []const u
     const payload = std.mem.toBytes(std.mem.nativeToLittle(u64, client.hash(slab)));
     const message =
         control_plane.createMessage(input, topic, 0, &.{ &payload, more }) orelse return;
-    // Cookies select variants, so only this suffix can differ from the key of a normal visit.
+    // Cookies select a variant and are not part of the primary key. The key can therefore differ
+    // from that of a normal visit only by the suffix that marks requests from scripts and
+    // prefetches.
     const key = std.mem.trimEnd(u8, input.primaryKey(), implicit_vary.key_suffix);
     const hash = slab.hashKey(key);
     message.event.key_length = @intCast(key.len);

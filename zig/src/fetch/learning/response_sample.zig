@@ -1,5 +1,6 @@
-//! One sampled response for the caching advice: hashes its body, and reports it to
-//! neuro/features/advice/samples.py. drivers/advice_sampling.zig selects the responses.
+//! One response that was sampled for the caching advice, which shows the operator what else could
+//! be cached. This file hashes the body, and reports it to neuro/features/advice/samples.py.
+//! drivers/advice_sampling.zig selects the responses.
 //!
 //! The advice compares these hashes to find out whether different clients get the same page. Python
 //! gets no body, and the hash is keyed with the secret of the cache file. It covers the decoded
@@ -18,9 +19,11 @@ const Object = @import("../../arena/object_layout.zig").Object;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Source = @import("../../shared/limits/sampling_rate.zig").Source;
 
-/// Larger bodies are not compared. Decoding and hashing this much takes about 1 ms.
+/// The largest response body that is hashed to find out whether different clients get the same
+/// page. Decoding and hashing this much takes about 1 ms.
 pub const body_bytes_max = 512 << 10;
-/// Decoding and hashing this much costs about as much as the rest of a sample.
+/// For each multiple of this size, a hashed body counts as one more sample against the sampling
+/// rate limit. Decoding and hashing this much costs about as much as all other work on a sample.
 const bytes_per_sample = 128 << 10;
 pub const no_hash = 0;
 
@@ -28,10 +31,13 @@ pub const ResponseSample = struct {
     source: Source,
     weight: u64,
     reason: Reason,
-    /// The hash of the cached response for anonymous clients, and when the origin sent it.
+    /// If the sampled request has a session cookie: the body hash of the cached response that
+    /// anonymous clients get for the same URL, and when the origin sent that response. Equal hashes
+    /// suggest that the cookie does not affect the page.
     baseline: u64 = no_hash,
     baseline_born_s: u64 = 0,
-    /// The body so far, as the origin sends it.
+    /// The part of the sampled response's body that has arrived, still in the origin's content
+    /// coding.
     body: std.ArrayList(u8) = .empty,
     is_sent: bool = false,
 
@@ -52,7 +58,8 @@ pub const ResponseSample = struct {
         self.body.appendSlice(fetch.allocator(), bytes) catch self.end(input, fetch, null);
     }
 
-    /// Report the origin's response with its complete `body`, if that is known. Idempotent.
+    /// Send the sampled response's status, headers and body hash to Python. `body` is the complete
+    /// body, or null if it is unavailable, in which case no hash is sent. Further calls do nothing.
     pub fn end(
         self: *ResponseSample,
         input: *const Input,
@@ -82,7 +89,8 @@ pub const ResponseSample = struct {
         }, &.{ self.reason.code(), credentials.text(), lines });
     }
 
-    /// Hash a stored body, unless that would wait for the disk.
+    /// Return a hash of a cached object's decoded body. Returns `no_hash` if the body is empty or
+    /// too large, if memory is scarce, or if reading it would wait for the disk.
     pub fn hashObject(self: *const ResponseSample, input: *const Input, object: *Object) u64 {
         const slab, const allocator = .{ input.loop().slab, input.loop().memory.allocator() };
         if (object.filled() == 0 or object.filled() > body_bytes_max or isMemoryScarce(input)) {

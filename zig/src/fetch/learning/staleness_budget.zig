@@ -8,8 +8,9 @@
 //! engine reports whether the content had changed. If it had not, Python refunds the token. If the
 //! bytes of a page differ, Python gets the old body, and checks whether the difference matters.
 //!
-//! On a site with background checks, shared/checked_pages.zig decides first. A page that a check
-//! has found unchanged is served without a query, and costs no token.
+//! On a site with background checks, which poll the origin for changed pages,
+//! shared/checked_pages.zig decides first. A page that a check has found unchanged is served
+//! without a query, and costs no token.
 //!
 //! Queries and routine reports are rate limited. That cannot cause too many outdated responses:
 //! without a query no expired response is served, and without a report no token is refunded.
@@ -37,38 +38,52 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Shared = @import("../../shared/shared_state.zig").Shared;
 const Slab = @import("../../slab/slab.zig").Slab;
 
-/// A larger page is compared only by its bytes. Mirrored in neuro/edge/parsing/page_regions.py.
+/// The largest old body of a changed page that is sent to Python, which checks whether the change
+/// matters. For a larger page, any difference in the bytes counts as a change. Mirrored in
+/// neuro/edge/parsing/page_regions.py.
 const compared_bytes_max = 1 << 20;
 const urgent_period_ms = 2000;
 
-/// The replies to `serve-stale` that allow the expired response. Any other one means no.
+/// The replies with which Python allows the engine to serve an expired response. Any other reply to
+/// the query `serve-stale` means that the client must wait for the origin. Each permission costs a
+/// token of the site's staleness budget, which is refunded if the content proves unchanged.
 const Reply = enum {
-    /// The budget has paid, and has many tokens left.
+    /// Serve the expired response. The site's allowance for doing so has many tokens left, so the
+    /// result of the revalidation can be reported later, in a batch.
     spare,
-    /// The budget has paid, and needs the refund soon.
+    /// Serve the expired response, and report the result of its revalidation at once. The site's
+    /// allowance for stale responses has few tokens left, and gets this one back if nothing has
+    /// changed.
     scarce,
 };
 
-/// What to do with an expired response.
+/// How to handle a request that has found an expired response in the cache: make the client wait
+/// for a revalidation, query Python for permission to serve the response, or serve it at once.
 pub const Action = union(enum) {
     revalidate,
     query,
-    /// Serve the response, with this reason in Cache-Status. It is revalidated in the background,
-    /// unless the reason is `stale_outdated`, in which case a background check will replace it.
+    /// Serve the expired response, with this reason in Cache-Status, and revalidate it in the
+    /// background. With the reason `stale_outdated`, no revalidation is started, because the site's
+    /// background checks will fetch the page anyway.
     serve: Reason,
 };
 
 pub const State = struct {
-    /// The expired response that Python has been queried about.
+    /// Identifies the expired response for which this request has queried Python whether it may be
+    /// served. The reply applies only if the next lookup finds the same response.
     queried: ?struct { handle: u64, born_s: u32 } = null,
-    /// Null if the client must wait.
+    /// Python's permission to serve the expired response. It is null if Python has declined or has
+    /// not replied, so that the client must wait for the origin.
     reply: ?Reply = null,
-    /// Set if this client waits for an outdated page and counts toward the site's limit on such
-    /// clients. Beyond that limit, further clients get the outdated copy.
+    /// The ID of the site, if this client waits for the origin because the cached page predates a
+    /// change of that site. Only a few clients per site wait like this at a time, and further ones
+    /// get the old copy. The ID is needed to release this client's place.
     waiting_site_id: ?u32 = null,
-    /// The number of fetches that this one represents, or 0 if it is not reported.
+    /// How many fetches the report about this one stands for, since Python may get only a sample of
+    /// them. It is 0 if this fetch is not reported.
     weight: u32 = 0,
-    /// Whether a client waits, although it could have been served stale.
+    /// Whether the client waits for the origin, although its request and the expired response were
+    /// eligible for serving stale.
     has_waited: bool = false,
     is_personal: bool = false,
     has_unkeyed_headers: bool = false,
@@ -76,10 +91,12 @@ pub const State = struct {
     stored_key: ?[]const u8 = null,
 };
 
-/// The response that a fetch revalidates, as it was before.
+/// A record of a stored response from just before its revalidation. It is compared with the result
+/// to see whether the content has changed.
 const Previous = struct {
-    /// Whether a staleness budget could serve this response. If not, its revalidation is reported
-    /// only on sites with background checks.
+    /// Whether this response is eligible to be served after its TTL under a staleness budget, the
+    /// site's allowance for stale responses. If not, its revalidation is reported to Python only on
+    /// sites with background checks.
     is_covered: bool = false,
     is_purged: bool = false,
     status: u16 = 0,
@@ -92,13 +109,13 @@ const Previous = struct {
     body_crc32c: u32 = 0,
 };
 
-/// What a fetch has shown about the previous response. Mirrored in
-/// neuro/features/learning/stale/serve_stale.py.
+/// Whether a fetch has found the origin's content to be the same as the cached response that it
+/// revalidates. Mirrored in neuro/features/learning/stale/serve_stale.py.
 const Finding = enum { unknown, unchanged, changed };
 
 // ---------------------------------------------------------------- eligibility
 
-/// The members of a stored object that decide whether it is eligible.
+/// The properties of a cached response that decide whether it may be served after its TTL.
 pub const Stored = struct {
     status: u16,
     flags: u32,
@@ -119,8 +136,10 @@ pub const Stored = struct {
     }
 };
 
-/// Whether a budget applies to a response: it is complete, had a TTL, and its origin allows stale
-/// use.
+/// Whether a cached response is eligible to be served after its TTL under a staleness budget, the
+/// site's allowance for stale responses. It must be a complete 200 that had a TTL, is not
+/// soft-purged, and was stored under the site rules with the hash `rules_digest`. Its origin must
+/// not forbid stale use, for example with `must-revalidate`.
 pub fn coversResponse(
     scratch: *Scratch,
     stored: Stored,
@@ -156,8 +175,10 @@ pub fn coversResponse(
     return true;
 }
 
-/// Whether a budget applies to a request: it has no session and is not a reload. Some crawlers send
-/// `no-cache` with every request, which counts only if the site respects such directives.
+/// Whether a request is eligible to get an expired response: it has no session cookie or
+/// credentials, and no cache directives such as those of a reload. Some crawlers send `no-cache`
+/// with every request. On a site with background checks, a crawler's directives therefore count
+/// only if the site is configured to respect request directives.
 fn coversRequest(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
     const request = input.request.message;
     if (request.isPersonal()) return false;
@@ -171,14 +192,16 @@ fn coversObject(input: *const Input, scratch: *Scratch, object: *const Object) S
     return coversResponse(scratch, .of(object), input.snapshot.settings.rules_digest);
 }
 
-/// Like `coversResponse`, under the rules with which the response was stored.
+/// Whether a cached response is eligible to be served after its TTL, as in `coversResponse`, but
+/// without requiring that the site's rules are still those under which it was stored.
 pub fn coversAsStored(scratch: *Scratch, object: *const Object) Scratch.Error!bool {
     const meta = try metadata.decode(scratch, object.meta()) orelse return false;
     return coversResponse(scratch, .of(object), meta.rules_digest);
 }
 
-/// Whether a budget applies to the sender of the request. That includes a peer that fetches for one
-/// of its clients: the key's owner has the newest copy, so its budget pays for that client too.
+/// Whether the sender of a request is eligible to get an expired response. Background requests are
+/// not, because no client waits for them. A peer that fetches for one of its clients is eligible:
+/// this node then owns the key and has the newest copy, so it decides for that client too.
 fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
     return !input.isAnonymous() and
         (input.from_peer.operation orelse .fetch) == .fetch and
@@ -187,9 +210,9 @@ fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
 
 // ---------------------------------------------------------------- serving stale
 
-/// Decide about an expired response for which the client would have to wait. After `.query`, the
-/// caller must query Python, call `recordReply`, and look up the cache again, so that a purge or
-/// revalidation in the meantime takes effect.
+/// Decide whether a client gets an expired response at once, or waits for its revalidation. After
+/// the result `.query`, the caller must query Python, call `recordReply`, and look up the cache
+/// again, so that a purge or revalidation in the meantime takes effect.
 pub fn decide(
     state: *State,
     input: *const Input,
@@ -214,8 +237,9 @@ pub fn decide(
     return .query;
 }
 
-/// Decide about an expired response from the results of the site's background checks. Returns null
-/// if they allow no decision, so that the staleness budget decides.
+/// Decide whether to serve an expired response, using the results of the site's background checks,
+/// which poll the origin for changed pages. Returns null if these results allow no decision. The
+/// site's staleness budget, its general allowance for stale responses, then decides.
 fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action {
     if (!input.snapshot.settings.has_checks) return null;
     const loop = input.loop();
@@ -236,7 +260,8 @@ fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action 
     return .{ .serve = if (decision == .serve) .stale_checked else .stale_outdated };
 }
 
-/// Whether the checks have found an expired page unchanged, so that it may be served to anyone.
+/// Whether an expired page may be served to this client without a revalidation, because the site's
+/// background checks of the origin have found it unchanged.
 pub fn isCheckedCurrent(
     input: *const Input,
     scratch: *Scratch,
@@ -248,7 +273,9 @@ pub fn isCheckedCurrent(
     return loop.shared.checked_pages.decide(request, loop.now()) == .serve;
 }
 
-/// Describe a request for a response at the Unix time `at_s`. The result points into the object.
+/// Build the input from which shared/checked_pages.zig decides whether an expired object may be
+/// served: its age at the Unix time `at_s`, whether the origin has set its TTL, and whether the
+/// client is a crawler. The result points into the object.
 pub fn describeRequest(
     object: *const Object,
     at_s: u64,
@@ -270,21 +297,24 @@ fn isFromOrigin(freshness_source: []const u8) bool {
     return false;
 }
 
-/// Record Python's reply, which is the name of a `Reply` or empty.
+/// Record Python's reply to the query whether an expired response may be served. `reply` is the
+/// name of a `Reply` if it may, and otherwise empty.
 pub fn recordReply(state: *State, input: *const Input, reply: []const u8) void {
     state.reply = std.meta.stringToEnum(Reply, reply);
     if (state.reply == null or state.reply == .scarce) suspendBatching(input);
 }
 
-/// Send the results of fetches to Python at once for a while, instead of in batches. The budget
-/// needs them quickly to refund tokens when few are left, or to confirm that a change has not
-/// affected other pages.
+/// For the next 2 s, send the results of revalidations to Python at once instead of in batches.
+/// Python allows only a limited number of stale responses, and needs these results to allow more:
+/// to refund tokens when few are left, or to confirm that a change has not affected other pages.
 fn suspendBatching(input: *const Input) void {
     input.context.urgent_results_until_ms = input.loop().now_ms + urgent_period_ms;
     input.context.learning_batch.flush(input.loop());
 }
 
-/// Whether the budget or the checks may allow this expired response for this request.
+/// Whether this expired response and this request meet the preconditions for serving stale under
+/// the site's staleness budget (its allowance for stale responses) or its background checks of the
+/// origin. If so, `decide` still has to allow it.
 pub fn isEligible(input: *const Input, scratch: *Scratch, object: *Object) Scratch.Error!bool {
     const settings = input.snapshot.settings;
     return (settings.has_staleness_budget or settings.has_checks) and
@@ -294,7 +324,8 @@ pub fn isEligible(input: *const Input, scratch: *Scratch, object: *Object) Scrat
         try coversObject(input, scratch, object);
 }
 
-/// Whether nothing has shown that a response is outdated, or that it may have been purged.
+/// Whether an expired response is still a candidate for serving stale. It is not if a fetch has
+/// shown that the origin's content has changed, or if this node may have missed a purge of it.
 pub fn isUsable(slab: *Slab, shared: *const Shared, object: *Object) bool {
     return !slab.needsRevalidation(object) and
         !shared.learned.withheld.contains(slab.handleOf(object));
@@ -312,8 +343,9 @@ pub fn canRevalidateInBackground(
 
 // ---------------------------------------------------------------- learning
 
-/// Decide whether a fetch that is about to start is reported, and remember the response that it
-/// replaces.
+/// Prepare to report to Python whether a fetch finds changed content. Call before the fetch starts.
+/// This decides whether the fetch is in the reported sample, and records the stored response that
+/// it revalidates, for the comparison afterward.
 pub fn beginFetch(
     state: *State,
     input: *Input,
@@ -359,14 +391,16 @@ pub fn beginFetch(
     };
 }
 
-/// Record that the response is stored in `object`, or is being stored.
+/// Remember the cache key under which the fetched response is stored or being stored. When the miss
+/// ends, that object is compared with the previous response to see whether the content has changed.
 pub fn recordStored(state: *State, input: *Input, object: *const Object) void {
     if (state.weight > 0) {
         state.stored_key = input.arena.allocator().dupe(u8, object.key()) catch null;
     }
 }
 
-/// How a miss has ended.
+/// The state of a miss at its end, from which the engine determines whether the fetch has found
+/// changed content, and reports that to Python.
 pub const Ending = struct {
     input: *const Input,
     cache: *const CacheUse,
@@ -376,7 +410,9 @@ pub const Ending = struct {
     is_refused: bool,
 };
 
-/// Report the result. Call while the miss has its fetch. Idempotent.
+/// At the end of a miss, report to Python whether its fetch has found changed content. If the
+/// client counted among the few that may wait for a changed page, also release its place. Call
+/// before the fetch is destroyed. Further calls do nothing.
 pub fn finish(state: *State, ending: Ending) void {
     if (state.waiting_site_id) |site_id| {
         ending.input.loop().shared.checked_pages.endWait(site_id, ending.input.id);
@@ -390,7 +426,7 @@ fn sendReport(state: *const State, ending: Ending) void {
     const slab = ending.input.loop().slab;
     const has_head = ending.fetch != null and ending.fetch.?.hasHead();
     const status = if (has_head) ending.fetch.?.reading.head.status else null;
-    // The response may be personalized.
+    // The response to a logged-in user may be personalized, so a difference would prove nothing.
     if (state.is_personal and status != 304) return;
     const current = if (state.stored_key) |key| slab.find(slab.hashKey(key), key) else null;
     if (current == null and state.previous == null) return;
@@ -402,12 +438,14 @@ fn sendReport(state: *const State, ending: Ending) void {
     const is_required =
         is_used and (isRequired(state, ending, finding, current) or ending.is_check);
     const is_page = current != null and current.?.traits.kind.is_page;
-    // Checks let a page be served long after its expiry, and compare the next version with it.
+    // Background checks let a page be served long after its expiry, and compare the next version
+    // with it, so it must not be evicted for having expired.
     if (settings.has_checks and is_page) retain(ending.input, current.?);
     const is_optional = is_used and !is_required;
     const weight = if (is_optional) sampleResult(ending, finding, is_page) else state.weight;
     if (weight == 0) {
-        // Python retains the objects that a budget covers. Retaining others only costs space.
+        // Without a report, Python cannot decide whether the object is worth keeping after its TTL.
+        // It is therefore kept, which at worst costs some space.
         return retain(ending.input, current orelse return);
     }
     const previous = state.previous orelse Previous{};
@@ -428,7 +466,8 @@ fn sendReport(state: *const State, ending: Ending) void {
         previous.expires_s,
         previous.body_bytes,
     };
-    // A change affects the next decisions, and so does the refund of a scarce token.
+    // Python needs two results at once: a change, which affects its next decisions, and the refund
+    // of a token when few are left.
     if (is_used and finding == .changed) suspendBatching(ending.input);
     const may_wait = finding == .unchanged and !ending.is_check and !ending.is_from_peer and
         !previous.is_purged and
@@ -442,14 +481,16 @@ fn sendReport(state: *const State, ending: Ending) void {
     control_plane.notifyPacked(ending.input, priority, "staleness", &numbers, &texts);
 }
 
-/// Mark a response as still useful after its TTL. The slab normally evicts expired responses first,
-/// but the checks or the budget may serve this one.
+/// Mark a cached response as still useful after its TTL. Eviction normally removes expired
+/// responses first, but this site may serve them stale.
 fn retain(input: *const Input, object: *Object) void {
     if (object.status() != 200 or object.expires() <= object.born()) return;
     if (input.loop().slab.arena.probe.isWritable()) object.setRetained(true);
 }
 
-/// Return the number of fetches that an optional report represents, or 0 if it is not sent.
+/// Apply the rate limits to an optional report about the result of a fetch. Returns how many
+/// fetches the report stands for, including the skipped ones before it, or 0 if it must not be
+/// sent.
 fn sampleResult(ending: Ending, finding: Finding, is_page: bool) u32 {
     const input = ending.input;
     const unreported = &input.context.unreported;
@@ -463,7 +504,9 @@ fn sampleResult(ending: Ending, finding: Finding, is_page: bool) u32 {
     return control_plane.sample(input, &unreported.stale_results, &message_budgets.stale_results);
 }
 
-/// Return a copy of the replaced page's body, which leaves the slab when the miss ends.
+/// Return a copy of the old body of a page that has changed, so that Python can compare it with the
+/// new one. The original may be freed when the miss ends. Returns null if the page is too large,
+/// memory is scarce, or the rate limit on such comparisons is reached. The caller frees the copy.
 fn copyPage(ending: Ending) ?[]u8 {
     const loop, const stale = .{ ending.input.loop(), ending.cache.stale orelse return null };
     if (stale.status() != 200 or !stale.traits.kind.is_page or
@@ -489,15 +532,17 @@ fn updateWithheld(ending: Ending, finding: Finding, current: ?*Object) void {
             withheld.add(loop.slab.handleOf(previous));
         }
     }
-    // A peer's stale response may have been soft-purged, which its copy does not show.
+    // A stale response from a peer may have been soft-purged there, which this node's copy does not
+    // show. It must therefore not be served stale again.
     const object = current orelse return;
     if (ending.is_from_peer and object.expires() <= loop.wall_s) {
         withheld.add(loop.slab.handleOf(object));
     }
 }
 
-/// Whether this result must be reported in spite of the rate limits. Python needs it if the budget
-/// was charged for the previous response, or if a page is gone.
+/// Whether the result of a fetch must be reported to Python in spite of the rate limits. That is so
+/// if the page is gone, or if Python was queried about serving the previous response stale. Python
+/// may have charged a token for that, and needs the result to refund it.
 fn isRequired(state: *const State, ending: Ending, finding: Finding, current: ?*Object) bool {
     if (state.previous) |previous| {
         if (ending.input.loop().shared.learned.stale_queries.remove(previous.handle)) return true;
