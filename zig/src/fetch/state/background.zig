@@ -16,62 +16,78 @@ const Text = @import("../../proxy/head_writer.zig").Text;
 pub const Kind = enum {
     /// Revalidate a stale response that a client has been served.
     revalidation,
-    /// Fetch a missing or stale response for an operator who warms the cache.
+    /// Fetch a response into the cache if it is missing or stale, for example because an operator
+    /// warms the cache.
     fill,
-    /// Like `fill`, for a predicted request.
+    /// Fetch a response into the cache if it is missing or stale, because a client is predicted to
+    /// request it soon.
     prefetch,
-    /// Revalidate a response before it expires.
+    /// Revalidate a cached response before it expires, so that no client has to wait for the
+    /// origin.
     refresh_ahead,
-    /// Like `prefetch`, but only from a peer's cache and never from an origin.
+    /// Copy a response from another node's cache into this one, before a client requests it. No
+    /// origin is contacted.
     peer_copy,
-    /// Fetch or revalidate a page in any state, and remove it if it is no longer public. It stays
-    /// after a status such as 403, which may concern this node and not the page.
+    /// Fetch a page to see whether it has changed, even if its cached copy is fresh. The copy is
+    /// removed if the page is no longer public. It stays after a status such as 403, which may only
+    /// mean that the origin blocks this node.
     check,
-    /// A second check, after the first one got a status such as 403 or an empty response. This
-    /// time, the result counts for the page; see storing/empty_response.zig.
+    /// Fetch a page a second time, after a background check for changes has got a status such as
+    /// 403 or an empty 200. The first check kept the cached copy, in case the origin had a
+    /// temporary problem. This time, such a response removes or replaces the copy; see
+    /// storing/empty_response.zig.
     confirming_check,
-    /// Send the origin's response to Python, without using the cache.
+    /// Fetch a URL such as a sitemap and pass the origin's response to Python, without reading or
+    /// writing the cache.
     download,
 };
 
-/// The result of a command. Mirrored in neuro/engine/background_fetches.py.
+/// The result of a background fetch that Python has requested, as it is reported back to Python.
+/// Mirrored in neuro/engine/background_fetches.py.
 const Result = struct {
     outcome: enum { skipped, failed, stored, revalidated, downloaded } = .skipped,
-    /// The status of the response, or 0 if there was none.
+    /// The HTTP status that the background fetch has received, or 0 if it got no response.
     status: u16 = 0,
     retry_after_s: u32 = 0,
     first_byte_us: u64 = 0,
     was_awaited: bool = false,
     body_bytes: u64 = 0,
     handle: u64 = 0,
-    /// Whether a check has found that the page is gone, has moved or cannot be shared.
+    /// Whether a background check of a page has removed it from the cache, because the page is
+    /// gone, has moved, or is no longer public.
     is_withdrawn: bool = false,
-    /// Whether the response was an empty 200, which has not replaced the stored one.
+    /// Whether the origin has sent a 200 with an empty body. That suggests a failing application,
+    /// so the cached response was kept.
     is_empty: bool = false,
-    /// The Location of a check's response.
+    /// The Location header, if a background check of a page was redirected. Otherwise it is empty.
     location: []const u8 = "",
-    /// Why a check's response was not stored.
+    /// Why the response to a background check of a page was not stored in the cache, or null.
     reason: ?Reason = null,
 };
 
-/// A longer Location is not reported.
+/// The longest Location header that the result of a background fetch reports to Python. A longer
+/// one is reported as empty.
 const location_bytes_max = 2048;
-/// Enough for the numbers of a `Result`, its reason code and its location.
+/// The size of the buffer in which the result of a background fetch is sent to Python. It has space
+/// for the numeric fields, the reason code and the Location header.
 pub const encoded_result_bytes = 256 + location_bytes_max;
 
 pub const Background = struct {
     kind: Kind = .revalidation,
-    /// The event for the result of Python's command, until it is sent.
+    /// The preallocated message in which Python gets the result of this fetch. It is null if Python
+    /// has not requested the fetch, and after the result has been sent.
     result_event: ?*Blob = null,
-    /// The key of the variant to refresh, and later that of the stored response.
+    /// The cache key that Python has requested, which for a refresh names one variant. Once a
+    /// response is stored, this becomes the key of that response.
     key: []const u8 = "",
     has_slot: bool = false,
-    /// Whether the status, such as 403, may mean that the origin blocks this node. It then says
-    /// nothing about the stored response.
+    /// Whether a background check of a page has got a status, such as 403, that may only mean that
+    /// the origin blocks this node. The status then does not show that the cached page is outdated.
     is_refused: bool = false,
     result: Result = .{},
 
-    /// Whether no client request has triggered the fetch.
+    /// Whether the node fetches on its own initiative, as for a prediction or a periodic check.
+    /// This is false for the revalidation after a stale hit, and for cache warming.
     pub fn isPrefetch(self: *const Background) bool {
         return self.kind != .revalidation and self.kind != .fill;
     }
@@ -80,7 +96,9 @@ pub const Background = struct {
         return self.kind == .check or self.kind == .confirming_check;
     }
 
-    /// Release the slot and send the result. Call while the miss has its fetch. Idempotent.
+    /// End a background fetch: stop counting it toward the site's limit on concurrent background
+    /// requests, and send its result to Python if Python has requested it. Call before `fetch` is
+    /// destroyed, because the result includes its status. Further calls do nothing.
     pub fn finish(
         self: *Background,
         input: *const Input,

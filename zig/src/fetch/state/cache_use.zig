@@ -1,4 +1,5 @@
-//! How a miss uses the cache: the result of its lookup, and the lock and the pin that it owns.
+//! How a miss uses the cache: the result of its lookup, the cache lock with which it collapses
+//! other requests, and the stale response that it keeps in memory for revalidation.
 
 const std = @import("std");
 const cache_lock = @import("../../shared/cache_lock.zig");
@@ -14,35 +15,44 @@ const assert = std.debug.assert;
 
 pub const CacheUse = struct {
     forward: Forward = .@"uri-miss",
-    /// Why the request goes to the origin.
+    /// Why the cache could not serve the request, so that it goes to the origin.
     reason: Reason = .uri_miss,
-    /// Sequence number of the newest purge before the cache lookup.
+    /// The sequence number of the newest purge before the cache lookup. If a later purge matches
+    /// the fetched response, that response is not stored.
     purge_sequence: u64 = 0,
-    /// Sequence number of the newest purge that the slab enforced at the lookup. A later purge was
-    /// still pending then, so it may match `stale`.
+    /// The sequence number of the newest purge that had taken effect at the cache lookup. A later
+    /// purge was still pending then, so it may match the stale response that the lookup has found.
     enforced_purge_sequence: u64 = 0,
     may_collapse: bool = false,
-    /// Whether the origin request has the validators of `stale`.
+    /// Whether the origin request is conditional on the ETag or Last-Modified of the stale
+    /// response.
     is_conditional: bool = false,
-    /// A miss verifies at most one object. The body source verifies any other while sending it.
+    /// Whether this miss has already waited for the checksum of a cached body from before a
+    /// restart. It waits at most once. Any further such body is verified while it is being sent.
     has_verified: bool = false,
     has_invalidated: bool = false,
-    /// Why a cacheable response could not be stored, and the number of failed attempts.
+    /// Why a cacheable response could not be stored, such as a full cache, and how many attempts to
+    /// store it have failed.
     store_rejection: ?Reason = null,
     store_attempts: u8 = 0,
-    /// The unkeyed request headers that do not select the response, so that it is not shared.
+    /// The names of the request headers that keep the response from being shared. They may have
+    /// affected it, but are neither in the cache key nor in its Vary header.
     unshared_by: []const []const u8 = &.{},
 
     // Only the methods below change the remaining fields.
     key: cache_lock.Key = undefined,
-    /// Whether the response may be cached. If so, the miss counts among the fetches of its URL.
+    /// Whether the response may be cached. If so, the miss is registered as a fetch in flight for
+    /// its URL, so that an invalidation of the URL can keep it from storing an old response.
     is_used: bool = false,
-    /// The cache lock that the miss holds.
+    /// The cache lock, if this miss holds it. Concurrent requests for the same key then wait for
+    /// this fetch instead of sending their own.
     lock: ?*cache_lock.Lock = null,
-    /// The pinned response that is being revalidated or replaced.
+    /// The cached response that is being revalidated or replaced. It is pinned, so that its memory
+    /// stays valid even if it is evicted.
     stale: ?*Object = null,
 
-    /// Whether the origin request omits the client's range and preconditions.
+    /// Whether the origin request omits the client's Range and conditional headers. It does if the
+    /// cache needs the complete response for other clients, or sends its own validators.
     pub fn replacesPreconditions(self: *const CacheUse) bool {
         return self.may_collapse or self.is_conditional;
     }
@@ -52,7 +62,8 @@ pub const CacheUse = struct {
         self.key = key;
     }
 
-    /// Set `key`, and clear `may_collapse` if the key is known to be uncacheable.
+    /// Compute the key under which concurrent requests are collapsed, and store it in `key`. If
+    /// that key is marked as uncacheable (hit-for-miss), also clear `may_collapse`.
     pub fn setCollapseKey(
         self: *CacheUse,
         input: *const Input,
@@ -68,14 +79,16 @@ pub const CacheUse = struct {
         }
     }
 
-    /// Count the miss among the fetches of its URL, so that invalidations notice it.
+    /// Register the miss as a fetch in flight for its URL. An invalidation of the URL then keeps it
+    /// from storing a response that may predate the change.
     pub fn begin(self: *CacheUse, loop: *LoopContext) void {
         assert(!self.is_used);
         loop.shared.cache_locks.beginFetch(self.key);
         self.is_used = true;
     }
 
-    /// Record that the miss will neither read nor write the cache any more. Idempotent.
+    /// Record that the miss will neither read nor write the cache any more: unpin its stale
+    /// response, and stop counting it as a fetch in flight for its URL. Further calls do nothing.
     pub fn end(self: *CacheUse, loop: *LoopContext) void {
         self.unpinStale(loop);
         if (self.is_used) loop.shared.cache_locks.endFetch(self.key);
@@ -95,13 +108,16 @@ pub const CacheUse = struct {
         self.stale = null;
     }
 
-    /// Take ownership of a lock that counts the miss among its holders.
+    /// Record that this miss has acquired a cache lock, so that it releases the lock when it ends.
+    /// The lock must already count the miss among its holders.
     pub fn holdLock(self: *CacheUse, lock: *cache_lock.Lock) void {
         assert(self.lock == null);
         self.lock = lock;
     }
 
-    /// Release the lock if the miss holds it, and wake the requests that wait for it.
+    /// Release the cache lock if this miss holds it, and wake the requests that wait for its fetch.
+    /// `result` determines whether they look up the cache again, fetch separately, or share a
+    /// failure.
     pub fn releaseLock(self: *CacheUse, loop: *LoopContext, result: cache_lock.Result) void {
         const lock = self.lock orelse return;
         self.lock = null;

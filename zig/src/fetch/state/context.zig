@@ -1,4 +1,5 @@
-//! What the misses of one thread share: working memory, IDs, and the state of their reports.
+//! The state that all cache misses of one engine thread share: temporary memory, the counter for
+//! IDs, and the reports that have not been sent to Python yet.
 
 const anonymous_mappings = @import("../../anonymous_mappings.zig");
 const Fetches = @import("../../upstream/fetch.zig").Fetches;
@@ -6,20 +7,25 @@ const ReportBatch = @import("report_batch.zig").ReportBatch;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Worker = @import("../../downstream/thread_state.zig").Worker;
 
-/// Working memory for one step. A typical request needs about 10 KiB, and untouched pages cost
-/// nothing. A response with thousands of tags needs about 1 MiB.
+/// The size of a thread's temporary memory, which is reused each time that it works on a miss. A
+/// typical request needs about 10 KiB, and untouched pages cost nothing. A response with thousands
+/// of tags needs about 1 MiB.
 pub const scratch_bytes = 4 << 20;
 
 pub const Context = struct {
     worker: *Worker,
     fetches: *Fetches,
-    /// Nonce of the newest Vary marker.
+    /// The counter from which this thread takes the ID of each new Vary marker, the cache entry
+    /// that lists a URL's variants. The ID is part of the variants' keys, so a new marker never
+    /// finds old variants. Versions of sliced files get their IDs from this counter too.
     nonce: u64,
     last_id: u56 = 0,
-    /// When the oldest write that is still in the thread pool was submitted.
+    /// When this thread submitted its oldest cache write that the thread pool has not finished, or
+    /// null if there is none. A long delay shows that the disk cannot keep up.
     oldest_write_ms: ?u64 = null,
     has_warned_of_proxy: bool = false,
-    /// The events of each kind since its last report; see `control_plane.sample`.
+    /// For each kind of sampled report to Python, the number of events that were skipped since the
+    /// last one was sent. The next report stands for them too; see `control_plane.sample`.
     unreported: struct {
         fetches: u32 = 0,
         failures: u32 = 0,
@@ -29,10 +35,12 @@ pub const Context = struct {
         stale_results: u32 = 0,
         page_results: u32 = 0,
     } = .{},
-    /// Until this time, the results of revalidations after a stale query are not batched.
+    /// Until this time, the results of revalidations are sent to Python at once instead of in
+    /// batches, because Python needs them to decide whether more expired responses may be served.
     urgent_results_until_ms: u64 = 0,
-    /// Reports, results for learning and queries have separate batches. A failed fetch sends the
-    /// batch of reports early, and should not send the others too.
+    /// Messages that wait to be sent to Python together. Reports about requests, results of
+    /// revalidations, and queries have separate batches. A failed fetch sends the batch of reports
+    /// early, and should not send the others too.
     report_batch: ReportBatch = .{},
     learning_batch: ReportBatch = .{},
     query_batch: ReportBatch = .{},
@@ -42,13 +50,15 @@ pub const Context = struct {
         return .{ &self.report_batch, &self.learning_batch, &self.query_batch };
     }
 
-    /// Return a new ID. As in a request ID, its top byte is the number of the thread.
+    /// Return a new ID for a miss or for a query to Python. Its top byte is the number of the
+    /// thread, as in a request ID, so it is unique among all threads.
     pub fn nextId(self: *Context) u64 {
         self.last_id += 1;
         return @as(u64, self.worker.loop.number) << 56 | self.last_id;
     }
 
-    /// Return empty working memory. Earlier results in it become invalid.
+    /// Return an allocator for the thread's temporary memory, starting empty. Everything that was
+    /// allocated from it before becomes invalid.
     pub fn scratch(self: *Context) Scratch {
         return .init(self.scratch_buffer);
     }

@@ -1,4 +1,5 @@
-//! The error that every step of a miss may return.
+//! The error type of the functions that process a cache miss.
 
-/// A step fails only if it runs out of working memory or heap; see `failure.abort`.
+/// The only error that processing a miss can return: the thread's temporary memory or the heap has
+/// run out. `failure.abort` then ends the request. Origin failures are handled as ordinary results.
 pub const Error = error{OutOfMemory};

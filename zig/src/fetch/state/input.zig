@@ -1,7 +1,7 @@
-//! The request that a miss serves, with its thread and its memory.
+//! The request that a cache miss serves, together with its thread and its memory.
 //!
-//! Code that only makes decisions takes this instead of the miss. It gives no access to the stage,
-//! the client, or the locks and pins of the miss.
+//! Functions that only make decisions take this struct instead of the whole `Miss`. They therefore
+//! cannot change the stage of the miss, write to its client, or release its locks.
 
 const std = @import("std");
 const anonymity = @import("../../rules/origin/anonymity.zig");
@@ -24,25 +24,30 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 pub const Input = struct {
     context: *Context,
-    /// The ID of the miss.
+    /// The ID of the cache miss, which is unique among all threads. Messages to Python include it.
     id: u64,
-    /// Memory that lives as long as the miss.
+    /// An allocator for data that is needed until the miss ends. All of it is freed together then.
     arena: std.heap.ArenaAllocator,
-    /// The request event.
+    /// The message that has started this miss. It has the client's request, address and cache key.
     event: *request_events.Blob,
-    /// Both point into `event`. `origin_request.prepare` sets `request`.
+    /// `snapshot` has the parsed request, with the site configuration that applied when it arrived.
+    /// `request` is that request as the cache and the origin see it, and is undefined until
+    /// `origin_request.prepare` has run. Both point into `event`.
     snapshot: *request_events.Snapshot,
     request: CacheRequest = undefined,
     is_background: bool,
     /// The length of the request body, if all of it arrived before an origin was contacted.
     buffered_body_bytes: ?u64 = null,
-    /// Whether the request has passed this node before. The earlier pass waits for this one.
+    /// Whether the request has come through this node before, as its CDN-Loop header shows. The
+    /// earlier request waits for this one, so this one must not wait for its cache lock.
     has_passed_before: bool = false,
-    /// Whether the request is for an image that the site optimizes.
+    /// Whether the request is for an image that the site resizes or converts to another format.
     is_image: bool = false,
-    /// How often the request has started over because its version of a sliced file was gone.
+    /// How often the request has started over because a large file, which is cached in slices,
+    /// changed at the origin before the response began.
     restart_count: u8 = 0,
-    /// What a peer has stated about its request.
+    /// If the client is another node: the values from its peer protocol header, such as the
+    /// operation that it requests and the purges that it knows of.
     from_peer: PeerState = .{},
 
     pub fn loop(self: *const Input) *LoopContext {
@@ -59,21 +64,24 @@ pub const Input = struct {
         return event.data[event.key_offset..][0..event.key_length];
     }
 
-    /// Return the ID of the site whose rules and origins this miss uses, also after a reload.
+    /// Return the ID of the site whose rules and origins this miss uses. It comes from the
+    /// configuration with which the request began, so a reload does not change it.
     pub fn owner(self: *const Input) u32 {
         return self.snapshot.table.findHost(self.snapshot.request.authority.slice()).owner;
     }
 
-    /// Return `bytes` in memory that outlives the current step. They are copied only if they are in
-    /// the scratch buffer, so any other memory must live as long as this miss.
+    /// Return `bytes` in memory that stays valid until the miss ends. They are copied only if they
+    /// are in the thread's temporary buffer, which is reused as soon as the miss waits. Bytes in
+    /// any other memory are returned as they are, and must already live that long.
     pub fn keep(self: *Input, bytes: []const u8) error{OutOfMemory}![]const u8 {
         const is_in_scratch =
             @intFromPtr(bytes.ptr) -% @intFromPtr(self.context.scratch_buffer.ptr) < scratch_bytes;
         return if (is_in_scratch) try self.arena.allocator().dupe(u8, bytes) else bytes;
     }
 
-    /// Copy `texts` into the memory of this miss. Lists of names often point into a response, an
-    /// object or another miss, which may be freed first.
+    /// Copy a list of strings into memory that stays valid until the miss ends. Lists of header
+    /// names often point into a response, a cached object or another miss, which may be freed
+    /// first.
     pub fn keepAll(self: *Input, texts: []const []const u8) error{OutOfMemory}![]const []const u8 {
         const memory = self.arena.allocator();
         const kept = try memory.alloc([]const u8, texts.len);
@@ -103,19 +111,23 @@ pub const Input = struct {
         );
     }
 
-    /// Return the same as `Exchange.clientTag`, also after the client has left.
+    /// Return a short hash of the client's address, with which the eviction policy counts one
+    /// client's repeated hits only once. Unlike `Exchange.clientTag`, this also works after the
+    /// client has left.
     pub fn clientTag(self: *const Input) ClientTag {
         const event = &self.event.event;
         const address: Address = .{ .family = event.client_family, .bytes = event.client_address };
         return if (self.isForPeer()) .unknown else .of(address.hash(self.loop().slab));
     }
 
-    /// Whether this is a background request of this node or of a peer.
+    /// Whether no client is behind this request, because it is a background request of this node or
+    /// of a peer. This is unrelated to whether a client is logged in.
     pub fn isAnonymous(self: *const Input) bool {
         return self.is_background or self.from_peer.is_background;
     }
 
-    /// Return the client address for the origin. A background request has one of the node's own.
+    /// Return the client address to forward to the origin, as in X-Forwarded-For. A background
+    /// request has a fixed placeholder address, so that its response cannot depend on any client.
     pub fn forwardedAddress(self: *const Input, scratch: *Scratch) Scratch.Error![]const u8 {
         if (!self.is_background or self.isFrom(anonymity.check_address)) {
             return self.clientAddress(scratch);
@@ -123,7 +135,8 @@ pub const Input = struct {
         return anonymity.address;
     }
 
-    /// Whether `forwardedAddress` is no client's.
+    /// Whether the origin gets one of the node's placeholder addresses as the client address, as it
+    /// does for background requests, instead of the address of a real client.
     pub fn hasNodeAddress(self: *const Input) bool {
         if (!self.from_peer.is_background) return self.is_background;
         return self.isFrom(anonymity.address) or self.isFrom(anonymity.check_address);
@@ -135,7 +148,9 @@ pub const Input = struct {
             std.mem.eql(u8, &event.client_address, &address.bytes);
     }
 
-    /// Return the request headers and cookies behind `reason`, starting with the `unkeyed` headers.
+    /// Return the names of the request headers and cookies that have kept a response out of the
+    /// cache for this `reason`, for logs and reports. The list starts with `unkeyed`, the headers
+    /// that may affect the response but are not in the cache key.
     pub fn findCauses(self: *const Input, reason: Reason, unkeyed: []const []const u8) Causes {
         var causes = Causes{};
         for (unkeyed) |name| causes.add(.header, name);
@@ -144,8 +159,9 @@ pub const Input = struct {
         return causes;
     }
 
-    /// Move `request` out of the working memory, because the response is evaluated in a later
-    /// step.
+    /// Copy the headers of `request` from the thread's temporary memory into that of the miss. Call
+    /// this before the miss waits: the temporary memory is then reused, but the headers are needed
+    /// again to evaluate the response.
     pub fn keepRequest(self: *Input) error{OutOfMemory}!void {
         const request = &self.request;
         const lines = try self.arena.allocator().dupe(

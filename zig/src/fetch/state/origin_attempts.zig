@@ -2,9 +2,11 @@
 
 const origin_set = @import("../../upstream/origin_set.zig");
 
-/// The request of a miss to its origins, over all attempts. `origin_request.send` sets it.
+/// The request that a miss sends to an origin, and the state of its failover from one origin to the
+/// next. `origin_request.send` sets it.
 pub const OriginRequest = struct {
-    /// Has no Host header, which depends on the origin.
+    /// The serialized request line and headers, which all attempts share. Host is not among them,
+    /// because it depends on the origin that is tried.
     head: struct {
         method: []const u8 = "",
         line: []const u8 = "",
@@ -12,6 +14,6 @@ pub const OriginRequest = struct {
         authenticates_connection: bool = false,
     } = .{},
     attempts: ?origin_set.Attempts = null,
-    /// The origin of the latest attempt.
+    /// The origin server to which the request was last sent, among those that the site has.
     member: *const origin_set.Member = undefined,
 };

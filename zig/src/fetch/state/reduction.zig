@@ -1,40 +1,55 @@
-//! What a miss has sent of its client's headers; see fetch/drivers/reducing.zig.
+//! Records which of its client's headers a miss has sent to the origin. If only a site rule makes a
+//! response cacheable, the shared copy must come from a *reduced* request, which lacks the headers
+//! of any one visitor. See fetch/drivers/reducing.zig.
 
 const Names = @import("../../http/caching/vary.zig").Names;
 
-/// Why a request may be reduced.
+/// The reason to expect that a site rule will make a response cacheable. With such a reason, the
+/// origin request is sent without the visitor's cookies and headers, so that all clients can share
+/// the response.
 pub const Evidence = enum {
-    /// Nothing suggests that a rule shares the response, so the request is complete.
+    /// Nothing suggests that a site rule will make the response cacheable, so the origin gets the
+    /// request with all of the client's headers.
     none,
-    /// The URL's last response needed a rule, or background checks request the URL anyway. If the
-    /// response is not cacheable after all, the complete request follows.
+    /// The URL is known to be public: a site rule made its last response cacheable, or the node's
+    /// background checks request it anyway. The origin gets the request without the visitor's
+    /// headers. If the response is not cacheable after all, the request is repeated with them.
     public_url,
-    /// The site has more pages than its checks can list, and the last new pages in this directory
-    /// needed a rule. The client gets the response even if that guess was wrong.
+    /// The URL is probably public, because a site rule made the last new pages in its directory
+    /// cacheable. This applies only to sites with more pages than the background checks can list.
+    /// The origin gets the request without the visitor's headers, and the client gets the response
+    /// even if it turns out to be uncacheable.
     directory,
-    /// It is a background request, whose response is only for the cache.
+    /// The request is a background request, whose response is only for the cache. It is therefore
+    /// always sent without a visitor's headers.
     no_client,
 };
 
 pub const Reduction = struct {
-    /// Whether a response has been discarded. That happens at most once.
+    /// Whether a response has been discarded and the request sent again, because the origin needed
+    /// a client header that had been removed. That happens at most once per request.
     is_repeated: bool = false,
-    /// Whether that response was to a reduced request, and was not cacheable.
+    /// Whether the request must be repeated with all of the client's headers, because the response
+    /// to the request without them was not cacheable.
     needs_complete_request: bool = false,
-    /// Whether the origin seems to have rejected the reduced request: its response was not
-    /// cacheable, and had no status such as 429 or 503, which shows an overload instead.
+    /// Whether the origin seems to have rejected a request because the visitor's headers were
+    /// removed. That is assumed if the response was not cacheable, unless its status was 429 or
+    /// 5xx, which shows an overload or a failure instead.
     was_rejected: bool = false,
-    /// Whether the response is being stored although only a rule makes it cacheable.
+    /// Whether the response is being stored although only a site rule, and not the origin's own
+    /// caching headers, makes it cacheable.
     is_shared_by_rule: bool = false,
-    /// The latest origin request. The names are those of its client headers.
+    /// What the latest origin request has revealed about the client. `sent` and `removed` name the
+    /// client's headers that it included and omitted.
     request: struct {
         evidence: Evidence = .none,
-        /// Whether it lacks anything that the client has sent.
+        /// Whether the origin request omits any of the client's headers or cookies, or its address.
         is_reduced: bool = false,
         removed: Names = &.{},
         sent: Names = &.{},
         has_ignored_cookies: bool = false,
-        /// Whether it has `anonymity.address` instead of the client's address.
+        /// Whether the origin gets a placeholder (`anonymity.address`) instead of the client's
+        /// address.
         hides_address: bool = false,
     } = .{},
 };

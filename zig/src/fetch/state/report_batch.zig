@@ -1,4 +1,4 @@
-//! One thread's routine messages to Python, held back so that it handles many at a time.
+//! Collects one thread's non-urgent messages to Python, so that Python handles many at a time.
 //!
 //! Most of the cost of a single message is the wake-up of an interpreter whose code has left
 //! the CPU's caches. Batches end at multiples of an interval on the monotonic clock, so all
@@ -15,7 +15,9 @@ pub const ReportBatch = struct {
     count: usize = 0,
     due_ms: u64 = 0,
 
-    /// Take ownership of a message, which may outlive its miss.
+    /// Add a message to the batch that waits to be sent to Python. The batch takes ownership of it,
+    /// so it may outlive its request. A new batch is due at the next multiple of `interval_ms`, and
+    /// a full one is sent at once.
     pub fn add(
         self: *ReportBatch,
         loop: *LoopContext,
@@ -29,7 +31,8 @@ pub const ReportBatch = struct {
         self.count += 1;
     }
 
-    /// Return the time until `flush` is due, or null if the batch is empty.
+    /// Return the milliseconds until the batched messages must be sent to Python with `flush`, or
+    /// null if there are none.
     pub fn remainingMs(self: *const ReportBatch, now_ms: u64) ?u64 {
         return if (self.count == 0) null else self.due_ms -| now_ms;
     }
