@@ -1,4 +1,5 @@
-//! Selects the origin responses from which neuro/features/advice derives the caching advice.
+//! Selects a sample of the origin's responses for the caching advice (neuro/features/advice), which
+//! shows the operator what else could be cached.
 //!
 //! Only pages and assets that will not become hits are sampled, on the node that has contacted the
 //! origin. Sampling sends no request, and a failure only loses the sample.
@@ -22,10 +23,11 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Source = @import("../../shared/limits/sampling_rate.zig").Source;
 const Wyhash = std.hash.Wyhash;
 
-/// Consider a response that is not stored as a sample for the caching advice. If `has_origin_body`
-/// is set, `miss.body` must be open, and the sample also gets a hash of the body.
+/// Consider reporting an uncached response to Python, as a sample for its advice on what else could
+/// be cached. If `has_origin_body` is set, the client gets the origin's own body, and the sample
+/// includes a hash of it. `miss.body` must then be open.
 pub fn offerPassed(miss: *Miss, scratch: Scratch, reason: Reason, has_origin_body: bool) void {
-    // With `client_headers`, the next request stores the response.
+    // The reason `client_headers` needs no advice, because the next request stores the response.
     if (miss.peer.source != null or reason == .client_headers) return;
     const input, const fetch = .{ &miss.input, miss.fetch.? };
     const head = &fetch.reading.head;
@@ -49,8 +51,9 @@ pub fn offerPassed(miss: *Miss, scratch: Scratch, reason: Reason, has_origin_bod
     }
 }
 
-/// Consider a stored or revalidated response as a sample for the caching advice. It is sampled only
-/// if it will rarely be a hit: it has no TTL, or it varies by Cookie or User-Agent.
+/// Consider reporting a stored or revalidated response to Python, as a sample for its advice on how
+/// to get more hits. The response is sampled only if it will rarely be a hit: it has no TTL, or it
+/// varies by Cookie or User-Agent.
 pub fn offerStored(miss: *Miss, object: *Object) void {
     if (miss.peer.source != null) return;
     const input, const fetch = .{ &miss.input, miss.fetch orelse return };
@@ -65,7 +68,9 @@ pub fn offerStored(miss: *Miss, object: *Object) void {
     sample.send(input, fetch, object.status(), object.headers(), sample.hashObject(input, object));
 }
 
-/// Return a sample that lives as long as the miss, or null if the response is not sampled.
+/// Decide whether a response is reported to Python as a sample for the caching advice, based on its
+/// status, its type and the sampling rate. Returns the new sample, which lives as long as the miss,
+/// or null if the response is not selected.
 fn begin(miss: *Miss, status: u16, media_type: []const u8, reason: Reason) ?*ResponseSample {
     const input, const loop = .{ &miss.input, miss.loop() };
     if (input.is_background or input.snapshot.request.method != .get) return null;
@@ -93,14 +98,17 @@ fn begin(miss: *Miss, status: u16, media_type: []const u8, reason: Reason) ?*Res
     return sample;
 }
 
-/// Identify a site and its caching rules, so that new rules start with a full burst of samples.
+/// Return a hash of the site and its caching rules, which is the key of its sampling rate limit.
+/// After a change of the rules, the site thus starts with a full burst of samples.
 fn hashSite(input: *const Input) u64 {
     const snapshot = input.snapshot;
     const host = snapshot.table.findHost(snapshot.request.authority.slice());
     return Wyhash.hash(host.siteId(), snapshot.settings.rules_digest);
 }
 
-/// Whether a rule keeps the request from the cache for another reason than an unknown cookie.
+/// Whether the operator has deliberately kept this request from the cache, with forward
+/// authentication or a bypass rule. A rule that bypasses the cache only because of an unknown
+/// cookie does not count, since that cookie may turn out not to matter.
 fn isExcludedOnPurpose(decision: *const Decision) bool {
     if (decision.needs_authorization) return true;
     for (decision.matches) |match| {
@@ -125,7 +133,9 @@ fn variesByClient(input: *const Input, response_lines: []const u8) bool {
     return false;
 }
 
-/// Hash the cached response that the request would get without its session cookies.
+/// Record in `sample` the body hash of the cached response that this request would get without its
+/// cookies. Python compares it with the origin's response to see whether the cookies affect the
+/// page.
 fn findBaseline(input: *const Input, scratch: *Scratch, sample: *ResponseSample) !void {
     var request = input.request.message;
     const selected = try request_rules.select(scratch, input.snapshot.site, request.headers);
@@ -137,7 +147,9 @@ fn findBaseline(input: *const Input, scratch: *Scratch, sample: *ResponseSample)
     sample.baseline_born_s = object.born();
 }
 
-/// Report the name of a cookie that the origin sets. This is not sampled, because logins are rare.
+/// Report the name of a cookie that the origin sets to Python, for its advice on which cookies
+/// indicate a login. Unlike responses, cookies are not sampled at random, because logins are rare.
+/// Each name is reported at most once in 10 minutes.
 fn reportCookie(input: *const Input, set_cookie: []const u8) void {
     const pair = std.mem.sliceTo(set_cookie, ';');
     const name, _ = std.mem.cutScalar(u8, pair, '=') orelse return;

@@ -1,9 +1,11 @@
-//! Serves a checked page to a client that accepts no compression, such as plain `curl`.
+//! Serves a cached page to a client that accepts no compression, such as plain `curl`, by
+//! decompressing the copy for browsers.
 //!
-//! The background checks store only the variant for browsers, which is usually compressed. The
-//! first such client gets that copy decoded, and a background request then stores the uncompressed
-//! variant, so that later requests are ordinary hits. That request may fail, so a copy is decoded
-//! at most once a second. Another request within that second is an ordinary miss.
+//! The background checks, which keep a site's pages cached, store only the variant for browsers,
+//! and that is usually compressed. The first such client gets that copy decoded. A background
+//! request then stores the uncompressed variant, so that later requests are ordinary hits. That
+//! request may fail, so a copy is decoded at most once a second. Another request within that second
+//! is an ordinary miss.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -28,15 +30,21 @@ const Object = @import("../../arena/object_layout.zig").Object;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Decoding this much takes about 2 ms. A larger page is fetched from the origin.
+/// The largest page that is decompressed for a client that accepts no compression. Decoding this
+/// much takes about 2 ms. A larger page is fetched from the origin.
 const body_bytes_max = 1 << 20;
-/// Separates the lease for decoding a copy from the lease for revalidating it.
+/// A cached object is decompressed at most once a second, and revalidated at most once a second.
+/// Both limits use one table, keyed by the object's hash. This value is mixed into the hash for
+/// decompression, so that the two limits do not block each other.
 const lease_salt: u64 = 0x9e3779b97f4a7c15;
-/// The selecting headers that a background request keeps. With any other one, it would store
-/// another variant than the one that the client needs.
+/// The request headers that the background request for a page's uncompressed variant keeps. If the
+/// page varies by any other header that the client has sent, that request would store a different
+/// variant than the client needs.
 const kept_names = [_][]const u8{ "accept", "accept-language", "user-agent" };
 
-/// Return the copy for browsers, if the request has no variant in `own` and may get that copy.
+/// For a client that accepts no compression, return the cached variant for browsers, so that it can
+/// be decompressed. `own` is the result of the client's own lookup. Returns null if that has found
+/// a variant, or if the copy for browsers is missing, not current, or unsuitable.
 pub fn findCopy(
     input: *const Input,
     scratch: *Scratch,
@@ -79,15 +87,16 @@ fn isEligible(input: *const Input) bool {
         input.loop().shared.checked_pages.find(input.owner(), input.primaryKey()) == .listed;
 }
 
-/// Serve the result of `findCopy`, and finish. Returns false if the request needs a fetch after
-/// all, because the copy was decoded a moment ago, or is corrupt or too large once decoded.
+/// Serve a client that accepts no compression by decompressing the cached variant for browsers, and
+/// finish the miss. Returns false if the request needs a fetch after all: there is no suitable
+/// copy, it was already decompressed within the last second, or it is corrupt or too large.
 pub fn tryServe(miss: *Miss, scratch: *Scratch, own: *const lookup.Found) Error!bool {
     const loop = miss.loop();
     if (!miss.hasClient() or loop.shared.buffer_budget.isUnderPressure()) return false;
     const found, const plan = try findCopy(&miss.input, scratch, own) orelse return false;
     const object = found.object.?;
     if (!loop.shared.leases.tryTake(object.hash ^ lease_salt, loop.now_ms)) return false;
-    // Variants are unreachable without their marker.
+    // Count a use of the Vary marker too. If it were evicted, no variant could be found.
     if (found.marker) |marker| loop.slab.touch(marker, .unknown);
     const reason: Reason = if (plan.action == .serve_fresh) .fresh else .stale_checked;
     const allocator = loop.memory.allocator();

@@ -1,4 +1,5 @@
-//! Passes the response to a background fetch of the kind `download` to Python, without the cache.
+//! Passes the origin's response to Python without using the cache. Python requests such a
+//! background fetch, of the kind `download`, to read a file such as a sitemap.
 //!
 //! The first notification has the header lines, and the others have the body as the origin sent it.
 //! Each starts with the ID of the command. neuro/engine/background_fetches.py joins them.
@@ -12,11 +13,14 @@ const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// A full sitemap has about 6 MiB without compression. Mirrored in background_fetches.py.
+/// The largest response body that the engine downloads for Python. A sitemap with the maximum
+/// number of URLs has about 6 MiB without compression. Mirrored in background_fetches.py.
 const body_bytes_max = 16 << 20;
 const body_timeout_ms = 30_000;
 
-/// Send what has arrived. This runs for the head, for each full window, and at the end.
+/// Send Python the part of a downloaded response that has arrived since the last call. This runs
+/// when the headers have arrived, each time that the receive buffer is full, and at the end. It
+/// finishes the miss when the body is complete, has failed, is too large, or has timed out.
 pub fn advance(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const fetch, const result = .{ miss.fetch.?, &miss.background.result };
     if (miss.stage == .fetching) {

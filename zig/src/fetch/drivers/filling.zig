@@ -1,5 +1,6 @@
-//! Runs the stage `filling`: feeds the body to a cache fill, starts the client's response, and goes
-//! on after the fill has ended. storing/cache_fill.zig writes to the slab and makes the decisions.
+//! Runs the stage `filling` of a miss, in which the response is written to the cache while clients
+//! read it. This file feeds the body to the cache fill, starts the client's response, and handles
+//! the end of the fill. storing/cache_fill.zig does the writing and makes the decisions.
 
 const body_filter = @import("../forwarding/body_filter.zig");
 const client_response = @import("../client_response.zig");
@@ -19,12 +20,13 @@ const Object = @import("../../arena/object_layout.zig").Object;
 const Objects = @import("../storing/cache_entry.zig").Objects;
 const Reason = @import("../../http/caching/types.zig").Reason;
 
-/// Start storing `objects`, with the body of `source` or else that of the fetch. Takes ownership of
-/// `head`, which is sent once the object can be read.
+/// Start writing a response to the cache, as described by `objects`. The body is copied from the
+/// cached object `source` if that is set, and otherwise comes from the fetch. Takes ownership of
+/// `head`, the client's response headers, which are sent once the new object can be read.
 ///
-/// If the fill cannot start, the response is evaluated again, now or in a later step. Then
-/// `cache.store_rejection` has the reason, or is null if the response must be placed under a newer
-/// Vary marker.
+/// If the write cannot start, the response is evaluated again, now or later.
+/// `cache.store_rejection` then has the reason. It is null if another request has changed the URL's
+/// list of variants (its Vary marker), in which case storing is tried again.
 pub fn begin(
     miss: *Miss,
     objects: *const Objects,
@@ -65,7 +67,8 @@ fn isNeeded(miss: *const Miss) bool {
         miss.image.result != null;
 }
 
-/// Write what has arrived. Fails only before the response has started.
+/// Write the body bytes that have arrived to the cache, and start the client's response as soon as
+/// the new object can be read. This can return an error only before that response has started.
 pub fn advance(miss: *Miss, fill: *CacheFill) Error!void {
     if (fill.head != null) switch (fill.open()) {
         .needs_job => return miss.submit(runWrite, phases.onJobDone),
@@ -118,7 +121,9 @@ fn stream(miss: *Miss, fill: *CacheFill) void {
     }
 }
 
-/// Wait for more bytes, unless the response has become a live stream or has no readers.
+/// Wait for more body bytes of a response that is being cached. If the origin has paused for so
+/// long that the response counts as a live stream, stop caching it and pass it through instead. If
+/// no client has read it for too long, abort it.
 fn wait(miss: *Miss, fill: *CacheFill) void {
     if (fill.mayBeLiveStream() and long_lived.admitIfSilent(miss)) {
         return continueWithoutCache(miss, fill);
@@ -135,14 +140,16 @@ fn publish(miss: *Miss, fill: *CacheFill) void {
     miss.finish();
 }
 
-/// Give up the fill, and finish. The responses of its readers are aborted.
+/// Stop writing the response to the cache, and finish the miss. The clients that were reading the
+/// incomplete object have their responses aborted.
 pub fn abort(miss: *Miss) void {
     report.recordBrokenBody(miss, miss.input.primaryKey());
     miss.finish();
 }
 
-/// Give up a fill that has run out of space or has become a live stream. The first client gets the
-/// rest directly from the origin, and the responses of other readers are aborted.
+/// Stop caching a response, because the cache has no space for it or it has turned out to be a live
+/// stream. The client that caused the fetch gets the rest directly from the origin. Other clients
+/// that were reading the incomplete object have their responses aborted.
 fn continueWithoutCache(miss: *Miss, fill: *CacheFill) void {
     const loop = miss.loop();
     loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);

@@ -25,21 +25,26 @@ const Miss = @import("../miss.zig").Miss;
 const Rule = @import("../../rules/action.zig").ForwardAuth;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Request headers that are about the origin's response, or that could name another request.
+/// Request headers that are not sent to the authentication server. They either concern only the
+/// origin's response, or would let a client claim another method or URL than the one it requests.
 const withheld = http_headers.staticNames(&.{
     "accept-encoding", "if-match",          "if-unmodified-since", "x-forwarded-method",
     "x-forwarded-uri", "x-original-method", "x-original-uri",      "x-original-url",
 });
-/// Headers of a denial that `failure.send` writes.
+/// Headers that are removed from an authentication server's denial before it goes to the client,
+/// because `failure.send` writes its own.
 const regenerated = http_headers.staticNames(&.{
     "cache-control", "cache-status", "content-length", "content-type", "date",
 });
-/// In a cache in front of this node, these would take precedence over Cache-Control.
+/// Matches the response headers that control caching in a CDN, such as Surrogate-Control. They are
+/// removed from responses that need authorization, because a cache in front of this node would obey
+/// them instead of `Cache-Control: private`.
 const targeted = struct {
     const older_names =
         http_headers.staticNames(&.{ "edge-control", "surrogate-control", "x-accel-expires" });
 
-    /// Each CDN may define its own name with this suffix (RFC 9213 section 2.4).
+    /// Whether a response header controls caching in a CDN. Any name that ends in `-cache-control`
+    /// counts, because each CDN may define its own (RFC 9213 section 2.4).
     pub fn has(_: @This(), name: []const u8) bool {
         return std.ascii.endsWithIgnoreCase(name, "-cache-control") or older_names.has(name);
     }
@@ -95,9 +100,10 @@ fn spellNormalPath(scratch: *Scratch, path: *const rules_path.Path) Scratch.Erro
 
 fn begin(miss: *Miss, scratch: *Scratch, rule: *const Rule, target: []const u8) Error!void {
     const settings = miss.input.snapshot.settings;
-    // A prefetch would follow the redirect to the login page.
+    // Decline a browser's prefetch, which would follow the redirect to the login page.
     if (lookup.isSpeculative(&miss.input)) return failure.reject(miss, scratch, .prefetch_declined);
-    // Predictions would reveal the URLs that authorized users visit.
+    // Exclude the request from learning, because predictions would reveal the URLs that authorized
+    // users visit.
     (miss.client() orelse return miss.finish()).account.access.flags &= ~abi_types.AccessFlag.open;
     const headers = try miss.input.clientHeaders(scratch);
     if (forwarding.isLoop(headers, settings.cdn_id)) return fail(miss, scratch);
@@ -136,7 +142,8 @@ fn serialize(
     return headers.serialize(scratch);
 }
 
-/// Send the request of the pending rule, for which the miss has a slot.
+/// Send the request to the authentication server of the current rule. The miss must already have
+/// been granted one of that server's limited connections.
 pub fn startFetch(miss: *Miss) Error!void {
     const fetch = try miss.input.context.fetches.create(
         &miss.memory.account,
@@ -159,13 +166,14 @@ pub fn startFetch(miss: *Miss) Error!void {
     miss.enter(.authorizing);
 }
 
-/// Act on the server's response once it is complete. Returns true if it allows the request, which
-/// is then in the stage `routing` again.
+/// Act on the authentication server's response once it is complete. Returns true if the server
+/// allows the request, which is then in the stage `routing` again. Returns false if the response is
+/// still incomplete, or if the client has been sent a denial or an error.
 pub fn receive(miss: *Miss, scratch: *Scratch) Error!bool {
     const fetch = miss.fetch.?;
     const attempts = &miss.origin.attempts.?;
     if (fetch.phase == .failed) {
-        // This logs the failure. The set allows no retries.
+        // This call only logs the failure. Requests to an authentication server are not retried.
         _ = attempts.retry(fetch, miss.loop().now_ms);
         try fail(miss, scratch);
         return false;
@@ -202,7 +210,7 @@ fn allow(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     miss.enter(.{ .routing = .{} });
 }
 
-/// Send the server's response to the client. It is usually a redirect to a login page.
+/// Send the authentication server's denial to the client. It is usually a redirect to a login page.
 fn deny(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const fetch = miss.fetch.?;
     if (fetch.phase != .done) return fail(miss, scratch); // The body exceeds the window.
@@ -217,7 +225,8 @@ fn deny(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     });
 }
 
-/// Reject a request about which the server has made no decision.
+/// Respond with 502, because the authentication server has neither allowed nor denied the request.
+/// For example, it is unreachable or has returned a 5xx status.
 pub fn fail(miss: *Miss, scratch: *Scratch) Error!void {
     abi_types.bump(&miss.loop().stats.auth_errors, 1);
     try failure.send(miss, scratch, .{
@@ -227,7 +236,9 @@ pub fn fail(miss: *Miss, scratch: *Scratch) Error!void {
     });
 }
 
-/// Return the headers of an origin request with the user's identity.
+/// Return the headers of an origin request with those that the authentication servers have supplied
+/// to identify the user. Headers with the same names from the client are removed, so that it cannot
+/// forge an identity.
 pub fn addIdentity(miss: *const Miss, scratch: *Scratch, request: Headers) Error!Headers {
     if (!miss.input.snapshot.decision.isForOneUser()) return request;
     var headers = request;
@@ -236,8 +247,10 @@ pub fn addIdentity(miss: *const Miss, scratch: *Scratch, request: Headers) Error
     return headers.extend(scratch, (try Headers.parse(scratch, miss.authorization.identity)).lines);
 }
 
-/// Return the headers of a response with the server's cookies, which renew a session, and with
-/// `private`, because a cache in front of this node would serve it without authorization.
+/// Return the headers of a response to a request that has passed forward authentication. This adds
+/// the authentication server's cookies, which may extend the user's session. It also sets
+/// `Cache-Control: private`, because a cache in front of this node would otherwise serve the
+/// response without authorization.
 pub fn protectResponse(miss: *const Miss, scratch: *Scratch, response: Headers) Error!Headers {
     if (miss.authorization.allowed_count == 0) return response;
     var directives: std.ArrayList([]const u8) = .empty;
@@ -251,6 +264,6 @@ pub fn protectResponse(miss: *const Miss, scratch: *Scratch, response: Headers) 
         .name = "Cache-Control",
         .value = try scratch.join(", ", directives.items),
     });
-    // The origin's cookies come last, so that its logout takes precedence over a renewal.
+    // The origin's cookies come last, so that a logout there overrides an extension of the session.
     return (try Headers.parse(scratch, miss.authorization.cookies)).extend(scratch, headers.lines);
 }

@@ -1,7 +1,9 @@
-//! Responds to the preload requests of proxy/prediction/image_preloads.zig.
+//! Responds to a browser's request to preload an image of the page that its user will probably open
+//! next. proxy/prediction/image_preloads.zig causes these requests with `Link` headers.
 //!
-//! After a delay, the browser is redirected to the image if that would be a hit, and if the
-//! visitor's budget can pay for it. Any other request is declined. None reaches an origin.
+//! After a delay, the browser is redirected to the image's real URL. That requires that the image
+//! is cached, and fits into the visitor's allowance for preloaded bytes. Any other request is
+//! declined. None reaches an origin.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -22,15 +24,19 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
 pub const status = 307;
-/// The delay before a preload is redirected, so that the current page can load its own files first.
-/// On a slow link, the redirect arrives even later, because it queues behind those files on the
+/// How long the node holds a browser's request to preload an image of the next page, before it
+/// redirects the request to that image. The current page can thus load its own files first. On a
+/// slow link, the redirect arrives even later, because it queues behind those files on the
 /// connection.
 const delay_ms = 1_500;
-/// Delays end at multiples of this interval, so that a busy thread wakes up once for many of them.
+/// The delays of image preload requests end at multiples of this interval, so that a busy thread
+/// wakes up once for many of them.
 const delay_step_ms = 125;
-/// The image must still be fresh when the browser has followed the redirect.
+/// A browser may preload a cached image only if this much of its TTL is left, so that it is still
+/// fresh when the browser has followed the redirect to it.
 const remaining_ttl_s_min = 10;
-/// One image must not take a visitor's whole budget.
+/// The largest image that a browser may preload. Each visitor has an allowance of bytes for
+/// preloads that may go unused, and one image must not take all of it.
 const image_bytes_max = PrefetchBudgets.budget_bytes / 2;
 
 /// Respond to a browser's request to preload an image. The request is held for `delay_ms`, and then
@@ -57,7 +63,9 @@ pub fn serve(miss: *Miss, scratch: *Scratch) Error!void {
     miss.setTimer(std.mem.alignForwardAnyAlign(u64, now_ms + delay_ms, delay_step_ms) - now_ms);
 }
 
-/// Return the size in bytes of the cached image, or null if this request must not preload it.
+/// Return the size in bytes of the cached image that a browser wants to preload. Returns null if
+/// the preload must be declined, for example because the image is not cached, is too large, or
+/// expires soon.
 pub fn findSize(input: *Input, scratch: *Scratch) Scratch.Error!?u64 {
     const loop = input.loop();
     const request = &input.snapshot.request;
@@ -75,7 +83,8 @@ pub fn findSize(input: *Input, scratch: *Scratch) Scratch.Error!?u64 {
     return if (image.bodyLength() <= image_bytes_max) image.bodyLength() else null;
 }
 
-/// Whether a browser would resolve the target on the same host (RFC 3986 section 4.2).
+/// Whether a request target is safe as the Location of a redirect, because a browser would resolve
+/// it on the same host. `//example.org/a`, for example, is not (RFC 3986 section 4.2).
 fn isLocalPath(target: []const u8) bool {
     return !std.mem.startsWith(u8, target, "//") and !std.mem.startsWith(u8, target, "/\\");
 }
@@ -84,7 +93,8 @@ fn redirect(miss: *Miss, exchange: *Exchange, scratch: *Scratch, size_bytes: u64
     const request = &miss.input.snapshot.request;
     image_preloads.expectRequest(miss.loop(), exchange, request);
     request_logging.markOwnResponse(exchange);
-    // Python charges the visitor's budget; see NC_ACCESS_SPECULATIVE.
+    // From this record, Python deducts the image's size from the visitor's allowance for preloads;
+    // see NC_ACCESS_SPECULATIVE.
     const access = &exchange.account.access;
     access.hash[1] = size_bytes;
     access.client_hash = browser_prefetch.identifyVisitor(exchange);

@@ -1,6 +1,8 @@
-//! Runs the stage `invalidating`: holds back the response to an unsafe request until the removal of
-//! what it has changed is durable. storing/invalidation.zig does the removal. Meanwhile, Python
-//! purges the paths in X-Cache-Invalidate (neuro/features/purge).
+//! Runs the stage `invalidating` of a miss. After a write request such as a POST, the cached
+//! responses that it has changed are removed (storing/invalidation.zig). The client's response is
+//! held back until that removal is on disk, so that the client never sees the old content again.
+//! Meanwhile, Python purges the paths that the origin lists in X-Cache-Invalidate
+//! (neuro/features/purge).
 
 const caching_invalidation = @import("../../http/caching/invalidation.zig");
 const classification = @import("../../http/classification.zig");
@@ -17,7 +19,8 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Stage = @import("../stage.zig").Stage;
 
-/// Longer than a purge may take without a quorum.
+/// How long a response waits for Python to purge the paths in its X-Cache-Invalidate header. This
+/// is longer than a purge takes to fail in a cluster without a quorum.
 const purge_timeout_ms = 8000;
 
 /// Remove the cached responses that a write request has changed, such as that of a POST's own URL.
@@ -49,7 +52,7 @@ pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
 
 fn purgeAnnouncedPaths(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
     const input = &miss.input;
-    // The node that relays a request reports it.
+    // For a peer's request, the node to which the client is connected purges the paths.
     if (input.isForPeer() or classification.isSafe(input.request.method)) return;
     if (!classification.isNonError(miss.fetch.?.reading.head.status)) return;
     const paths = try response.combined(scratch, "x-cache-invalidate") orelse return;
@@ -58,7 +61,8 @@ fn purgeAnnouncedPaths(miss: *Miss, scratch: *Scratch, response: Headers) Error!
     try miss.sendQuery("announced-paths", paths, purge_timeout_ms, onReply);
 }
 
-/// Whether the response is held back. It is handled again when the disk and Python have finished.
+/// Whether the response to a write request is held back until the cached responses that it has
+/// changed are removed. The response is handled again when the disk and Python have finished.
 pub fn isWaiting(miss: *const Miss) bool {
     return miss.stage == .invalidating or miss.query != null;
 }

@@ -1,5 +1,5 @@
-//! Sends results, rejections and heartbeats to a client that is a peer. peers/serving.zig makes the
-//! decisions.
+//! Handles a miss whose client is another node of the cluster: sends that peer the result of its
+//! request, a rejection, or heartbeats while it waits. peers/serving.zig makes the decisions.
 
 const std = @import("std");
 const peer_requests = @import("../../proxy/peer_requests.zig");
@@ -18,8 +18,9 @@ const heartbeat_after_us = 200 * std.time.us_per_ms;
 const purge_wait_us_max = 500 * std.time.us_per_ms;
 const purge_poll_ms = 2;
 
-/// Delay a request until this node has applied the purges that its sender knows of. Returns whether
-/// the miss may go on. If not, it has been declined or continues in a later step.
+/// Delay a request from another node until this node has applied all purges that the sender knows
+/// of, so that it cannot get a purged response. Returns true if the request may proceed. Otherwise,
+/// it has been declined, or is checked again after a short timer.
 pub fn awaitPurges(miss: *Miss) error{OutOfMemory}!bool {
     const from_peer = &miss.input.from_peer;
     if (!from_peer.lags_on_purges or from_peer.operation == .relay) return true;
@@ -29,7 +30,8 @@ pub fn awaitPurges(miss: *Miss) error{OutOfMemory}!bool {
     from_peer.lags_on_purges = from_peer.position > applied;
     if (!from_peer.lags_on_purges) return true;
     const started_us = (miss.client() orelse return true).account.started_us;
-    // After one request has waited in vain, others do not wait until this node makes progress.
+    // After one request has waited without success, others do not wait until this node has applied
+    // another purge.
     if (loop.now_us >= started_us + purge_wait_us_max) {
         state.stalled_position.store(applied, .monotonic);
     } else if (state.stalled_position.load(.monotonic) != applied) {
@@ -42,15 +44,17 @@ pub fn awaitPurges(miss: *Miss) error{OutOfMemory}!bool {
     return false;
 }
 
-/// Decline the request if this node must not fetch what its cache lacks, and return whether it did.
+/// Decline another node's request that has missed the cache, if this node must not fetch it from
+/// the origin. That is so if the peer wants only a cached copy, or if the origin is unreachable
+/// from here. Returns whether the request was declined.
 pub fn declineIfCacheOnly(miss: *Miss) error{OutOfMemory}!bool {
     const is_cache_only = peers_serving.isCacheOnly(&miss.input);
     if (is_cache_only) try decline(miss);
     return is_cache_only;
 }
 
-/// Respond that this node cannot serve the request, so that the peer tries its next source, and
-/// finish.
+/// Respond to another node that this node cannot serve its request, and finish the miss. That node
+/// then tries another peer or the origin.
 pub fn decline(miss: *Miss) error{OutOfMemory}!void {
     miss.finish();
     try sendDeclined(miss);
@@ -66,14 +70,17 @@ fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
     miss.execute(command);
 }
 
-/// Record that the response comes from the origin or from the cache.
+/// If the client is another node, mark the response as served, as opposed to declined or failed.
+/// The mark also says whether the key is uncacheable, so that the peer can send further requests
+/// directly to the origin.
 pub fn recordResponse(miss: *const Miss) void {
     if (!miss.input.isForPeer()) return;
     miss.downstream.setPeerResult(peers_serving.findResult(&miss.input, &miss.cache));
 }
 
-/// Keep the peer from storing the response if one of `headers`, such as Set-Cookie, is meant only
-/// for the peer's client. The peer then gets a plain response instead of a cache entry.
+/// If the client is another node, keep it from caching a response that has a header for one user
+/// only, such as Set-Cookie. The response is then sent without the metadata that the peer needs to
+/// store a copy.
 pub fn keepPrivateHeaders(
     miss: *const Miss,
     scratch: *Scratch,
@@ -85,14 +92,17 @@ pub fn keepPrivateHeaders(
         try peers_serving.hasPrivateHeaders(&miss.input, scratch, headers);
 }
 
-/// Keep the peer from storing a response whose body this node has rejected. The peer then gets a
-/// plain response instead of a cache entry.
+/// If the client is another node, keep it from caching a response that this node has decided not to
+/// store, for example because the body failed its digest check. The response is then sent without
+/// the metadata that the peer needs to store a copy.
 pub fn preventCopy(miss: *const Miss) void {
     if (miss.input.isForPeer()) (miss.client() orelse return).from_peer.is_for_one_client = true;
 }
 
-/// Send the heartbeats that are due, and decline the requests for which this node cannot connect to
-/// the origin. Their fetches continue to connect, to find out whether the origin is down.
+/// Go through the requests from other nodes that still wait for a response. Send a 102 heartbeat to
+/// those that have waited long, so that the peer does not consider this node dead. Decline those
+/// for which this node cannot connect to the origin. Their fetches keep trying to connect, to find
+/// out whether the origin is down.
 pub fn checkWaiting(misses: *Misses) void {
     const loop = misses.loop();
     var next = if (loop.cluster.own != 0) misses.all.first else null;

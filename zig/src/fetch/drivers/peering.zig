@@ -1,5 +1,6 @@
-//! Runs the stage `peering`: sends a miss to one peer after another, and then to the origin.
-//! peers/request.zig and peers/response.zig make the decisions.
+//! Runs the stage `peering` of a miss, which requests the response from other nodes of the cluster,
+//! one after another, and from the origin if none of them supplies it. peers/request.zig and
+//! peers/response.zig make the decisions.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -29,11 +30,12 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
-/// The allowance for rounding when the age of a copy is compared with the duration of its fetch.
-/// Both are in whole seconds.
+/// A peer's response counts as a hit in that peer's cache if its age exceeds the duration of the
+/// request by at least this much. The margin is needed because both are rounded to whole seconds.
 const rounding_error_s = 2;
 
-/// Start the fetch that lookup.zig has planned, at a peer or at the origin.
+/// Start fetching a response that the cache lacks: from another node if a suitable one exists, and
+/// otherwise from the origin. This may first query Python for the nodes that have a copy.
 pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     if (!peers_request.mayUsePeers(&miss.input) or needsOrigin(miss)) {
         return origin_request.send(miss, scratch);
@@ -52,7 +54,8 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
 }
 
 /// Whether this node must send the request to the origin itself, because no peer can do better.
-/// Examples are a download of a sitemap, and a check of a page that this node owns.
+/// Examples are the download of a sitemap, and a background check of a page that this node is
+/// responsible for fetching.
 fn needsOrigin(miss: *const Miss) bool {
     const input = &miss.input;
     if (miss.background.isCheck()) {
@@ -63,7 +66,8 @@ fn needsOrigin(miss: *const Miss) bool {
         input.has_passed_before;
 }
 
-/// Send the request of a slice transfer to a peer or to the origin.
+/// Request the missing slices of a large file from another node or from the origin. With
+/// `uses_owner`, the node that fetches this file for its neighbors is tried first.
 pub fn beginSlices(miss: *Miss, scratch: *Scratch, uses_owner: bool) Error!void {
     const state, const input = .{ &miss.peer, &miss.input };
     peers_request.chooseSliceSources(state, input, &miss.cache, &miss.slices, uses_owner);
@@ -129,7 +133,8 @@ fn findTimeLeftMs(miss: *const Miss, fetch: *const Fetch) u64 {
     return deadline_ms -| miss.loop().now_ms;
 }
 
-/// Continue a miss that waits for a peer.
+/// Continue a miss that has sent its request to another node. Depending on what has arrived, keep
+/// waiting, use that peer's response, or try the next peer or the origin.
 pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     if (miss.slices.transfer) |transfer| _ = try transfer.send();
@@ -149,7 +154,8 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
             try failure.respond(miss, scratch, cause);
         },
         .without_client => |plain| {
-            // A cacheable response that is not sent as an entry must come from the origin.
+            // The peer has sent a cacheable response without the metadata for storing it. To get a
+            // copy, this node must try the next source.
             const status = fetch.reading.head.status;
             const is_expected =
                 background.acceptsStatus(miss, status) or (status == 206 and miss.peer.has_range);
@@ -169,14 +175,16 @@ fn wait(miss: *Miss, scratch: *Scratch) Error!void {
     if (left_ms > 0) miss.fetch.?.setAlarm(left_ms) else try fail(miss, scratch, "timeout");
 }
 
-/// Record that the peer has failed, and try the next source if the request may be sent again.
+/// Record that a request to another node has failed, and try the next peer or the origin. If the
+/// request cannot be sent twice, such as a POST that is already under way, respond with an error.
 fn fail(miss: *Miss, scratch: *Scratch, detail: []const u8) Error!void {
     peers_request.recordFailure(&miss.peer, &miss.input, miss.fetch.?, detail);
     if (mayResend(miss.fetch)) return tryNext(miss, scratch);
     try failure.respond(miss, scratch, .invalid);
 }
 
-/// Discard the peer's response, and try the next source.
+/// Discard another node's response, and send the request to the next peer or to the origin. If a
+/// part of a streamed request body has already been consumed, respond with an error instead.
 fn tryNext(miss: *Miss, scratch: *Scratch) Error!void {
     if (miss.peer.is_body_streamed and miss.upload.state != .connecting) {
         return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
@@ -260,13 +268,15 @@ fn tryPassExpiredRange(
     return true;
 }
 
-/// Whether the peer had the copy before it got the request, so that no origin was waited for.
+/// Whether a peer had its response in the cache before it got this request, so that the client has
+/// not waited for an origin. This is inferred from the age of the response.
 fn predatesRequest(miss: *const Miss, copy: *const peers_response.Copy) bool {
     const elapsed_s = (miss.loop().now_us -| miss.fetch.?.started_us) / std.time.us_per_s;
     return copy.entry.now_s -| copy.entry.born_s >= elapsed_s + rounding_error_s;
 }
 
-/// Send the client to the peer. No cache may store the redirect, because the object can move.
+/// Redirect the client to the node that has the object, with status 307. No cache may store the
+/// redirect, because the object can move.
 fn redirect(miss: *Miss, scratch: *Scratch, location: []const u8) Error!void {
     miss.releaseLock(.retry_lookup);
     try failure.send(miss, scratch, .{
@@ -278,8 +288,9 @@ fn redirect(miss: *Miss, scratch: *Scratch, location: []const u8) Error!void {
     });
 }
 
-/// Return whether a peer's copy is a large file that this node caches in slices. If so, only its
-/// manifest is stored now, and a slice transfer reads the body.
+/// Decide whether a response from a peer's cache is part of a large file that this node caches in
+/// slices, and prepare for that if so. Only the file's headers and layout (its manifest) are then
+/// stored now. The body is stored slice by slice while it is sent to the client.
 fn trySlice(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!bool {
     if (!copy.needs_slices and !miss.peer.has_range) return false;
     const is_sliced = try slices.interpretCopy(
@@ -293,12 +304,14 @@ fn trySlice(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Er
     );
     if (!is_sliced) return false;
     miss.slices.skips_slices = copy.needs_slices and miss.peer.progress.handling != .copy;
-    // A transfer can resume a body, so it need not wait as long as the origin may pause.
+    // A broken download of slices can be resumed, so it need not wait as long as the origin may
+    // pause.
     miss.fetch.?.body_timeout_ms = 0;
     return true;
 }
 
-/// Describe a response to which the peer has already applied the site's rules.
+/// Wrap the headers of a peer's response as a result of the site's rules that changes nothing. The
+/// peer has already applied those rules, so this node must not apply them again.
 fn unchanged(headers: Headers) Transformed {
     return .{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged };
 }

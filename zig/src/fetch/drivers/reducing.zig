@@ -1,4 +1,5 @@
-//! Keeps a client's headers out of the responses that a site rule shares.
+//! Keeps one visitor's cookies and headers from affecting a response that a site rule makes
+//! cacheable for all clients.
 //!
 //! A site rule can make a page cacheable although its origin sends no caching headers. Such a page
 //! may depend on any header of the request, such as Accept-Language, without saying so in Vary. The
@@ -18,7 +19,7 @@
 //! The node repeats a client's request in two cases, both after a reduced request: the response is
 //! not cacheable, or its Vary lists a header that was removed. A repeated request could run an
 //! action twice, such as a link that unsubscribes. The node therefore repeats requests only for
-//! URLs that it knows to be public; see `Evidence`.
+//! URLs that it knows to be public; see `Evidence` in state/reduction.zig.
 //!
 //! Background requests are reduced too, because they borrow the headers of visitors to select a
 //! variant.
@@ -46,16 +47,19 @@ const Policy = @import("../../http/caching/types.zig").Policy;
 const Lines = @import("../../http/response_parser.zig").Lines;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// The length from which a word in a path may be the token of a one-time link. A shorter token
-/// would be too easy to guess. The last group of a UUID has 12 digits.
+/// A word of at least this length in a URL's path may be the token of a one-time link, such as a
+/// password reset. A shorter token would be too easy to guess. The last part of a UUID has 12
+/// digits.
 const token_bytes_min = 12;
 const if_range = http_headers.staticNames(&.{"if-range"});
 const user_agent = http_headers.staticNames(&.{"user-agent"});
 
 // ---------------------------------------------------------------- the request
 
-/// Decide whether the origin request is complete or reduced, and return its headers. `planned` are
-/// the headers of the complete request, without the cookies that the site ignores.
+/// Return the headers for an origin request. If a site rule is expected to make the response
+/// cacheable, the visitor's own cookies and headers are removed, so that all clients can share it.
+/// Otherwise, the request stays complete. `planned` has the headers of the complete request,
+/// without the cookies that the site ignores.
 pub fn chooseHeaders(miss: *Miss, scratch: *Scratch, planned: Headers) Error!Headers {
     const input = &miss.input;
     miss.reduction.request = .{};
@@ -108,7 +112,9 @@ fn listClientHeaders(miss: *const Miss, scratch: *Scratch, planned: Headers) Scr
     return anonymity.listClientHeaders(scratch, site, decision, message);
 }
 
-/// Return the client headers that a reduced request keeps, and those that it loses.
+/// Split the names of a client's headers into those that stay in a request for a shared copy, and
+/// those that are removed from it. Conditional headers stay, and so do those that the URL's
+/// responses are known to list in Vary.
 fn splitClientHeaders(input: *const Input, scratch: *Scratch, names: Names) Error![2]Names {
     const key = try makeKey(input, scratch);
     var kept: std.ArrayList([]const u8) = .empty;
@@ -121,9 +127,9 @@ fn splitClientHeaders(input: *const Input, scratch: *Scratch, names: Names) Erro
     return .{ kept.items, removed.items };
 }
 
-/// Record in the table of shared URLs whether a rule has made the stored response cacheable, if the
-/// table does not know the URL yet. The table is empty after a restart, and lacks the copies that
-/// came from peers.
+/// If the node does not remember whether a site rule makes this URL cacheable, learn that from the
+/// metadata of its cached response. The node's table of such URLs is empty after a restart, and
+/// lacks the copies that came from peers.
 fn learnFromStoredCopy(miss: *const Miss, scratch: *Scratch) Scratch.Error!void {
     const input = &miss.input;
     const transfer = miss.slices.transfer;
@@ -161,15 +167,17 @@ fn findEvidence(miss: *const Miss, scratch: *Scratch) Scratch.Error!Evidence {
     };
 }
 
-/// Whether the request may be sent without the `removed` headers. It must be a plain GET, and none
-/// of them may be an unknown header, which could change its meaning.
+/// Whether the origin request may be sent without the client headers in `removed`. A client's
+/// request must be a plain GET, and none of these headers may be unknown to the node, because
+/// removing such a header could change the meaning of the request.
 fn mayReduce(miss: *const Miss, scratch: *Scratch, removed: Names) Scratch.Error!bool {
     const input = &miss.input;
     if (input.isAnonymous() or miss.slices.transfer != null) return true;
     return miss.cache.may_collapse and !try hasUnknownHeader(input, scratch, removed);
 }
 
-/// Whether one of these headers may hold credentials, or select a part of a page.
+/// Whether one of these request headers is unknown to the node and not in the cache key. Such a
+/// header may hold credentials, or select a part of a page.
 fn hasUnknownHeader(input: *const Input, scratch: *Scratch, names: Names) Scratch.Error!bool {
     const site, const decision = .{ input.snapshot.site, input.snapshot.decision };
     const unknown = try request_rules.findUnknown(scratch, site, decision, input.request);
@@ -190,9 +198,10 @@ fn clientOf(input: *const Input) u64 {
     return address.hash(input.loop().slab);
 }
 
-/// Return the key of the request's URL in the table of shared URLs. For a plain page view, the key
-/// also names the directory, so that its other pages can predict how a new one is cached. Digits
-/// are ignored, so `/2024/05/a/` and `/2025/11/b/` have the same directory.
+/// Return the key of the request's URL in the table that remembers which URLs a site rule makes
+/// cacheable. For an anonymous page view, the key also names the directory, so that its other pages
+/// can predict how a new one is cached. Digits are ignored, so `/2024/05/a/` and `/2025/11/b/` have
+/// the same directory.
 fn makeKey(input: *const Input, scratch: *Scratch) Scratch.Error!shared_urls.Key {
     var key = shared_urls.Key{ .url = urlOf(input), .directory = null };
     const url = input.primaryKey();
@@ -234,19 +243,22 @@ fn isPlainPageView(input: *const Input, path: []const u8) bool {
 
 // ---------------------------------------------------------------- the response
 
-/// What the caching rules would store for a response.
+/// How a response would be cached if the visitor's headers in its request did not matter. `review`
+/// decides from this whether the response may really be shared.
 pub const Candidate = struct {
-    /// Null if the response is not cacheable.
+    /// The headers and the TTL with which the response would be stored, or null if it is not
+    /// cacheable.
     entry: ?*const evaluation.Entry,
     basis: anonymity.Basis,
     policy: *const Policy,
-    /// Whether the response is cacheable only by a rule that overrides `private`, although the
+    /// Whether the response is cacheable only by a site rule that overrides `private`, although the
     /// request revealed the client's address. It must not be stored then, because it may depend on
     /// that address.
     needs_anonymous_address: bool = false,
 
-    /// Whether the response is meant to be served to other clients. If not, the cache would keep it
-    /// only to revalidate it, and for outages.
+    /// Whether the cache would serve this response to other clients without revalidating it,
+    /// because it has a TTL or a period for serving stale. If not, the cache would keep it only to
+    /// revalidate it, and for outages of the origin.
     fn isForOthers(self: Candidate) bool {
         const freshness = (self.entry orelse return false).freshness;
         return self.basis.is_replaced or
@@ -255,7 +267,8 @@ pub const Candidate = struct {
             freshness.stale_if_error_s > 0;
     }
 
-    /// Whether the response would be shared at least as long without the site's rules.
+    /// Whether the origin's own headers make the response cacheable for at least as long as the
+    /// site's rules do, so that sharing it does not depend on a rule.
     fn isCacheableAnyway(self: Candidate) bool {
         const freshness = (self.entry orelse return false).freshness;
         const own_lifetime_s = self.basis.findOwnLifetimeS(self.policy);
@@ -274,27 +287,35 @@ pub const Candidate = struct {
 };
 
 pub const Action = enum {
-    /// Store or pass the response as the caching rules say.
+    /// Store the response or pass it through, as the ordinary HTTP caching rules say.
     proceed,
-    /// Store the response, and mark it as one that only a rule has made cacheable.
+    /// Store the response, and record in its metadata that only a site rule has made it cacheable.
     share_by_rule,
-    /// Store a file with the TTL that it would have without rules, which may be 0. The next request
-    /// revalidates it with a reduced request, and a 304 then gives it the rule's TTL. This way, the
-    /// origin need not send a large file twice.
+    /// Store a static file with the TTL that it would have without site rules, which may be 0,
+    /// because its request had a visitor's headers. The next request revalidates it without such
+    /// headers, and a 304 then gives it the rule's TTL. This way, the origin need not send a large
+    /// file twice.
     store_without_rule,
-    /// Serve the response to this client only. The next request stores the copy for the others.
+    /// Serve the response to this client only, because it may depend on the client's headers. The
+    /// next request is sent without such headers, and stores the copy for all clients.
     withhold,
-    /// Serve the response to this client only. The next such request cannot be reduced either.
+    /// Serve the response to this client only, because it may depend on the client's headers. These
+    /// headers could not be removed from the next such request either, so the key becomes a
+    /// hit-for-miss.
     withhold_always,
     /// Treat the response as uncacheable.
     reject,
-    /// Discard the response, and call `repeat`.
+    /// Discard the response, and send the request again with the client headers that the origin
+    /// needs; see `repeat`.
     repeat,
 };
 
-/// Decide whether a response may be stored, given that its request was complete or reduced; the
-/// table at the top of this file has the cases. Also record what the response shows about its URL.
-/// Calling this again for the same response changes nothing.
+/// Decide whether a response may be shared, given which of the visitor's headers the origin has
+/// seen. If only a site rule makes it cacheable, it must not depend on any header that its Vary
+/// does not list. The table at the top of this file has the cases.
+///
+/// This also records whether the URL needs a rule, for its next request. Calling it again for the
+/// same response changes nothing.
 pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action {
     if (!miss.input.request.may_share_by_rule) return .proceed;
     try record(miss, scratch, candidate);
@@ -342,8 +363,9 @@ fn record(miss: *const Miss, scratch: *Scratch, candidate: Candidate) Scratch.Er
     }
 }
 
-/// Whether to discard the response and send the request again, because the origin needed a header
-/// that was removed. This is false if a second request could run an action twice.
+/// Whether to discard a response and send the request again, because the origin needed a client
+/// header that was removed to make the response shareable. This is false if a second request could
+/// run an action twice.
 fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
     const request = miss.reduction.request;
     if (miss.reduction.is_repeated) return false;
@@ -357,7 +379,8 @@ fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
     };
 }
 
-/// Whether an uncacheable response to a reduced request must not be discarded.
+/// Whether an uncacheable response must go to the client, although its request was sent without the
+/// client's own headers.
 ///
 /// Such a response normally makes the node repeat the request with all headers. With Retry-After,
 /// however, the origin is overloaded and does not want another request. Content other than a page
@@ -369,8 +392,8 @@ fn mustDeliver(miss: *const Miss) bool {
     return head.status < 300 and !content_type.mayBePage(media_type.value);
 }
 
-/// Whether the next request for this URL will be reduced, and thus store a copy for all clients. If
-/// not, concurrent requests gain nothing by waiting for each other.
+/// Whether the next request for this URL can be sent without the visitor's headers, and thus store
+/// a copy for all clients. If not, concurrent requests gain nothing by waiting for each other.
 fn mayReduceNext(miss: *const Miss, scratch: *Scratch) Error!bool {
     const input = &miss.input;
     if (tableOf(input).isRejected(urlOf(input), null, input.loop().now_ms)) return false;
@@ -385,7 +408,9 @@ fn haveCommonName(names: Names, others: Names) bool {
     return false;
 }
 
-/// Prepare for passing a response after `withhold` or `withhold_always`.
+/// Prepare to send a response to its own client only, because it may depend on that client's
+/// headers. After `withhold`, the waiting requests are woken, and one of them fetches the shared
+/// copy. After `withhold_always`, the key becomes a hit-for-miss instead.
 pub fn withhold(miss: *Miss, action: Action) void {
     const loop = miss.loop();
     miss.cache.store_rejection = .client_headers;
@@ -400,7 +425,9 @@ pub fn withhold(miss: *Miss, action: Action) void {
     miss.releaseLock(.retry_lookup);
 }
 
-/// Undo what the site's rules have added to the lifetime of a file, for `store_without_rule`.
+/// Reduce the TTL of a static file to what it would be without site rules, and remove its periods
+/// for serving stale. This is for a file that was fetched with a visitor's headers, and may depend
+/// on them; see `store_without_rule`.
 pub fn removeRule(entry: *evaluation.Entry, basis: anonymity.Basis, policy: *const Policy) void {
     const freshness = &entry.freshness;
     freshness.lifetime_s = @min(freshness.lifetime_s, basis.findOwnLifetimeS(policy));
@@ -413,7 +440,8 @@ pub fn removeRule(entry: *evaluation.Entry, basis: anonymity.Basis, policy: *con
     freshness.may_serve_stale = false;
 }
 
-/// Discard the response, and send the request again with the headers that it needs.
+/// Discard the origin's response, and send the request again with the client headers that were
+/// removed from it but have turned out to be needed.
 pub fn repeat(miss: *Miss, scratch: *Scratch) Error!void {
     report.endAttempt(miss);
     miss.reduction.is_repeated = true;

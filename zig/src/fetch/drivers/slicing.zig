@@ -1,5 +1,5 @@
-//! Runs the stage `slicing`, and moves a miss into and out of it. slices/slices.zig and
-//! slices/transfer.zig make the decisions.
+//! Runs the stage `slicing` of a miss, which sends a large file from its cached slices and fetches
+//! the missing ones. slices/slices.zig and slices/transfer.zig make the decisions.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -32,10 +32,13 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transfer = @import("../slices/transfer.zig").Transfer;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
-/// Adapt an uncacheable response to a request whose range the node has widened to whole slices. If
-/// the response contains the client's range, cut that out of it and return false. If the client
-/// cannot use it at all, repeat the request through `send`, in its original form or without an
-/// unsafe range, and return true.
+/// Adapt a response that will not be cached to the client's request, whose range the node may have
+/// widened to whole cache slices. If the response contains the client's range, cut that out of it
+/// and return false, so that the caller forwards it.
+///
+/// If the client cannot use the response, return true. The request has then been repeated through
+/// `send`, in its original form or without a range that could corrupt the download, or it has
+/// failed.
 pub fn fitOrRepeat(
     miss: *Miss,
     scratch: *Scratch,
@@ -74,7 +77,8 @@ pub fn fitOrRepeat(
     return true;
 }
 
-/// Whether `object` is a manifest, and the slice with which the response `head` begins is missing.
+/// Whether `object` stands for a large file that is cached in slices, and the slice with the first
+/// byte of the response `head` is not cached. Such a response is reported as a miss.
 pub fn lacksFirstSlice(miss: *const Miss, object: *Object, head: *const Command) bool {
     const file = File{
         .loop = miss.loop(),
@@ -95,8 +99,9 @@ fn hasBody(miss: *const Miss, head: *const Command) bool {
         (head.response.status == 200 or head.response.status == 206);
 }
 
-/// Send `head`, whose object is a manifest, with a body from slices. The miss continues in a later
-/// step.
+/// Start a response whose body comes from the slices of a large file. `head` has the response
+/// headers, and its object is the file's manifest: the cache entry with the headers and the slice
+/// layout. The sending begins in a later iteration of the event loop.
 pub fn respond(miss: *Miss, head: *Command) void {
     const manifest = head.object.?;
     defer miss.loop().slab.unpin(manifest);
@@ -116,8 +121,9 @@ pub fn respond(miss: *Miss, head: *Command) void {
     begin(miss, manifest, head, parts);
 }
 
-/// If this miss was created because a cache hit has reached a missing slice
-/// (proxy/sliced_body.zig), continue that response, and return true.
+/// Take over a cache hit on a large file that has reached a slice that is not cached
+/// (proxy/sliced_body.zig), and fetch and send the rest of the body. Returns false if this miss was
+/// not created for that purpose.
 pub fn tryResumeHit(miss: *Miss) bool {
     const exchange = miss.client() orelse return false;
     const cursor = &(exchange.source.walk orelse return false).cursor;
@@ -168,23 +174,25 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     miss.input.keepRequest() catch abort(miss, transfer, "out-of-memory");
 }
 
-/// Return how many bytes of new slices one response may store.
+/// Return how many bytes of newly fetched slices one response may add to the cache. The limit keeps
+/// a single download of a large file from evicting everything else.
 fn findBudgetBytes(input: *const Input) u64 {
     if (peers_request.isOwner(input)) return findOwnerBudgetBytes(input);
     return input.snapshot.settings.policy.object_bytes_max;
 }
 
-/// Return how many bytes of new slices one response may store on the node that owns the file. The
-/// owner stores slices for all nearby nodes, so it gets the sum of their limits, up to half of its
-/// cache. Other nodes call this too, and assume that the owner's cache is as large as their own.
+/// Return how many bytes of newly fetched slices one response may add to the cache of a file's
+/// owner, the node that fetches the file for all nearby nodes. The owner gets the sum of their
+/// limits, up to half of its cache. Other nodes call this too, and assume that the owner's cache is
+/// as large as their own.
 fn findOwnerBudgetBytes(input: *const Input) u64 {
     const own_bytes: u64 = input.snapshot.settings.policy.object_bytes_max;
     const all_bytes = own_bytes *| peers_request.countNearNodes(input);
     return @max(own_bytes, @min(all_bytes, input.loop().slab.arena.bytes.len / 2));
 }
 
-/// Send and fetch slices until the transfer ends, or must wait for the client, the origin or the
-/// disk.
+/// Send the slices of a large file to the client and fetch the missing ones, until the response is
+/// complete or must wait for the client, the origin or the disk.
 pub fn advance(miss: *Miss, transfer: *Transfer) Error!void {
     if (isSuspended(miss, transfer)) return;
     miss.dequeue();
@@ -225,7 +233,9 @@ fn runWrite(job: *Job) void {
     Miss.ofJob(job).slices.transfer.?.writeBlocking();
 }
 
-/// End the fetch if the transfer has closed its stream, and release its slot once it has been read.
+/// Release the upstream resources that a download of slices no longer needs. If it has stopped
+/// reading the response, end the fetch. If the whole body has been read, stop counting the request
+/// toward the origin's connection limit.
 fn releaseUnused(miss: *Miss, transfer: *const Transfer) void {
     if (miss.fetch == null) return;
     if (transfer.stream == null) return closeFetch(miss);
@@ -237,7 +247,8 @@ fn closeFetch(miss: *Miss) void {
     if (miss.origin.attempts) |*attempts| attempts.cancel();
 }
 
-/// Whether the miss is in the thread pool or in another stage, or has ended this transfer.
+/// Whether the loop that sends and fetches a file's slices must stop for now: the miss waits for a
+/// disk job or for an upstream response, or it has ended this transfer.
 fn isSuspended(miss: *const Miss, transfer: *const Transfer) bool {
     return miss.stage != .slicing or miss.slices.transfer != transfer or miss.isInThreadPool();
 }
@@ -261,13 +272,16 @@ fn sendRequest(miss: *Miss, transfer: *const Transfer, scratch: *Scratch) Error!
     try peering.beginSlices(miss, scratch, transfer.uses_owner and is_in_budget);
 }
 
-/// Continue after the client has drained most of its queue. The miss may be freed.
+/// Continue sending the slices of a large file, after the client has read most of the data that was
+/// queued for it. This may free the miss, so the caller must not use it afterward.
 pub fn onWritable(miss: *Miss, transfer: *Transfer) void {
     if (miss.stage == .slicing) return phases.advance(miss);
     _ = transfer.send() catch abort(miss, transfer, "out-of-memory");
 }
 
-/// Continue with the response to a request for slices, whose headers have passed the site's rules.
+/// Handle the origin's response to a range request for the missing slices of a cached file. If it
+/// has the same version of the file, start reading it. Otherwise, retry, start the client's request
+/// over, or fail. The site's rules have already been applied to `headers`.
 pub fn onResponse(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const transfer = miss.slices.transfer.?;
     const fetch = miss.fetch.?;
@@ -294,8 +308,9 @@ pub fn onResponse(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     }
 }
 
-/// Continue with a peer's response to a request for slices. Returns false if it does not have them,
-/// and the next source must be tried.
+/// Handle another node's response to a request for the missing slices of a cached file. Returns
+/// false if the response does not have those bytes in the right version, so that the caller must
+/// try the next peer or the origin.
 pub fn tryUsePeerResponse(miss: *Miss, scratch: *Scratch, head: peers_response.Head) Error!bool {
     const transfer = miss.slices.transfer.?;
     const fetch = miss.fetch.?;
@@ -319,7 +334,9 @@ pub fn tryUsePeerResponse(miss: *Miss, scratch: *Scratch, head: peers_response.H
     return true;
 }
 
-/// Handle a request that failed or was rejected. Returns false if the client must get the error.
+/// Handle a failed or rejected request for the missing slices of a file. Returns false if the
+/// caller must send the error to the client. Otherwise, the response has been aborted, or continues
+/// from the slices that are cached.
 pub fn onFailure(miss: *Miss, transfer: *Transfer, reason: Reason) bool {
     switch (transfer.onFailure()) {
         .send_error => return false,
@@ -333,7 +350,8 @@ pub fn onFailure(miss: *Miss, transfer: *Transfer, reason: Reason) bool {
     return true;
 }
 
-/// Abort the response, so that the client does not mistake a partial body for a complete one.
+/// Finish a miss that sends a file from slices. If the response is incomplete, abort it and notify
+/// Python, so that the client does not mistake a partial body for a complete one.
 fn abort(miss: *Miss, transfer: *const Transfer, detail: []const u8) void {
     const is_incomplete = transfer.isReading() or transfer.head != null;
     if (is_incomplete) control_plane.notify(&miss.input, "slices-interrupted", detail);
@@ -350,7 +368,8 @@ fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
     try origin_response.storeOrPass(miss, scratch);
 }
 
-/// Start a request over, because the version that it was about to send is gone.
+/// Start a request over from the cache lookup, because the cached version of the sliced file that
+/// it was about to send can no longer be completed from the origin.
 fn restart(miss: *Miss) void {
     miss.input.restart_count += 1;
     miss.slices.reset();
@@ -362,7 +381,9 @@ fn restart(miss: *Miss) void {
     miss.setTimer(0);
 }
 
-/// Continue the transfers that a slice lock has woken. Call once per iteration.
+/// Schedule this thread's downloads of sliced files that have work because of a slice lock: either
+/// the lock that they wait for was released, or another request waits for theirs. Call once per
+/// iteration of the event loop.
 pub fn resumeWaiting(misses: *Misses) void {
     var next: ?*std.DoublyLinkedList.Node = misses.slice_waiting.first orelse return;
     const wake_count = misses.loop().shared.slice_locks.wake_count.load(.seq_cst);

@@ -1,4 +1,5 @@
-//! Points pages at their speculation rules, and serves the rules.
+//! Serves speculation rules, the JSON document that lists the pages that a browser should prefetch,
+//! and adds the header that refers to them to each cached page.
 //!
 //! neuro/features/learning/actions/speculation_rules.py computes a page's *rule file*, and says how
 //! long the engine may keep it. If Python is late, the rules are empty. Each response lists only
@@ -34,7 +35,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
 const reply_timeout_ms = 5_000;
-/// The pages that a browser loads at once. It mirrors `SENT_PAGES_MAX` in _core/navigation.pyi.
+/// The most predicted pages that a browser is instructed to prefetch immediately. It mirrors
+/// `SENT_PAGES_MAX` in _core/navigation.pyi.
 const predicted_pages_max = 2;
 
 pub const empty_rules = failure.Synthetic{
@@ -44,7 +46,9 @@ pub const empty_rules = failure.Synthetic{
     .media_type = browser_prefetch.empty_rules.content.media_type,
 };
 
-/// Python's reply; `RuleFile` in neuro/features/learning/actions/rule_file.py documents the fields.
+/// The pages that a browser may prefetch from one page, as Python has computed them, and how long
+/// the engine may reuse that list. `RuleFile` in neuro/features/learning/actions/rule_file.py
+/// documents the fields.
 const RuleFile = struct {
     version: u64,
     lifetime_ms: u64,
@@ -57,7 +61,9 @@ const RuleFile = struct {
     linked: []const Reference,
 };
 
-/// Respond to a request for rules from the cached file, or else with Python's reply.
+/// Respond to a browser's request for a page's speculation rules, which list the pages to prefetch.
+/// The list comes from the engine's cache of such lists, or else from a query to Python. Under
+/// load, and for clients that must not prefetch, it is empty.
 pub fn serve(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const exchange = miss.client() orelse return miss.finish();
     const input = &miss.input;
@@ -82,18 +88,20 @@ pub fn serve(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     try miss.awaitReply(id, if (is_sent) reply_timeout_ms else 0, onReply);
 }
 
-/// Why a browser requests the rules of a page.
+/// Why a browser requests a page's speculation rules, the list of pages to prefetch from it.
 const Cause = enum {
-    /// It displays the page.
+    /// The browser displays the page.
     view,
-    /// It prerenders the page, and may never display it.
+    /// The browser renders the page in the background, and may never display it.
     prerender,
-    /// It has begun to display the prerendered page, which already has its rules.
+    /// The browser has begun to display a page that it had rendered in the background. It already
+    /// has the page's speculation rules, so this request only reports the view.
     activation,
 };
 
-/// Return why the browser requests the rules, or null if it gets none. Bots, clients with
-/// credentials and other prefetches get none.
+/// Return why a browser requests a page's speculation rules (its list of pages to prefetch), or
+/// null if the client must get an empty list. That applies to bots, clients with credentials, and
+/// other kinds of prefetch requests.
 fn findCause(input: *const Input, access: *const abi_types.Access) ?Cause {
     if (access.flags == abi_types.AccessFlag.open) return .view;
     if (!prerenders(input)) return null;
@@ -103,8 +111,9 @@ fn findCause(input: *const Input, access: *const abi_types.Access) ?Cause {
     return if (access.flags == 0 and is_prerender) .prerender else null;
 }
 
-/// Whether this client gets speculation rules now. No client does while the engine is saturated, or
-/// beyond the site's rate limit for them.
+/// Whether this client may get speculation rules now, which make its browser prefetch pages. No
+/// client does while the engine has no CPU time to spare, or beyond the rate limits for these
+/// requests.
 fn admit(input: *const Input) bool {
     const snapshot = input.snapshot;
     return !input.loop().isSaturated() and
@@ -112,7 +121,8 @@ fn admit(input: *const Input) bool {
         control_plane.admit(input, &message_budgets.speculationRules(@intFromPtr(snapshot.site)));
 }
 
-/// Return the cache key of the page whose rules are requested, or null if the path names none.
+/// Return the cache key of the page whose speculation rules are requested. The page's path is
+/// percent-encoded in the URL of the request. Returns null if that URL names no page.
 fn findPageKey(input: *const Input, scratch: *Scratch) Scratch.Error!?[]const u8 {
     const key = input.primaryKey();
     const url = std.mem.cutSuffix(u8, key, implicit_vary.key_suffix) orelse key;
@@ -128,8 +138,8 @@ fn baseOf(url: []const u8) []const u8 {
     return url[0 .. std.mem.indexOfScalarPos(u8, url, "https://".len, '/') orelse url.len];
 }
 
-/// Make the access record tell Python that a visitor has displayed the page; see
-/// NC_ACCESS_SPECULATIVE.
+/// Mark the access record of a request for speculation rules, so that Python counts it as this
+/// visitor's view of the page with the key `page_key`. See NC_ACCESS_SPECULATIVE.
 fn markRecord(input: *const Input, exchange: *Exchange, page_key: []const u8) void {
     const access = &exchange.account.access;
     access.hash = .{ input.loop().slab.hashKey(page_key).lo, exchange.client.hash };
@@ -176,7 +186,9 @@ fn store(input: *const Input, scratch: *Scratch, file: *const RuleFile, content:
     );
 }
 
-/// Return the page's file, unless it is too old or a page that its links are from has changed.
+/// Return the list of pages to prefetch that Python has computed earlier for this page. Returns
+/// null if there is none, if it has expired, or if a page from which its links were taken has
+/// changed.
 fn findCachedFile(
     input: *const Input,
     scratch: *Scratch,
@@ -194,9 +206,11 @@ fn findCachedFile(
     return if (digest == std.mem.bytesToValue(u64, content[0..@sizeOf(u64)])) file else null;
 }
 
-/// Return a hash of the cached pages from which Python has taken the links in a file of speculation
-/// rules, or null if one of them has left the cache. The file is valid only while this hash stays
-/// the same. A revalidation that finds a page unchanged does not alter it.
+/// Return a hash of the cached pages from which Python has taken the links in a list of pages to
+/// prefetch, or null if one of them has left the cache. The list is valid only while this hash
+/// stays the same. A revalidation that finds a page unchanged does not alter the hash. With
+/// `same_objects`, the result is also null if such a page has been stored again since Python read
+/// it.
 fn hashSources(
     input: *const Input,
     file: *const RuleFile,
@@ -213,8 +227,9 @@ fn hashSources(
     return hasher.final();
 }
 
-/// Return the key of a page's file for the values of some headers, whose names are separated by
-/// commas.
+/// Return the key under which a page's speculation rules (its list of pages to prefetch) are
+/// cached. As with Vary, it covers the page's key and the values of the request headers in `names`,
+/// which are separated by commas.
 fn hashVariant(
     input: *const Input,
     scratch: *Scratch,
@@ -234,7 +249,9 @@ fn hashVariant(
 
 // ---------------------------------------------------------------- the response
 
-/// Respond with the pages of a file that are cached and within the visitor's budget.
+/// Send speculation rules, the JSON document that lists the pages that the browser should prefetch.
+/// Of the candidates in `file`, it lists only those that are cached now and fit into the visitor's
+/// allowance for prefetched bytes. Without a file, it lists no pages.
 fn send(miss: *Miss, scratch: *Scratch, file: ?RuleFile) Error!void {
     const exchange = miss.client() orelse return miss.finish();
     const loop = miss.loop();
@@ -261,8 +278,9 @@ fn send(miss: *Miss, scratch: *Scratch, file: ?RuleFile) Error!void {
     try failure.send(miss, scratch, response);
 }
 
-/// Return the rule with which a prerendered page reports that it is displayed. It is empty for a
-/// page that is already displayed. The empty URL is that of the rules, to which URLs are relative.
+/// Return the speculation rule with which a prerendered page reports that the user has opened it.
+/// The browser applies the rule only then, and prefetches the URL of the rules again. That URL is
+/// written as the empty relative URL. For a page that is already displayed, the result is empty.
 fn makeActivationRule(input: *const Input, scratch: *Scratch) Scratch.Error![]const u8 {
     if (!input.snapshot.request.has(.purpose)) return "";
     var rules: std.ArrayList([]const u8) = .empty;
@@ -305,8 +323,10 @@ fn listLinked(
     return references.items;
 }
 
-/// The tag must be in each rule, not at the top level. A browser without support for tags then
-/// drops the rule, instead of sending unmarked requests.
+/// Append a speculation rule that makes the browser load the URLs in `references` in advance,
+/// unless there are none. The rule has a tag, which the browser sends back so that the node
+/// recognizes these requests. The tag must be in each rule, not at the top level: a browser without
+/// support for tags then drops the rule, instead of sending unmarked requests.
 fn appendRule(
     scratch: *Scratch,
     rules: *std.ArrayList([]const u8),
@@ -323,8 +343,9 @@ fn appendRule(
 
 // ---------------------------------------------------------------- the header of a page
 
-/// Return a `Speculation-Rules` header if the response that is about to be stored is a public page
-/// without its own, and otherwise no header.
+/// Return the `Speculation-Rules` header to store with a response. It refers the browser to the
+/// list of pages to prefetch. The result is empty unless the site enables this, and the response is
+/// a fresh, public HTML page that has no such header from the origin.
 pub fn makeHeaders(
     input: *const Input,
     scratch: *Scratch,

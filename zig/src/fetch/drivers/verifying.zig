@@ -1,4 +1,5 @@
-//! Runs the stage `verifying`, in which a lookup waits for storing/verification.zig.
+//! Runs the stage `verifying` of a miss. The request waits while the thread pool reads a cached
+//! body from before a restart and checks it for corruption; see storing/verification.zig.
 
 const memory_account = @import("../../memory_account.zig");
 const phases = @import("../phases.zig");
@@ -10,8 +11,9 @@ const Object = @import("../../arena/object_layout.zig").Object;
 const Slab = @import("../../slab/slab.zig").Slab;
 const Stage = @import("../stage.zig").Stage;
 
-/// Start checking an object's body for corruption in the thread pool, if it needs that. Returns
-/// true if the miss must now wait, and is advanced again when the check has ended.
+/// If a cached body is from before a restart and is not in memory, start reading it and verifying
+/// its checksum in the thread pool. Returns true if the miss must now wait. It then looks up the
+/// cache again when the verification has ended.
 pub fn mustWait(miss: *Miss, object: *Object) Error!bool {
     const slab = miss.loop().slab;
     if (miss.cache.has_verified or !verification.isNeeded(slab, object)) return false;
