@@ -1,10 +1,12 @@
 """Checks which URLs are public HTML pages that a given browser would get from the cache.
 
-Only such pages may appear in speculation rules. Any other link may be an action, such as a logout,
-which a browser must not request before the click. The same check applies to their main images.
+Only such pages may appear in speculation rules, the list of pages that a browser should prefetch.
+Any other link may be an action, such as a logout, which a browser must not request before the
+click. The same check applies to the main images of those pages.
 
-The engine's dry run decides which variant of a URL a browser gets. While the URL's variants stay
-the same, a lookup in the slab shows whether that one is fresh.
+A *dry run*, in which the engine evaluates a request without serving it, decides which variant of a
+URL a browser gets. Its result is remembered. While the URL's variants stay the same, a cheaper
+cache lookup shows whether that variant is still fresh.
 """
 
 from __future__ import annotations
@@ -30,35 +32,49 @@ if TYPE_CHECKING:
 RESULTS_MAX: Final = 4_096
 _BROWSER_TTL: Final = re.compile(rb"\ncache-control:(?![^\r]*no-)[^\r]*\bmax-age=[1-9]")
 _BROWSER_REUSE: Final = re.compile(rb"\n(cache-control:[^\r]*\bmax-age=[1-9]|etag:|last-modified:)")
-"""With a validator, a browser at most revalidates its copy."""
+"""Matches the response headers that let a browser reuse a file: a positive `max-age`, or a
+validator. With a validator, the browser at most revalidates its copy.
+"""
 _NO_STORE: Final = re.compile(rb"\ncache-control:[^\r]*\bno-store")
 
 
 @dataclass(slots=True)
 class CachedPage:
-    """The response that a URL and a browser's headers select."""
+    """The cached response that a browser would get for a URL, given its request headers."""
 
     primary_handle: int
-    """The response itself or the URL's Vary marker, which a new variant or a purge replaces."""
+    """The handle of the cache entry under the URL's own key: the response itself or, with `Vary`,
+    the entry that leads to the variants. A new variant or a purge replaces it, which shows that
+    this lookup result is outdated.
+    """
     stored_key: bytes
     handle: int
     entry: Encoded
-    """The page as a `Reference` of zig/src/proxy/prediction/browser_prefetch.zig."""
+    """The page's cache identifiers and URL, encoded for the engine as a `Reference` of
+    zig/src/proxy/prediction/browser_prefetch.zig.
+    """
     digest: int
-    """Identifies the body, like `digestOf` in that file."""
+    """The length and the CRC-32C of the body in one number, which shows whether the content has
+    changed. `digestOf` in the engine's browser_prefetch.zig computes the same value.
+    """
     reference_bytes: int
-    """The length of its URL in the rules."""
+    """The bytes that the page's URL takes in the JSON list of pages for a browser to prefetch."""
     is_page: bool
     is_cached_by_browsers: bool
     is_confirmed: bool
-    """Whether the dry run was a hit. It cannot show that for an expired response."""
+    """Whether the engine has confirmed, with a simulated request, that it would serve this response
+    as a hit. It cannot confirm that while the response is expired.
+    """
     is_hit: bool = False
     is_expired: bool = False
-    """Whether its TTL has ended, and it has not been purged."""
+    """Whether the response's TTL has ended by itself, and not through a soft purge."""
 
 
 class CachedImage(NamedTuple):
-    """One file of a main image. The fields are like those of `CachedPage`."""
+    """A cached image file that a browser may preload because it is the main image of a likely next
+    page. `entry` identifies it to the engine, and `is_hit` says whether it is served without a
+    fetch.
+    """
 
     key: bytes
     entry: Encoded
@@ -66,7 +82,11 @@ class CachedImage(NamedTuple):
 
 
 class CachedPages:
-    """The check, and its results for the responses that were examined last."""
+    """Finds out whether a browser would get a URL from the cache as a public page or image.
+
+    The results for recently examined pages are remembered, because each takes a simulated request
+    in the engine.
+    """
 
     def __init__(self, slab: Slab, fetcher: BackgroundFetcher, clock: Clock) -> None:
         self._clock = clock
@@ -77,13 +97,16 @@ class CachedPages:
         self._variant = 0
 
     def forget(self) -> None:
-        """Repeat every dry run, for example because the rules of a site have changed."""
+        """Discard the remembered results of which URLs are public, cached pages, for example
+        because the configuration of a site has changed.
+        """
         self._results.clear()
 
     def find(
         self, key: bytes, headers: Headers, *, may_be_stale: bool = False
     ) -> CachedPage | None:
-        """Return the page that a navigation with these headers would get without waiting.
+        """Return the public HTML page that a browser with these request headers would get from the
+        cache, or None if it would have to wait for the origin.
 
         Args:
             may_be_stale: Whether to return an expired page too.
@@ -98,9 +121,13 @@ class CachedPages:
         return page if is_usable else None
 
     def find_image(self, url: bytes, headers: Headers, bytes_max: int) -> CachedImage | None:
-        """Return a cached, public image if a browser could reuse it, even if it has expired.
+        """Return the cached, public image at a URL, even if it has expired.
 
-        The URL must be from a public page, so it is no secret even if it looks like one.
+        Returns None if the image is larger than `bytes_max`, or if its headers do not let a browser
+        reuse it, which would make a preload useless.
+
+        The URL must be from a public page. It is then no secret, even if it seems to contain a
+        token.
         """
         found = self._fetcher.peek_public(url, headers, is_listed=True)
         if found is None or not found.handle or (stored := self._slab.pin(found.handle)) is None:
@@ -131,7 +158,11 @@ class CachedPages:
         return self._clock.wall_s() - born_s
 
     def _check(self, key: bytes, headers: Headers) -> CachedPage | None:
-        """Update the known result for a key if its response is still cached, or make a new one."""
+        """Return the cached response that a request with these headers selects, or None.
+
+        The remembered result is reused while the same response is cached. Otherwise, the engine
+        simulates the request.
+        """
         if (primary := self._slab.acquire(key, touch=False)) is None:
             return None
         primary.release()
@@ -143,7 +174,11 @@ class CachedPages:
         return self._run_dry(key, headers, primary.handle)
 
     def _update(self, key: bytes, page: CachedPage) -> CachedPage | None:
-        """Return a result with the present state of the slab, or None if that takes a dry run."""
+        """Update a remembered lookup result with whether its response is fresh or expired now.
+
+        Returns None if the cache entry alone cannot show that, for example after a purge. The
+        engine must then simulate the request again.
+        """
         if (stored := self._slab.acquire(page.stored_key, touch=False)) is None:
             return None
         try:

@@ -1,7 +1,8 @@
-"""Connects refresh-ahead (`neuro.features.learning.actions.expiry`) to the slab.
+"""Connects refresh-ahead, which revalidates popular objects before they expire, to the cache.
 
-It decides which objects may be refreshed in the background and estimates the transfer size. Hits
-are counted in native code, off the request path.
+`neuro.features.learning.actions.expiry` makes the decisions. This module tells it which objects may
+be refreshed and how many bytes that would transfer, and queues the refreshes. Hits are counted in
+native code, off the request path.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ _NEVER: Final = NO_DIRECT_HIT | VARIANTS | SOFT_PURGED
 
 
 class ExpiringObjects:
-    """View of the cache for refresh-ahead: object state and per-object hit counters."""
+    """Gives refresh-ahead, which revalidates popular objects before they expire, the state and the
+    hit count of each cached object, and queues the revalidations that it selects.
+    """
 
     def __init__(
         self,
@@ -57,7 +60,9 @@ class ExpiringObjects:
         )
 
     def queue_due(self) -> Iterator[None]:
-        """Track newly requested objects and queue the due refreshes, in steps."""
+        """Start tracking the newly requested objects, and queue a revalidation for each popular one
+        that is about to expire. Yields after each object, so that other work can run.
+        """
         get_now_s = self._scheduler.get_now_s
         for handle in self._hit_counters.take_new():
             self.policy.track(handle, get_now_s())
@@ -70,7 +75,9 @@ class ExpiringObjects:
             yield
 
     def record_result(self, due: DueRefresh, result: FetchResult, duration_s: float) -> None:
-        """Record whether a refresh extended the object, replaced it, failed or was not sent."""
+        """Record the result of revalidating an object ahead of its expiry: the TTL was extended,
+        the object was replaced, the request failed, or it was not sent.
+        """
         policy = self.policy
         now_s = self._scheduler.get_now_s()
         if result.outcome == FetchOutcome.SKIPPED:
@@ -92,7 +99,10 @@ class ExpiringObjects:
             policy.record_refreshed(due, now_s)
 
     def describe(self) -> Refresh:
-        """Return the counters and the learned probabilities as JSON data."""
+        """Return the statistics of revalidating objects before they expire, as JSON data.
+
+        They include the learned probabilities that an expiring object is requested again.
+        """
         return {
             "followed": len(self.policy),
             "changed_share": round(self._scheduler.changed_share.value, 3),
@@ -101,7 +111,11 @@ class ExpiringObjects:
         }
 
     def inspect(self, handle: int) -> ObjectState | None:
-        """Return an object's state, or None if it is gone, replaced or must not be refreshed."""
+        """Return the key, expiry time and revalidation cost of a cached object.
+
+        Returns None if the object is gone, has been replaced or must not be revalidated in the
+        background.
+        """
         pinned = self._slab.pin(handle)
         if pinned is None:
             return None
@@ -125,7 +139,9 @@ class ExpiringObjects:
         return self._hit_counters.get_requested_s(handle)
 
     def retain(self, handle: int) -> None:
-        """Let an object compete for space like a fresh one after it has expired."""
+        """Keep the cache from evicting an object first just because it has expired. It then
+        competes for space like a fresh object.
+        """
         if (pinned := self._slab.pin(handle)) is not None:
             if pinned.state == "live":
                 pinned.set_retained(True)
@@ -140,7 +156,9 @@ class ExpiringObjects:
         self._hit_counters.forget(handle)
 
     def _is_covered(self, key: bytes) -> bool:
-        """Whether an object could be served stale for one more TTL, so that no client waits."""
+        """Whether an object would be served stale until one TTL after its expiry. No client would
+        then wait for it, so it needs no early revalidation.
+        """
         if (pinned := self._slab.acquire(key, touch=False)) is None:
             return False
         at_s = 2 * pinned.expires - pinned.born
@@ -167,16 +185,18 @@ class ExpiringObjects:
 
 
 class RefreshJob(NamedTuple):
-    """A refresh in its site's queue."""
+    """A background revalidation of a popular object that is about to expire, while it waits in its
+    site's queue of origin requests.
+    """
 
     due: DueRefresh
     objects: ExpiringObjects
     fetcher: BackgroundFetcher
 
     def begin(self) -> Future[FetchResult] | None:
-        """Start revalidating the object."""
+        """Start revalidating the cached object. Returns None if its site does not allow that."""
         return self.fetcher.revalidate(self.due.key)
 
     def end(self, result: FetchResult, duration_s: float) -> None:
-        """Record the result."""
+        """Record how the background revalidation has ended, and how long it has taken."""
         self.objects.record_result(self.due, result, duration_s)

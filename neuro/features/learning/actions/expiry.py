@@ -1,10 +1,11 @@
-"""Selects the popular objects to check shortly before they expire (refresh-ahead).
+"""Selects the popular objects to revalidate shortly before they expire (refresh-ahead).
 
-For each tracked object, this module records the hits per freshness lifetime. Near expiry, a table
-of observed rates gives the probability of another request. The baseline policy refreshes the object
-if those odds reach the price that `admission` sets. The PPO agent corrects the odds from the
-object's `request_history`. If the requests are periodic, it gets a second decision for the expired
-object, shortly before the next one is due. The caller counts hits and performs the fetches.
+For each tracked object, this module counts the hits per *lifetime*, that is, per TTL period. Near
+expiry, a table of observed rates gives the probability `p` of another request. The hand-written
+baseline policy refreshes the object if the odds, `p / (1 - p)`, reach the *price* that `admission`
+sets. A policy that is trained with PPO corrects the odds from the object's `request_history`. If a
+client polls the object at regular intervals, that policy decides a second time, after the expiry
+and shortly before the next poll. The caller counts hits and performs the fetches.
 
 A limited number of objects is tracked, with second-chance (CLOCK) eviction.
 """
@@ -41,23 +42,29 @@ if TYPE_CHECKING:
     from neuro.features.learning.ppo.learner import Choice
 
 LIFETIME_S_MIN: Final = 1.5
-"""Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
+"""An object with less than this left of its TTL is not revalidated ahead of its expiry, because it
+would be revalidated constantly.
+"""
 LIFETIME_S_MAX: Final = 86_400.0
-"""Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
+"""An object with more than this left of its TTL is not tracked for revalidation ahead of its
+expiry. That is rarely worth it, so the object expires normally.
+"""
 HIGH_LOAD_LIFETIME_S_MAX: Final = 3_600.0
-"""Longest TTL that is tracked under load. A busy cache evicts most objects with a longer one before
-they expire.
+"""Under high load, an object with more than this left of its TTL is not tracked for revalidation
+ahead of its expiry. A busy cache evicts most such objects before they expire.
 """
 USAGE_CHECK_S: Final = 5.0
-"""A prefetched object is checked for use after this time, then at growing intervals. Until its
-use is known, it counts as wasted and ties up budget.
+"""The time after a prefetch at which the node first checks whether a client has requested the
+object. Later checks follow at growing intervals. The cost of a prefetch returns to the prefetch
+budget only once its use is known.
 """
 CERTAIN_PROBABILITY: Final = 0.9
-"""Probability of a request from which an object is refreshed although it could be served stale.
+"""From this probability of another request, an object is revalidated before it expires, even if it
+could be served stale afterward.
 
-Normally, an object that the staleness budget covers needs no refresh, because no client would wait
-for it. If a request is almost certain, however, the origin gets the revalidation either way. A
-refresh then adds almost no requests, and avoids the risk of an outdated response.
+Normally, an object that may be served stale needs no early revalidation, because no client would
+wait for it. If a request is almost certain, however, the origin gets the revalidation either way.
+Sending it early then adds almost no requests, and avoids the risk of serving outdated content.
 """
 LEAD_SHARE: Final = 1 / 32
 LEAD_S_MIN: Final = 1.0
@@ -68,23 +75,39 @@ The lead time lets the origin respond while the old copy is still fresh. Each ob
 multiplied by 1 to 2, so that objects that were stored together are not refreshed together.
 """
 LEAD_S_LEAST: Final = 0.2
-"""Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
+"""The least time before its expiry at which an object is refreshed. This matters when a log is
+replayed at high speed, which shortens all other intervals but does not make the origin faster.
+"""
 _EXAMINED_MAX: Final = 4
-"""Objects that are examined for removal when one is added."""
+"""When refresh-ahead starts tracking an object, it examines at most this many tracked ones to find
+one that it can drop. This bounds the work per object.
+"""
 HITS_BUCKETS: Final = 8
 ACTIVITY_BOUNDS: Final = (0.5, 1.5, 3.0, 5.0, 8.0, 12.0)
 BEFORE_BUCKETS: Final = len(ACTIVITY_BOUNDS) + 1
 EXPIRY_CELLS: Final = HITS_BUCKETS * BEFORE_BUCKETS
-"""Table cells for decisions at expiry. One cell for each number of repeated gaps follows."""
+"""The number of cells for decisions at expiry in the table of request probabilities: one for each
+combination of an object's recent hits and its earlier popularity.
+
+The cells after these are for polled objects, by how often the polling interval has repeated.
+"""
 _PRIOR_WEIGHT: Final = 2.0
-"""Weight of the prior, in observations."""
+"""The built-in initial estimate of a request probability counts as this many observations, so real
+observations soon outweigh it.
+"""
 
 
 class Objects(Protocol):
-    """Cache interface for refresh-ahead. A handle is valid until replacement or eviction."""
+    """What refresh-ahead, which revalidates popular objects before they expire, needs from the
+    cache.
+
+    A *handle* identifies one cached object, and is valid until that is replaced or evicted.
+    """
 
     def inspect(self, handle: int) -> ObjectState | None:
-        """Return an object's current state, or None if it is gone or must not be refreshed."""
+        """Return a cached object's key, expiry time and revalidation cost, or None if it is gone or
+        must not be revalidated in the background.
+        """
         ...
 
     def pop_hits(self, handle: int) -> int:
@@ -96,7 +119,9 @@ class Objects(Protocol):
         ...
 
     def retain(self, handle: int) -> None:
-        """Let an object compete for space like a fresh one after it has expired."""
+        """Keep the cache from evicting an object first just because it has expired. It then
+        competes for space like a fresh object.
+        """
         ...
 
     def track(self, handle: int) -> bool:
@@ -104,12 +129,18 @@ class Objects(Protocol):
         ...
 
     def forget(self, handle: int) -> None:
-        """Stop counting an object's hits. Its next request leads to `ExpiryPolicy.track` again."""
+        """Stop counting an object's hits. At its next request, the object is reported as new, and
+        passed to `ExpiryPolicy.track` again.
+        """
         ...
 
 
 class _Forecast(NamedTuple):
-    """An estimate of whether an object is requested until `until_s`, whose outcome is not known."""
+    """A pending prediction of whether a client requests an expiring object by `until_s`.
+
+    Once the outcome is known, it updates `cell` in the table of request probabilities. It also
+    trains the learned policy, if that has made a `choice` about refreshing the object.
+    """
 
     cell: int
     until_s: float
@@ -119,35 +150,52 @@ class _Forecast(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class TrackedObject:
-    """Refresh-ahead state of one cached object."""
+    """The hits and the pending decisions for one cached object that may be revalidated shortly
+    before it expires.
+    """
 
     state: ObjectState
     handle: int
     begins_s: float
     due_s: float
     hits: int = 0
-    """Hits already collected from the caller's counters."""
+    """The object's hits in its current TTL period that have already been read from the hit
+    counters, which reset when they are read.
+    """
     forecasts: tuple[_Forecast, ...] = ()
     would_expire_s: float = 0.0
-    """Time until which clients would have had hits without refresh-ahead."""
+    """The Unix time at which the object would have expired if it had never been fetched early. A
+    miss before that time is one that the early fetch has caused.
+    """
     first_byte_s: float = 0.0
     """The time to first byte of the last prefetch."""
     record: PrefetchRecord | None = None
     outcomes: Outcomes | None = None
-    """Counters that receive this prefetch's result, or None for the refresh counters."""
+    """The statistics in which the object's pending prefetch is counted as used or wasted. None
+    selects those for revalidations ahead of expiry.
+    """
     is_over: bool = False
-    """Whether the tracked lifetime has ended and no new one has begun."""
+    """Whether the object's TTL period has been evaluated, shortly before its expiry, and no
+    revalidation has started a new period since.
+    """
     is_watched: bool = False
-    """Whether the next scheduled event is a usage check rather than the expiry."""
+    """Whether the object was prefetched, and its next timer only checks whether a client has used
+    it. Otherwise, the next timer is for its expiry.
+    """
     is_fixed: bool = False
     """Whether the origin sets a fixed expiry time that revalidation does not extend."""
     periodic_s: float = 0.0
-    """Time of the decision before the next periodic request, or 0 if none is planned."""
+    """For an object that a client polls regularly, the Unix time at which to decide whether to
+    refresh it for the next poll. It is 0 if no such decision is planned.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class DueRefresh:
-    """An object to refresh now. Report the result with `record_refreshed` or `record_failed`."""
+    """A cached object that was selected for revalidation now, before a client has to wait for it.
+
+    Report the result with `record_refreshed`, `record_failed` or `record_cancelled`.
+    """
 
     key: bytes
     handle: int
@@ -171,13 +219,14 @@ class ExpiryPolicy:
         on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None,
         find_load: Callable[[bytes], Load] = lambda _: Load(),
     ) -> None:
-        """Create an empty tracker.
+        """Create a tracker that selects cached objects for revalidation before they expire.
 
         Args:
-            is_covered: Whether the staleness budget would serve a key without a wait.
-            on_hit_count: Receives a key, its hits, and the start and end of the lifetime that is
+            is_covered: Whether the object with a key would be served stale after its expiry, so
+                that no client would wait for it.
+            on_hit_count: Receives a key, its hits, and the start and end of the TTL period that is
                 about to end. It also receives 0 hits when the key is no longer tracked.
-            find_load: Returns the load of a key's site.
+            find_load: Returns how short of CPU time learning is for the site of a key.
         """
         self.table = RefreshTable()
         self.learner = learner or Learner(REFRESH)
@@ -185,14 +234,18 @@ class ExpiryPolicy:
         self.outcomes = Outcomes()
         self._find_load = find_load
         self.delay_s = 0.0
-        """How much later than usual `examine_next` may be called. It adds to the lead time."""
+        """How late the timers of expiring objects may be processed, because work is batched under
+        load. Refreshes are scheduled earlier by this time, so that they still precede the expiry.
+        """
         self._is_covered, self._on_hit_count = is_covered, on_hit_count
         self._objects = objects
         self._admission = admission
         self._tracked: OrderedDict[bytes, TrackedObject] = OrderedDict()
         self._order: list[tuple[float, int, TrackedObject]] = []
         self._histories = RecordTable(RequestHistory, objects_max)
-        """The request histories by key hash. They remain after an object is no longer tracked."""
+        """A summary of the past requests for each cache key, by key hash. It remains after the
+        object is no longer tracked, so that its popularity is known when it is cached again.
+        """
         self._mean_latency_s = MovingMean()
         self._entered = self._swept = 0
         self._random = Random(0)
@@ -201,7 +254,10 @@ class ExpiryPolicy:
         return len(self._tracked)
 
     def limit_histories(self, count_max: int) -> None:
-        """Stop adding request histories at this number. They outlast the cached objects."""
+        """Limit the number of cache keys whose past requests are remembered.
+
+        These histories outlast the cached objects, so the size of the cache does not limit them.
+        """
         self._histories.limit_growth(count_max)
 
     def track(self, handle: int, now_s: float) -> None:
@@ -235,10 +291,11 @@ class ExpiryPolicy:
         self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
 
     def adopt(self, handle: int, record: PrefetchRecord, outcomes: Outcomes, now_s: float) -> bool:
-        """Track a prefetched object until it is known whether a client used it.
+        """Track a prefetched object until it is known whether a client has used it.
 
-        The result is then counted in `outcomes`, and a use is refunded. Returns False if the object
-        is already gone or cannot be tracked.
+        The prefetch is then counted as used or wasted in `outcomes`. If it has avoided a miss, its
+        cost returns to the prefetch budget. Returns False if the object is already gone or cannot
+        be tracked.
         """
         state = self._objects.inspect(handle)
         if state is None or state.expires_s <= now_s or not self._objects.track(handle):
@@ -256,21 +313,24 @@ class ExpiryPolicy:
 
     @property
     def next_due_s(self) -> float:
-        """Earliest time at which `examine_next` has work to do; infinity if nothing is tracked."""
+        """The Unix time of the earliest timer of any tracked object, such as that for its expiry.
+        Call `examine_next` then. It is infinity if nothing is tracked.
+        """
         return self._order[0][0] if self._order else inf
 
     def pop_due(self, now_s: float) -> list[DueRefresh]:
-        """Return the results of `examine_next` for all objects that are due."""
+        """Process all tracked objects whose timer is due, and return those to revalidate now."""
         found = []
         while self.next_due_s <= now_s:
             found.append(self.examine_next(now_s))
         return [due for due in found if due is not None]
 
     def examine_next(self, now_s: float) -> DueRefresh | None:
-        """Return the object at `next_due_s` if it is popular enough to revalidate now.
+        """Process the tracked object with the earliest timer, and return it if it is about to
+        expire and is popular enough to revalidate now.
 
         This also stops tracking an object that is gone or no longer requested. Call it within about
-        0.5 s of `next_due_s`.
+        0.5 s of `next_due_s`, the time of that timer.
         """
         due_s, _, tracked = heapq.heappop(self._order)
         if not self._is_current(due_s, tracked):
@@ -292,7 +352,8 @@ class ExpiryPolicy:
         return None
 
     def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
-        """Record that the origin responded to a refresh, and schedule the object's next one.
+        """Record that the origin has responded to the early revalidation of an object, and schedule
+        the decision about the next one.
 
         A response that did not extend the expiry time counts as a failure. If the response replaced
         the object, call `track` for the new one instead.
@@ -308,19 +369,25 @@ class ExpiryPolicy:
             self.record_failed(due)
 
     def record_latency(self, key: bytes, latency_s: float) -> None:
-        """Record the duration of a refresh, for which a client would otherwise have waited."""
+        """Record how long the origin took to revalidate an object in the background. A client would
+        otherwise have waited that long, so this is the benefit of the next refresh.
+        """
         self._mean_latency_s.add(latency_s)
         if (history := self._histories.get(hash(key))) is not None:
             history.latency_s = latency_s
             self._histories[hash(key)] = history
 
     def record_failed(self, due: DueRefresh) -> None:
-        """Record a refresh without a usable response, which is never refunded."""
+        """Record that a background revalidation got no usable response. Its cost does not return to
+        the prefetch budget, because the origin has had the work.
+        """
         due.tracked.record = None
         self.outcomes.failed += 1
 
     def record_cancelled(self, due: DueRefresh) -> None:
-        """Record that a refresh was not sent, and refund its cost."""
+        """Record that a queued revalidation was not sent, and return its cost to the prefetch
+        budget.
+        """
         due.tracked.record = None
         due.record.payment.cancel()
 
@@ -341,7 +408,10 @@ class ExpiryPolicy:
         return tracked.due_s == due_s and self._tracked.get(tracked.state.key) is tracked
 
     def _sweep(self) -> None:
-        """Drop a few objects that have left the cache, and from which nothing can be learned."""
+        """Examine the next few tracked objects, and stop tracking those that have left the cache.
+
+        An object stays tracked while a prediction or a prefetch for it still awaits its outcome.
+        """
         for _ in range(min(_EXAMINED_MAX, len(self._order))):
             self._swept = (self._swept + 1) % len(self._order)
             due_s, _, tracked = self._order[self._swept]
@@ -351,10 +421,16 @@ class ExpiryPolicy:
                 self._drop(tracked)
 
     def _watch(self, tracked: TrackedObject, now_s: float) -> None:
-        """Settle a prefetch at its first hit, which is its full benefit, or check again later."""
+        """Check whether a client has requested a prefetched object, and schedule the next check.
+
+        If no copy was cached before the prefetch, the first hit is the only miss that it can avoid,
+        so the prefetch is counted as used at once. The intervals between checks double until the
+        expiry.
+        """
         state, age_s = tracked.state, now_s - tracked.begins_s
         tracked.hits = self._pop_hits(tracked)
-        # An earlier hit avoids no miss, but a later one still may.
+        # A hit before the previous copy would have expired avoids no miss, but a later one still
+        # may.
         is_decided = (
             tracked.record is not None and tracked.record.would_expire_s <= tracked.begins_s
         )
@@ -366,7 +442,11 @@ class ExpiryPolicy:
         self._schedule(tracked, check_s if tracked.is_watched else end_s)
 
     def _end_lifetime(self, tracked: TrackedObject, now_s: float) -> bool:
-        """Close the current lifetime, and return whether a refresh was admitted."""
+        """Evaluate an object shortly before its TTL ends: record its hits, and decide on a refresh.
+
+        Returns:
+            Whether the object is to be revalidated now. The prefetch budget has then been charged.
+        """
         state, hits = tracked.state, self._pop_hits(tracked)
         requested_s = self._find_requested_s(tracked, hits)
         self._learn(tracked, requested_s)
@@ -419,7 +499,11 @@ class ExpiryPolicy:
             self._objects.retain(tracked.handle)
 
     def _await_period(self, tracked: TrackedObject, now_s: float) -> bool:
-        """Make the planned decision once it is due, and return whether a refresh was admitted."""
+        """Decide whether to refresh an expired object just before a client is expected to poll it.
+
+        If it is too early for that, only schedule another call. Returns whether the object is to be
+        revalidated now.
+        """
         state = tracked.state
         if now_s < tracked.periodic_s:
             # If a client revalidates the object in the meantime, its handle stays the same and
@@ -443,10 +527,14 @@ class ExpiryPolicy:
         features: Sequence[float],
         would_expire_s: float,
     ) -> _Forecast:
-        """Let the policy in effect decide, and set `tracked.record` if the budget admits a refresh.
+        """Decide whether to revalidate an object now, with the learned or the hand-written policy.
+
+        If so, charge the site's prefetch budget, and set `tracked.record`. That stays None if the
+        budget is spent.
 
         Returns:
-            `forecast`, with the choice if there was one.
+            `forecast`, with the choices of both policies if a refresh was considered. They are
+            scored once it is known whether a client has requested the object.
         """
         state, p = tracked.state, self.table.probability(forecast.cell) * forecast.benefit
         price = self._admission.compute_price(state.key, state.size_bytes, "refresh")
@@ -474,7 +562,9 @@ class ExpiryPolicy:
         self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
 
     def _begin_again(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
-        """Start a new lifetime after a client request or a peer revalidated the object."""
+        """Start tracking a new TTL period of an object that was revalidated for a client or a peer,
+        and not by refresh-ahead.
+        """
         if tracked.is_over:
             self._learn(tracked, state.expires_s - state.ttl_s)
             self._record_miss(tracked, now_s)
@@ -483,7 +573,7 @@ class ExpiryPolicy:
     def _replace(
         self, tracked: TrackedObject, handle: int, state: ObjectState, now_s: float
     ) -> None:
-        """Switch to the object that replaced the tracked one after a miss or a refresh."""
+        """Continue tracking a cache key with the new object that a miss or a refresh has stored."""
         old, tracked.handle = tracked.handle, handle
         is_late = tracked.is_over and tracked.record is None
         if is_late:
@@ -496,7 +586,12 @@ class ExpiryPolicy:
             self._drop(tracked)
 
     def _learn(self, tracked: TrackedObject, requested_s: float) -> None:
-        """Resolve an object's forecasts with the time of a request, or infinity for none."""
+        """Compare the pending predictions for an expiring object with what has happened, and update
+        the request probabilities and the learned policy.
+
+        `requested_s` is the Unix time at which the object was requested again, or infinity if it
+        was not.
+        """
         for cell, until_s, choice, benefit in tracked.forecasts:
             self.table.record_outcome(cell, was_requested=requested_s <= until_s)
             if choice is not None:
@@ -506,10 +601,11 @@ class ExpiryPolicy:
         tracked.forecasts = ()
 
     def _settle(self, tracked: TrackedObject, hits: int, now_s: float) -> None:
-        """Count the current prefetch as used or wasted, and refund it if it has avoided a miss.
+        """Count an object's pending prefetch as used or wasted. If it has avoided a miss, return
+        its cost to the prefetch budget.
 
-        That depends on when its hits came, but only their number is known. They are therefore
-        assumed to have come at random times.
+        Only a hit after the previous copy would have expired is an avoided miss. The times of the
+        hits are not known, only their number, so they are assumed to have come at random times.
         """
         record, tracked.record = tracked.record, None
         if record is None:
@@ -526,7 +622,9 @@ class ExpiryPolicy:
         tracked.outcomes = None
 
     def _record_miss(self, tracked: TrackedObject, now_s: float) -> None:
-        """Charge a client miss that would have been a hit without refresh-ahead."""
+        """Charge the prefetch budget for a client's miss if an early refresh has caused it. An
+        object that is refreshed early also expires early.
+        """
         if tracked.would_expire_s > now_s:
             self._admission.record_lost_hit(tracked.state.key, tracked.first_byte_s)
         tracked.would_expire_s = 0
@@ -539,11 +637,13 @@ class ExpiryPolicy:
         return max(lead_s, least_s + min(self.delay_s, state.ttl_s / 4))
 
     def _is_load_low(self, key: bytes) -> bool:
-        """Whether the load of learning is low for the site of an object."""
+        """Whether learning has enough CPU time to do all its work for the site of a cache key."""
         return self._find_load(key).level == Level.LOW
 
     def _find_hits_min(self, key: bytes) -> int:
-        """Return how many hits an object needs within one TTL to be considered for a refresh."""
+        """Return how many hits an object needs within one TTL to be considered for revalidation
+        before it expires. The number rises with the load, to save CPU time.
+        """
         load = self._find_load(key)
         return 0 if load.level == Level.LOW else count_requests_min(load)
 
@@ -562,7 +662,11 @@ class ExpiryPolicy:
         self._on_hit_count(tracked.state.key, 0, 0, 0)
 
     def _evict_one(self) -> None:
-        """Evict the oldest object without recent hits, or the last one examined."""
+        """Stop tracking one object, to make room for another (second-chance eviction).
+
+        This drops the oldest object without recent hits. If the few oldest all have hits, it drops
+        the next one anyway.
+        """
         key, tracked = next(iter(self._tracked.items()))
         for _ in range(_EXAMINED_MAX):
             hits = self._objects.pop_hits(tracked.handle)
@@ -590,17 +694,19 @@ def cell_of(hits: int, activity: float) -> int:
     probability of being requested again.
 
     Args:
-        hits: Requests in the ending freshness lifetime, including the one that stored the object.
-        activity: Decayed count of the earlier lifetimes that had requests.
+        hits: Requests in the TTL period that is ending, including the one that stored the object.
+        activity: The number of earlier TTL periods that had requests, with older ones weighted
+            less.
     """
     row = min(HITS_BUCKETS - 1, int(1.5 * log2(1 + hits)))
     return row * BEFORE_BUCKETS + bisect(ACTIVITY_BOUNDS, activity)
 
 
 class RefreshTable:
-    """Learned probabilities that an expiring object is requested within its next lifetime.
+    """Learned probabilities that an expiring object is requested again within one more TTL.
 
-    56 cells are indexed by past hit counts, and 4 by how often a gap has repeated. Call
+    Similar objects share a cell of the table. 56 cells are selected by past hit counts. 4 more are
+    for objects that a client polls, by how often the polling interval has repeated. Call
     `probability` at a decision and `record_outcome` once the outcome is known, whether or not the
     object was refreshed.
     """
@@ -633,7 +739,11 @@ class RefreshTable:
             self._requested[cell] /= 2
 
     def rows(self) -> list[list[float]]:
-        """Return all probabilities for display: rows by recent hits, columns by activity."""
+        """Return the learned probabilities that an expiring object is requested again, for display.
+
+        Rows are by the hits in its last TTL period, and columns by how many earlier periods had
+        requests.
+        """
         return [
             [
                 round(self.probability(row * BEFORE_BUCKETS + column), 3)
@@ -644,7 +754,12 @@ class RefreshTable:
 
 
 def count_requests_min(load: Load) -> int:
-    """Return the requests that an object needs to be tracked. Overload leaves the most popular."""
+    """Return how many requests an object needs before it is tracked for revalidation ahead of
+    expiry.
+
+    One suffices at low load. The number rises with the load, so that an overloaded node spends CPU
+    time only on the most popular objects.
+    """
     if load.level == Level.LOW:
         return 1
     return max(REQUESTS_MIN, round(1 / load.share))

@@ -1,10 +1,11 @@
-"""Offers the uncached pages that visitors are likely to open next, if the sitemap lists them.
+"""Proposes prefetches of the uncached pages that a viewed page links to, if the sitemap lists them.
 
-This matters where a site exceeds the budget of its checks or the cache. A link alone never permits
-a request, because it may be an action. Only the node that watches a site knows its sitemap.
+This matters if the node cannot keep all pages of a sitemap cached, because the origin is too slow
+or the cache too small. A link alone never permits a request, because it may be an action, such as a
+logout. Only the node that checks a site for changes knows its sitemap.
 
-The links are ranked again at later views, because the sitemap, the cache or the budget may have
-changed since the first one.
+A page's links are ranked again at later views, because the sitemap, the cache or the prefetch
+budget may have changed since the first one.
 """
 
 from __future__ import annotations
@@ -29,12 +30,16 @@ if TYPE_CHECKING:
     from neuro.native import Slab, Url
 
 VIEWS_MAX: Final = 32
-"""The newest views whose links are ranked in one tick."""
+"""The number of page views whose links are ranked for prefetching in one round of the prediction
+loop. If there are more views, the oldest are dropped.
+"""
 _VIEW_FLAGS: Final = PAGE_VIEW_FLAG | OPEN_FLAG
 
 
 class ListedLinks:
-    """The page views whose links have yet to be ranked."""
+    """Collects page views, and proposes to prefetch the uncached sitemap pages that they link
+    to.
+    """
 
     def __init__(
         self,
@@ -43,23 +48,36 @@ class ListedLinks:
         slab: Slab,
         find_listing: Callable[[bytes], Container[bytes] | None],
     ) -> None:
-        """`find_listing` returns the sitemap of a key's site, if some of its pages are uncached."""
+        """Create an empty queue of page views whose links are to be ranked for prefetching.
+
+        Args:
+            find_listing: Returns the cache keys in the sitemap of a key's site. It returns None
+                unless this node knows the sitemap and cannot keep all of its pages cached.
+        """
         self._predictor = predictor
         self._scheduler = scheduler
         self._slab = slab
         self._find_listing = find_listing
         self._views: deque[tuple[int, int]] = deque(maxlen=VIEWS_MAX)
-        """The handle of each viewed page, and its client."""
+        """The page views whose links have yet to be ranked for prefetching, as pairs of the page's
+        cache handle and the client.
+        """
 
     def record_accesses(self, block: bytes) -> None:
-        """Record the page views in a block of access records that the predictor has read."""
+        """Queue the page views in a block of access log records, so that the links of those pages
+        are ranked for prefetching. The predictor must have read the block first.
+        """
         for index, flags in enumerate(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
             if flags & _VIEW_FLAGS == _VIEW_FLAGS:
                 _, _, client, _, handle, *_ = RECORD.unpack_from(block, index * RECORD_BYTES)
                 self._views.append((handle, client))
 
     def offer_links(self) -> Iterator[None]:
-        """Let GPT-2 rank the links of the viewed pages, and offer the listed ones, in steps."""
+        """Propose prefetches of the uncached sitemap pages that the recently viewed pages link to.
+
+        GPT-2 gives each link its probability of a click. Yields after each step, so that other work
+        can run.
+        """
         predictor = self._predictor
         clients = dict(self._views)
         self._views.clear()

@@ -5,9 +5,10 @@ response for a page therefore names the main images of the pages that are likeli
 The headers go to every visitor, so the prediction uses the page alone, and no visitor's history.
 They name only cached, public images of cached, public pages that the page links to.
 
-A view of a page makes this module publish its headers, for the later views. They have no expiry
-time, so that a quiet site has them too. The engine sends a header only while all of these objects
-are unchanged, and delays the requests that it causes (zig/src/proxy/prediction/image_preloads.zig).
+A view of a page makes this module compute its headers and pass them to the engine, for the later
+views. They have no expiry time, so that a quiet site has them too. The engine sends a header only
+while the page, the next page and the image are unchanged, and delays the requests that the header
+causes (zig/src/proxy/prediction/image_preloads.zig).
 """
 
 from __future__ import annotations
@@ -48,44 +49,68 @@ if TYPE_CHECKING:
     from neuro.native import NextPages, Slab, Url
 
 PATH: Final = "/.neurocache/image"
-"""Precedes the target of each image. It mirrors `path` in the engine's image_preloads.zig."""
+"""The path prefix of the image URLs in `Link: rel=preload` headers, by which the engine recognizes
+a preload. It must equal `path` in the engine's image_preloads.zig.
+"""
 IMAGE_BYTES_MAX: Final = BUDGET_BYTES // 2
-"""The engine declines the preload of a larger file."""
+"""The largest image that browsers are advised to preload for a likely next page. The engine
+declines the preload of a larger file.
+"""
 LINK_BYTES_MAX: Final = 1_536
-"""Limit on one header. Two of them leave 1 KiB of the 4 KiB that a proxy in front accepts."""
+"""The maximum size of one `Link` header that preloads an image. A response has at most two. They
+leave 1 KiB for other headers if a proxy in front of the node accepts 4 KiB.
+"""
 DUE_PAGES_MAX: Final = 1_024
-"""Pages that are examined in one tick. A further one stays due until its next view."""
+"""The number of viewed pages whose image preload headers are computed in one round of the
+prediction loop. Any further page is considered again at its next view.
+"""
 BUSY_VIEWS_MIN: Final = 8
-"""Under load, a page needs this many views. Most pages with fewer get no further one."""
+"""Under load, a page needs this many views before image preload headers are computed for it. Most
+pages with fewer views are not viewed again, so the work would be wasted.
+"""
 REVIEWS_MAX: Final = 4_096
 IMAGE_ACCEPT: Final = b"image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8"
-"""A typical value of browsers, for an image whose variants are unknown."""
+"""A typical `Accept` header of a browser's image request. It selects the cached variant of an image
+if no real request for that image has been seen.
+"""
 
 _VIEW: Final = re.compile(re.escape(bytes([PAGE_VIEW_FLAG | OPEN_FLAG])))
 
 
 class Link(NamedTuple):
-    """One header, and the objects that it was derived from."""
+    """A `Link` header that preloads the main image of a likely next page, with the cached page and
+    image files that it was derived from. The engine sends it only while those are unchanged.
+    """
 
     page: Encoded
     digest: int
-    """The next page and its content. Another version may have another main image."""
+    """A checksum of the body of the likely next page whose image is preloaded. If that page
+    changes, the header is outdated, because it may have another main image.
+    """
     images: list[Encoded]
     value: str
 
 
 class ImageList(NamedTuple):
-    """The headers of one cached page, as the engine reads them."""
+    """The `Link` headers that the engine adds to one cached page, so that browsers preload the main
+    images of the likely next pages.
+    """
 
     digest: int
-    """The content of that page. Another version may have other links."""
+    """A checksum of the body of the page that gets the preload headers. If that page changes, the
+    headers are outdated, because it may have other links.
+    """
     may_be_stale: bool
-    """Whether the next pages may be served after their TTL."""
+    """Whether the likely next pages may be served stale, so that their images are worth preloading
+    even after the pages have expired.
+    """
     links: list[Link]
 
 
 class _View(NamedTuple):
-    """A viewed page, and the request headers that select its variant."""
+    """A viewed page for which image preload headers are being computed, with the request headers
+    that select its cached variant, and the pages that may follow it.
+    """
 
     url: Url
     headers: Headers
@@ -100,14 +125,18 @@ class _View(NamedTuple):
 
 @dataclass(slots=True)
 class _Review:
-    """The Unix time and the number of further views after which a page's headers are due."""
+    """When the image preload headers of a page are computed again: at the first view after the Unix
+    time `due_s`, or after `views_left` further views, whichever comes first.
+    """
 
     due_s: float
     views_left: int
 
 
 class MainImages:
-    """The viewed pages whose headers have yet to be published."""
+    """Computes the `Link` headers with which a viewed page makes browsers preload the main images
+    of the likely next pages, and passes them to the engine.
+    """
 
     def __init__(
         self,
@@ -119,7 +148,11 @@ class MainImages:
         learned: LearnedValues,
         wake: Callable[[], None],
     ) -> None:
-        """`wake` causes a call of `publish`, even if no further request arrives."""
+        """Create the component that computes image preload headers.
+
+        Args:
+            wake: Makes the prediction loop call `publish` soon, even if no further request arrives.
+        """
         self._wake = wake
         self._predictor = predictor
         self._cached = cached
@@ -129,16 +162,23 @@ class MainImages:
         self._learned = learned
         self._due_handles: set[int] = set()
         self._reviews: BoundedTable[int, _Review] = BoundedTable(REVIEWS_MAX)
-        """By the handle of the page."""
+        """When the image preload headers of each page must be computed again, by its cache
+        handle.
+        """
 
     def record_accesses(self, block: bytes) -> None:
-        """Record the page views in a block of access records."""
+        """Find the page views in a block of access log records, and queue those pages whose image
+        preload headers are missing or old.
+        """
         for match in _VIEW.finditer(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
             start = match.start() * RECORD_BYTES
             self.record_views(block[start : start + RECORD_BYTES])
 
     def record_views(self, views: bytes) -> None:
-        """Record a block of access records that are all page views."""
+        """Queue the viewed pages whose image preload headers are missing or old.
+
+        `views` is a block of access log records that are all page views.
+        """
         for time_us, _, _, _, handle, *_ in RECORD.iter_unpack(views):
             review = self._reviews.get(handle)
             if review is not None and review.views_left > 0 and time_us / 1e6 < review.due_s:
@@ -147,18 +187,24 @@ class MainImages:
                 self._due_handles.add(handle)
 
     def forget_pages(self) -> None:
-        """Publish the headers of each page at its next view. The engine has discarded them."""
+        """Compute the image preload headers of every page again at its next view. Call this when
+        the engine has discarded them.
+        """
         self._reviews.clear()
 
     def list_hashes(self, page_handle: int) -> list[int]:
-        """Return the key hashes of the files of a cached page's main image."""
+        """Return the hashed cache keys of a cached page's main image, one for each of its URLs,
+        such as the sizes in `srcset`.
+        """
         links = self._predictor.documents.get_links(page_handle)
         image = links.read_main_image() if links else None
         keys = map(self._fetcher.normalize, image.list_urls() if image else ())
         return [self._slab.hash(key.encode("latin-1"))[0] for key in keys]
 
     def publish(self, now_s: float) -> Iterator[None]:
-        """Predict the next pages of the viewed pages, and publish their headers, in steps."""
+        """For each queued page, predict the next pages, and give the engine the `Link` headers that
+        preload their main images. Yields after each page, so that other work can run.
+        """
         handles = self._due_handles
         self._due_handles = set()
         views = []
@@ -172,7 +218,11 @@ class MainImages:
             yield
 
     def _prepare(self, handle: int, now_s: float) -> _View | None:
-        """Return the view of a cached page with its candidates, if it may name images."""
+        """Collect the possible next pages of a viewed page, for the model to rank.
+
+        Returns None if the page gets no image preload headers, for example because it is not
+        public, or has too few views for the current load.
+        """
         if (pinned := self._slab.pin(handle)) is None:
             return None
         key = primary_of(pinned.key)
@@ -184,7 +234,8 @@ class MainImages:
         load = self._predictor.loads.get_load(url.site)
         if load.level != Level.LOW and url.views < BUSY_VIEWS_MIN:
             return None
-        validity = choose_validity(load, url.views)  # The headers are as recent as shared rules.
+        # The headers are recomputed as often as the speculation rules that visitors share.
+        validity = choose_validity(load, url.views)
         self._reviews[handle] = _Review(now_s + validity.lifetime_ms / 1_000, validity.use_count)
         site = self._fetcher.find_public_site(key)
         if site is None or not site.rules.config.sends_speculation_rules:
@@ -199,7 +250,11 @@ class MainImages:
         return _View(url, headers, handle, site, next_pages)
 
     def _publish_view(self, view: _View) -> None:
-        """Publish a page's headers. All lookups are in this step, so no reload divides them."""
+        """Give the engine the `Link` headers that preload the images of a page's likely next pages.
+
+        All cache lookups happen in this one call, so that a configuration reload cannot come
+        between them.
+        """
         own = self._cached.find(view.url.key, view.headers, may_be_stale=view.may_be_stale)
         own_links = self._get_links(view.url, own, view) if own else None
         if own is None or own_links is None:
@@ -219,7 +274,9 @@ class MainImages:
         self._learned.set_image_list(self._slab.hash(own.stored_key)[0], content)
 
     def _list_next_pages(self, view: _View, links: Links) -> list[tuple[Url, CachedPage]]:
-        """Return the likeliest next pages that are linked and cached."""
+        """Return the pages that are likeliest to follow a viewed page, of those that it links to
+        and that are cached and open to all clients.
+        """
         pages = []
         for url, _ in view.next_pages.rank(native.SENT_PROBABILITY_MIN):
             if url.key not in links or _may_be_restricted(url.key, view.site):
@@ -230,7 +287,10 @@ class MainImages:
         return pages[: native.SENT_PAGES_MAX]
 
     def _get_links(self, url: Url, page: CachedPage, view: _View) -> Links | None:
-        """Return the links of a page. If it must be parsed first, the view is repeated later."""
+        """Return the links in the HTML of a cached page, or None if it has not been parsed yet.
+
+        In that case, start parsing it, and compute the preload headers for `view` again afterward.
+        """
         documents = self._predictor.documents
         if documents.get_links(page.handle, page.stored_key) is None:
             documents.parse(url, page.handle, was_served=False)
@@ -243,7 +303,11 @@ class MainImages:
             self._wake()
 
     def _make_link(self, page: CachedPage, image: MainImage, view: _View) -> Link | None:
-        """Return the header for an image, or None if none of its files is cached and fresh."""
+        """Return the `Link` header that preloads the main image of a likely next page.
+
+        Returns None if no size of the image is cached and fresh, or the header would be too long.
+        Expired files of the image are proposed for a prefetch.
+        """
         entries = {}
         for url in image.list_urls():
             selecting = view.headers.replace(b"Accept", self._find_accept(url))
@@ -252,7 +316,9 @@ class MainImages:
                 continue
             if found.is_hit:
                 entries[url] = found.entry
-            else:  # Any edit of a site makes its files outdated, and few visitors may follow.
+            # An edit makes all files of a site outdated, and on a quiet site no visitor may refetch
+            # this one soon.
+            else:
                 self._scheduler.consider_subresource(found.key, selecting)
                 self._reviews.pop(view.handle, None)
         value = format_link(image, entries)
@@ -263,8 +329,8 @@ class MainImages:
     def _find_accept(self, url: str) -> bytes:
         """Return the Accept header with which a browser has last selected a variant of an image.
 
-        It differs between browsers and their versions. The engine looks the image up again with the
-        header of each preload.
+        The header differs between browsers and their versions, so this is only an estimate. When a
+        browser requests the preload, the engine looks the image up again with the real header.
         """
         objects = self._predictor.objects
         known = objects.find(self._fetcher.normalize(url).encode("latin-1"))
@@ -274,9 +340,11 @@ class MainImages:
 
 
 def _may_be_restricted(key: bytes, site: Site) -> bool:
-    """Whether a rule may keep some clients from a page, who must then not learn its image's URL.
+    """Whether an access, client or challenge rule may deny some clients the page with this key.
 
-    A rule without a path does not count, because it also applies to the page with the header.
+    The main image of such a page is not preloaded, because the `Link` header would reveal its URL
+    to those clients. A rule for all paths does not count, because it also protects the page that
+    carries the header.
     """
     config = site.rules.config
     path = unquote(split_key(key).target.partition(b"?")[0]).lower()

@@ -1,12 +1,13 @@
-"""Passes prefetch candidates and hit counts to the nodes that own their keys.
+"""Passes likely URLs and hit counts to the cluster nodes that fetch those URLs from the origin.
 
-Only a key's owner prefetches it, so that the origin gets one request. However, the visitors who
-make a key likely, and who then use it, are mostly at other nodes. Each node therefore sends each
-owner one message per tick. Messages are not retried, and never touch consensus:
-a lost one only costs some prefetches.
+Each cache key has one *owner* among the nodes. Only the owner prefetches it, so that the origin
+gets one request. However, the visitors who make a key likely, and who then use it, are mostly at
+other nodes. Each node therefore sends each owner one message per round of the prediction loop.
+Messages are not retried, and do not go through the replicated log: a lost one only costs some
+prefetches.
 
-The messages also carry the requests that the predictor learns from. Without them, a node of three
-would need three times as long to learn a quiet site.
+The messages also carry the client requests that the predictor learns from. Without them, each node
+in a cluster of three would need three times as long to learn a quiet site.
 """
 
 from __future__ import annotations
@@ -40,9 +41,13 @@ if TYPE_CHECKING:
     from neuro.native import RequestCountTable, Slab, Url
 
 ITEMS_MAX: Final = 1_024
-"""Items of each kind per tick and direction. Each takes about 20 us."""
+"""The maximum number of prefetch proposals, of hit counts and of client requests in one message
+between nodes. Each item takes about 20 µs to process.
+"""
 LEARNING_PEERS_MAX: Final = 4
-"""Peers that learn from this node's requests, nearest first."""
+"""The number of peers, nearest first, to which this node reports its client requests, so that their
+predictors learn from them too.
+"""
 _COUNT_MAX: Final = 2**32 - 1
 
 
@@ -56,26 +61,33 @@ _Count = Annotated[int, Require(lambda count: 0 < count <= _COUNT_MAX, "a reques
 
 
 class Offer(NamedTuple):
-    """A prefetch candidate on its way to the owner."""
+    """A proposal to prefetch a URL, with the probability `p` that a client requests it.
+
+    In a cluster, it is passed to the node that fetches this key from the origin.
+    """
 
     key: bytes
     p: float
     size_bytes: int
     client: int
-    """The client that triggered it, or 0. A peer receives its pseudonym."""
+    """The hashed address of the client whose request has led to this prefetch proposal, or 0 if
+    there is none. A peer receives a pseudonym instead.
+    """
     source: str
-    """Name of the predictor."""
+    """Which predictor has proposed the prefetch, such as "model" or "subresources"."""
     headers: Headers = BROWSER_HEADERS
-    """The request headers that select the variant."""
+    """The request headers to send with the prefetch, which select the variant under `Vary`."""
 
     @property
     def is_listed(self) -> bool:
-        """Whether the sitemap lists the URL, which is then no secret."""
+        """Whether the URL to prefetch is from the site's sitemap. It is then public, even if it
+        seems to contain a secret token.
+        """
         return self.source == "links"
 
 
 class PackedOffer(NamedTuple):
-    """An `Offer` in a message."""
+    """A proposal to prefetch a URL, in the form in which it is sent to another node."""
 
     key: _SiteKey
     p: _Probability
@@ -86,14 +98,18 @@ class PackedOffer(NamedTuple):
 
 
 class Hits(NamedTuple):
-    """The requests that a node has served from its copy of an object."""
+    """The number of hits that a node has served from its copy of an object. It is sent to the node
+    that fetches the object from the origin, which decides whether to refresh it before it expires.
+    """
 
     key: _SiteKey
     requests: _Count
 
 
 class RemoteRequest(NamedTuple):
-    """A request that the sender has learned from. `client` is a pseudonym."""
+    """A client request that one node reports to its peers, so that their predictors learn from it
+    too. `client` is a pseudonym, not an address.
+    """
 
     key: _SiteKey
     client: Unsigned
@@ -101,11 +117,15 @@ class RemoteRequest(NamedTuple):
     ttl_s: Unsigned
     is_document: bool
     is_shared: bool
-    """Whether the sender has seen several clients request the URL."""
+    """Whether the reporting node has seen several clients request the URL. A URL that only one
+    client has requested may be private, and is not predicted.
+    """
 
 
 class Message(NamedTuple):
-    """What one node sends to one owner."""
+    """One batch from a node to a peer: prefetch proposals and hit counts for the keys that the peer
+    fetches from the origin, and client requests for its predictor to learn from.
+    """
 
     offers: Annotated[list[PackedOffer], at_most(ITEMS_MAX)]
     hits: Annotated[list[Hits], at_most(ITEMS_MAX)]
@@ -116,7 +136,11 @@ PASS_TO_OWNER: Final[Procedure[Message, None]] = Procedure("pass-to-owner", Mess
 
 
 def _unpack_offer(offer: PackedOffer) -> Offer:
-    """Parse the headers of a peer's offer. Raises a `NeuroCacheError` if they are invalid."""
+    """Decode a prefetch proposal that a peer has sent.
+
+    Raises:
+        NeuroCacheError: Its request headers are invalid.
+    """
     headers = _decode_headers(offer.header_lines)
     return Offer(offer.key, offer.p, offer.size_bytes, offer.client, offer.source, headers)
 
@@ -127,13 +151,19 @@ def _decode_headers(lines: bytes) -> Headers:
 
 
 def _add_offer[T: (Offer, PackedOffer)](offers: list[T], offer: T) -> None:
-    """Insert a candidate into a sorted list that keeps the `ITEMS_MAX` likeliest."""
+    """Insert a prefetch proposal into a list that is sorted by falling probability, and keep only
+    the `ITEMS_MAX` likeliest.
+    """
     bisect.insort(offers, offer, key=lambda each: -each.p)
     del offers[ITEMS_MAX:]
 
 
 class OwnerRelay(Service):
-    """One node's outgoing and incoming messages. Without peers, it does nothing."""
+    """Exchanges prefetch proposals, hit counts and client requests with the other cluster nodes.
+
+    Proposals and hits go to the *owner* of their key, the one node that fetches it from the origin.
+    Without peers, the relay does nothing.
+    """
 
     def __init__(
         self,
@@ -143,7 +173,12 @@ class OwnerRelay(Service):
         peers: PeerService | None,
         on_request: Callable[[RemoteRequest], None],
     ) -> None:
-        """Create the relay. `on_request` receives each request that a peer has learned from."""
+        """Create the relay, which exchanges prefetch proposals and requests with other nodes.
+
+        Args:
+            on_request: Receives each client request that a peer reports, for this node's predictor
+                to learn from.
+        """
         self._cpu = cpu
         self._pseudonyms = Pseudonyms()
         self._slab = slab
@@ -159,11 +194,15 @@ class OwnerRelay(Service):
         self._on_request = on_request
 
     def find_owner(self, key: bytes) -> int | None:
-        """Return the peer that owns a cache key, or None if this node does."""
+        """Return the ID of the peer that is responsible for fetching a cache key from the origin,
+        or None if this node is.
+        """
         return self._find_owner(primary_of(key)) if self.has_peers else None
 
     def pass_offer(self, owner: int, offer: Offer) -> None:
-        """Add a candidate to the next message to its owner."""
+        """Add a prefetch proposal to the next message to `owner`, the node that fetches its key
+        from the origin.
+        """
         if len(offer.key) <= URL_LENGTH_MAX:
             client = self._make_pseudonym(offer.client) if offer.client else 0
             lines = offer.headers.to_bytes()
@@ -171,13 +210,17 @@ class OwnerRelay(Service):
             _add_offer(self._outgoing[owner].offers, packed)
 
     def pop_offers(self) -> list[Offer]:
-        """Return and clear the candidates that peers have sent, likeliest first."""
+        """Return and clear the prefetch proposals that peers have sent, likeliest first."""
         received = self._received
         self._received = []
         return received
 
     def pass_request(self, url: Url, client: int) -> None:
-        """Add a request to the next messages to the nearest peers, unless they are full."""
+        """Queue a client's request for the nearest peers, so that their predictors learn from it
+        too.
+
+        The request is dropped if the queue is full or the URL is too long.
+        """
         if len(self._requests) >= ITEMS_MAX or len(url.key) > URL_LENGTH_MAX:
             return
         request = RemoteRequest(
@@ -191,7 +234,11 @@ class OwnerRelay(Service):
         self._requests.append(request)
 
     def record_accesses(self, block: bytes) -> None:
-        """Select the objects whose hits the next `flush` sends. Others keep theirs until later."""
+        """Sample the objects in a block of access log records, so that the next `flush` reports
+        their hit counts to the nodes that fetch them from the origin.
+
+        The hits of other objects stay in their counters until a later sample includes them.
+        """
         free_count = round((ITEMS_MAX - len(self._requested)) * self._cpu.get_load().share)
         if free_count > 0 and self.has_peers:
             count = len(block) // RECORD_BYTES
@@ -200,7 +247,11 @@ class OwnerRelay(Service):
                 self._requested.add(handle)
 
     def flush(self) -> Iterator[None]:
-        """Build the pending messages in steps, and send them. One for a slow peer waits."""
+        """Send the queued prefetch proposals, hit counts and client requests to the peers.
+
+        If the previous message to a peer is still in flight, its next one waits for a later call.
+        Yields after each object, so that other work can run.
+        """
         for _ in range(len(self._requested)):
             self._pass_hits(self._requested.pop())
             yield
@@ -225,14 +276,18 @@ class OwnerRelay(Service):
 
     @property
     def is_pending(self) -> bool:
-        """Whether anything is waiting for `flush` or `pop_offers`."""
+        """Whether any data waits to be sent to a peer, or any prefetch proposal from a peer waits
+        to be processed.
+        """
         return bool(self._requested or self._requests or self._outgoing or self._received)
 
     def _make_pseudonym(self, client: int) -> int:
         return int.from_bytes(self._pseudonyms.make(client))
 
     def _pass_requests(self) -> None:
-        """Move the learned requests to the messages for the nearest peers, as far as they fit."""
+        """Copy the queued client requests into the messages for the nearest peers, whose predictors
+        learn from them. Requests that do not fit in a message are dropped.
+        """
         if not self._requests or self._peers is None:
             return
         ranked = self._peers.rank(self._seed, self._peers.list_peers())
@@ -282,11 +337,14 @@ class OwnerRelay(Service):
             yield
 
     def _find_original(self, key: bytes) -> int:
-        """Return the handle of this node's object for the key of a peer's copy, or 0."""
+        """Return the handle of this node's copy of an object that a peer has named by its cache
+        key, or 0 if it is not cached. The key of a `Vary` variant differs between nodes, and is
+        translated.
+        """
         primary = primary_of(key)
         pinned = self._slab.acquire(primary, touch=False)
         if pinned is not None and key != primary:
-            try:  # Each node's Vary marker has its own nonce.
+            try:  # The key of a variant contains a nonce, which differs between nodes.
                 key = with_nonce(key, EntryMeta.from_bytes(pinned.meta).nonce)
             except EntryMalformed:
                 return 0

@@ -1,4 +1,8 @@
-"""Finds the pages that purges have removed, which the slab does not list."""
+"""Finds the popular pages that purges have removed, so that they can be prefetched again.
+
+The cache does not list what a purge has removed. The purge's URLs, prefixes and tags are therefore
+compared with the pages that the predictor knows.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ CLIENTS_MIN: Final = 3
 
 
 class PurgeMatcher:
-    """The selectors of several purges."""
+    """Matches pages against the URLs, URL prefixes and tags of several purges."""
 
     def __init__(self, selectors: Sequence[Selector]) -> None:
         self._keys = {key for each in selectors for key in each.urls()}
@@ -26,7 +30,7 @@ class PurgeMatcher:
         self._tags = {crc32(each.text) for each in selectors if each.kind is SelectorKind.TAG}
 
     def matches(self, key: bytes, tags: Collection[int]) -> bool:
-        """Whether a page is purged. `tags` are the CRC-32 values of its tags."""
+        """Whether one of the purges applies to a page. `tags` are the CRC-32 values of its tags."""
         return (
             key in self._keys or key.startswith(self._prefixes) or not self._tags.isdisjoint(tags)
         )
@@ -34,10 +38,12 @@ class PurgeMatcher:
     def find_popular(
         self, navigation: Navigation, now_s: float
     ) -> Generator[None, None, list[tuple[Url, float]]]:
-        """Find the purged pages that several clients have requested, in one step per page.
+        """Find the purged pages that several clients have requested, to prefetch them again.
+
+        Yields after each page, so that other work can run.
 
         Returns:
-            Each one with the probability of a request within its TTL, the most popular first.
+            Each such page with the probability of a request within its TTL, the most popular first.
         """
         rates = {}
         for page in navigation.urls.list_shared(only_pages=True):

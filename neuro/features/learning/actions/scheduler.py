@@ -1,11 +1,12 @@
-"""Origin prefetch on one node.
+"""Prefetches from the origin the URLs that clients are predicted to request.
 
-The scheduler passes the candidates that meet the price of `admission` to their site's queue, and
-records their results. Hits are counted in bulk in native code.
+The scheduler takes proposals from the predictors. It passes those that `admission` finds likely
+enough to their site's queue of background requests, and records their results. Hits are counted in
+bulk in native code.
 
-In a cluster, only a key's owner prefetches it (`neuro.engine.cache.rendezvous_hash`), so the origin
-gets one request. Other nodes pass it their candidates and hits (`owner_relay`), and fetch from it
-on a miss.
+In a cluster, each key has one *owner* (`neuro.engine.cache.rendezvous_hash`). Only that node
+prefetches it, so the origin gets one request. Other nodes pass it their proposals and hit counts
+(`owner_relay`), and fetch from it on a miss.
 """
 
 from __future__ import annotations
@@ -45,27 +46,39 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 SOURCES: Final = ("next", "model", "links", "subresources", "sequences", "purged")
-"""Sources of prefetch candidates. Peers send these names."""
+"""The names of the predictors that propose prefetches. Each has its own statistics. The names are
+also part of the messages between nodes.
+"""
 TRACKED_OBJECT_BYTES: Final = 2_048
-"""Bytes of the prediction tables for each object that refresh-ahead may track."""
+"""Refresh-ahead, which revalidates objects before they expire, may track one object for every this
+many bytes of the memory limit for prediction tables.
+"""
 CLIENT_OBJECTS_MAX: Final = 512
 OVERLOAD_CLIENT_OBJECTS_MAX: Final = 16
-"""Objects that one client can add to refresh-ahead in a block of access records, normally and in
-overload.
+"""How many new objects one client's requests can make refresh-ahead track, per block of access log
+records: normally, and in overload. This keeps a crawler from displacing the popular objects.
 """
 CLIENT_FETCHES_MAX: Final = 20
-"""Prefetches that one client can cause per `CLIENT_WINDOW_S`, apart from those that are used."""
+"""The number of origin prefetches that one client's requests can cause per `CLIENT_WINDOW_S`. A
+prefetch that has avoided a miss no longer counts toward the limit.
+"""
 CLIENT_WINDOW_S: Final = 60.0
 WAIT_S: Final = 30.0
-"""Queue time after which a prediction is outdated."""
+"""How long a prefetch may wait in its queue. It is then dropped, because the prediction is
+outdated.
+"""
 SUBRESOURCE_PRIOR_USES: Final = 10
-"""Uses for one wasted prefetch that are assumed at first, since browsers load subresources."""
+"""The estimate of how often prefetched stylesheets, scripts and images are used starts as if this
+many had been used and one wasted. It starts high because browsers load nearly all of them.
+"""
 _COUNTERS_PER_OBJECT: Final = 4
 _MS_PER_S: Final = 1_000
 
 
 class PrefetchScheduler(Service):
-    """Admits and queues a node's prefetches."""
+    """Decides which of the predicted URLs a node prefetches from the origin, queues those requests,
+    and records their results.
+    """
 
     def __init__(
         self,
@@ -79,15 +92,19 @@ class PrefetchScheduler(Service):
         on_prefetched: Callable[[PrefetchJob, int], None],
         on_remote_request: Callable[[RemoteRequest], None],
     ) -> None:
-        """Create the scheduler.
+        """Create the scheduler of origin prefetches.
 
         Args:
-            on_prefetched: Receives each job that has stored an object, with the object's handle.
-            on_remote_request: Receives each request that a peer has learned from.
+            on_prefetched: Receives each prefetch that has stored an object, with the object's
+                handle.
+            on_remote_request: Receives each client request that a peer reports, for this node's
+                predictor to learn from.
         """
         self.objects_max = settings.table_bytes // TRACKED_OBJECT_BYTES
         self.changed_share = MovingMean(1.0)
-        """The fraction of refreshes that have transferred the body again."""
+        """The fraction of background revalidations that transferred the whole body again, instead
+        of getting a 304. It predicts the bytes that the next one will cost.
+        """
         self.outcomes = {source: Outcomes() for source in SOURCES}
         self._on_prefetched = on_prefetched
         self._slab = store.slab
@@ -99,20 +116,24 @@ class PrefetchScheduler(Service):
         self.relay = OwnerRelay(store.slab, self.hit_counters, cpu, peers, on_remote_request)
         self.admission = Admission(self.sender.open_budget)
         self._keys: set[bytes] = set()
-        """Those of the prefetches that are queued or in flight."""
+        """The cache keys of the prefetches that are queued or in flight, to avoid duplicates."""
         self._unused_counts = Counter[int]()
-        """The prefetches that each client has caused since `_counted_s`, and that were not used."""
+        """For each client, the prefetches that its requests have caused in the current rate-limit
+        window, and that have not avoided a miss.
+        """
         self._counted_s = 0.0
         self._client_limited_count = 0
         self.is_stopped = False
         self.apply_settings(settings.parameters)
 
     def apply_settings(self, parameters: PrefetchParameters) -> None:
-        """Apply a new cost of an origin request."""
+        """Apply the configured cost of an origin request, and which background fetches are off."""
         self.admission.configure(parameters)
 
     def limit_growth(self, table_bytes: int) -> None:
-        """Let the hit counters grow only as far as a smaller size of the tables requires."""
+        """Stop the table of per-object hit counters from growing beyond the size that matches
+        `table_bytes`, a reduced memory limit for the prediction tables.
+        """
         objects_max = table_bytes // TRACKED_OBJECT_BYTES
         self.hit_counters.growth_slots_max = _COUNTERS_PER_OBJECT * objects_max
 
@@ -122,7 +143,9 @@ class PrefetchScheduler(Service):
             self.is_stopped = True  # Requests in flight are not canceled.
 
     def describe(self) -> Prediction:
-        """Return the threshold and the budget of the site with the least left, and the queues."""
+        """Return the state of prefetching as JSON data: the queues, and for the site with the least
+        prefetch budget left, that budget and the odds of use that a prefetch needs.
+        """
         fill = min(self.sender.list_prefetch_fills().values(), default=1.0)
         return {
             "enabled": True,
@@ -151,7 +174,9 @@ class PrefetchScheduler(Service):
         return self._clock.wall_ms() / _MS_PER_S
 
     def record_accesses(self, block: bytes) -> None:
-        """Count the requests in a block of access records, for refresh-ahead and the mean size."""
+        """Count the hits per object in a block of access log records, to find the objects that are
+        worth revalidating before they expire. This also measures the mean object size.
+        """
         load = self._cpu.get_load()
         self.hit_counters.requests_min = min(count_requests_min(load), 1 << 16)
         is_overloaded = load.level == Level.OVERLOAD
@@ -160,12 +185,18 @@ class PrefetchScheduler(Service):
         self.relay.record_accesses(block)
 
     def count_first_request(self, handle: int) -> None:
-        """Let refresh-ahead examine an object of a quiet site, whatever the node's load is."""
+        """Make an object eligible for revalidation ahead of expiry after a single request.
+
+        Under load, an object normally needs several requests. Call this for a quiet site, which
+        another site's traffic should not affect.
+        """
         if self.hit_counters.requests_min > 1:
             self.hit_counters.report_now(handle)
 
     async def tick(self) -> None:
-        """Exchange offers and hits with the peers."""
+        """Send the pending prefetch proposals and hit counts to the peers, and consider the
+        proposals that they have sent. Call this once per round of the prediction loop.
+        """
         await run_in_slices(self._tick_in_steps(), self._cpu)
 
     def _tick_in_steps(self) -> Iterator[None]:
@@ -180,10 +211,13 @@ class PrefetchScheduler(Service):
     # ----------------------------------------------------------- candidates
 
     def consider(self, offer: Offer) -> float:
-        """Prefetch a candidate if that is worthwhile, or pass it to the peer that owns its key.
+        """Prefetch a proposed URL if it is likely enough to be requested.
+
+        If a peer is responsible for fetching the URL from the origin, pass the proposal to it.
 
         Returns:
-            The Unix time until which the same candidate need not be offered again, or 0.
+            The Unix time until which the same URL need not be proposed again, for example because
+            it is cached until then. Otherwise 0.
         """
         if self._cpu.is_saturated:
             return 0
@@ -197,7 +231,10 @@ class PrefetchScheduler(Service):
         return 0
 
     def consider_subresource(self, key: bytes, headers: Headers) -> None:
-        """Consider a URL that a page loads. Its probability is the usage rate observed so far."""
+        """Consider prefetching a stylesheet, script or image that a page loads.
+
+        Its probability of use is taken to be the share of such prefetches that were used so far.
+        """
         outcomes = self.outcomes["subresources"]
         used = outcomes.used + SUBRESOURCE_PRIOR_USES
         p = used / (used + outcomes.wasted + 1)
@@ -205,7 +242,12 @@ class PrefetchScheduler(Service):
         self.consider(Offer(key, p, size_bytes, 0, "subresources", headers))
 
     def _consider_own(self, offer: Offer) -> float:
-        """Queue a prefetch of one of this node's keys if it meets the threshold."""
+        """Queue a prefetch of a URL that this node, and not a peer, fetches from the origin.
+
+        The URL must be likely enough to be requested, and both the site's prefetch budget and the
+        client's rate limit must allow it. Returns the Unix time until which it need not be proposed
+        again, or 0.
+        """
         if offer.source not in self.outcomes:  # A peer has named an unknown source.
             return 0
         if self._cpu.is_saturated or not self._meets_price(offer):
@@ -232,7 +274,9 @@ class PrefetchScheduler(Service):
         return self.admission.meets_price(offer.key, offer.p, offer.size_bytes)
 
     def _find_covered_s(self, offer: Offer) -> float:
-        """Return until when a prefetch would avoid no wait, or else 0."""
+        """Return the Unix time until which a prefetch of a URL is pointless, for example because it
+        is cached or already being fetched. Returns 0 if a prefetch could avoid a miss now.
+        """
         now_s = self.get_now_s()
         if offer.key in self._keys:
             return now_s + STALE_HIT_S

@@ -1,15 +1,16 @@
 """Computes the speculation rules with which browsers prefetch the likely next pages.
 
 The rules list predicted pages to prefetch at once, and linked pages to prefetch on hover. All of
-them are public and cached, so a request for one is harmless even if it loses its tag on the way.
-At most, it then revalidates a page that has expired.
+them are public and cached. A request for one is therefore harmless even if a service worker removes
+the header that marks it as a prefetch. At most, it then revalidates a page that has expired.
 
 The rules must not reveal an unlisted URL. They name only pages that the current page, the visitor's
-earlier pages or the home page link to. Counts and GPT-2 rank these pages, but cannot add any.
+earlier pages or the home page link to. The click counts and GPT-2 rank these pages, but cannot add
+any.
 
 A visitor's history is used only while the site's load is low. Otherwise the rules depend on the
-page alone, and the engine serves them to further visitors without a query. It leaves out the pages
-that are no longer cached, and applies each visitor's byte budget
+page alone, and the engine serves them to further visitors without a query to Python. It leaves out
+the pages that are no longer cached, and limits the bytes that each visitor prefetches
 (zig/src/fetch/drivers/speculation_rules.zig).
 
 Source: HTML Standard section 7.6 (speculative loading).
@@ -52,52 +53,78 @@ if TYPE_CHECKING:
 
 TOPIC: Final = "speculation-rules"
 PREDICTED_MAX: Final = 4
-"""Predicted pages in a file. The engine names the first 2 that are fresh and fit the budget."""
+"""The number of likely next pages that are passed to the engine for a page. Of these, the engine
+advises the browser to prefetch the first 2 that are fresh and fit the visitor's download limit.
+"""
 LINK_BYTES_MAX: Final = 2_048
-"""Limit on the hover links of one page, which the browser downloads for each view."""
+"""The maximum total length of the URLs that a page's speculation rules list for prefetching on
+hover. The browser downloads this list at each page view, so it must stay small.
+"""
 NEW_PAGE_S: Final = 2
-"""Up to this age, a page counts as fetched for the visitor who requests its rules."""
+"""A page that was cached at most this long ago is assumed to have been a miss for the visitor who
+now requests its speculation rules. Under load, no rules are computed for such a first view.
+"""
 BATCH_MAX: Final = 128
-"""Queries that share one run of the model. Under load, the engine sends them in batches."""
+"""The number of requests for speculation rules that share one run of the prediction model. Under
+load, the engine passes these requests to Python in batches.
+"""
 BATCH_WAIT_S: Final = 0.275
-"""A little more than the interval of those batches."""
+"""Under load, how long a request for speculation rules waits to share a run of the model with the
+engine's next batch of such requests. It is a little more than the interval between batches.
+"""
 WAITING_MAX: Final = 1_024
-"""Queries that wait until their page is parsed. Further ones are served without its links."""
+"""The number of requests for speculation rules that may wait until the HTML of their page is
+parsed. Further ones are served at once, without the links of that page.
+"""
 MODEL_WAIT_S: Final = 3.0
-"""How long replies wait while the model is loaded. The engine waits for 5 s."""
+"""How long requests for speculation rules wait while the prediction model is being loaded. This
+must be less than the 5 s for which the engine waits for the reply.
+"""
 
 _QUERY: Final = struct.Struct("=QQ")
-"""The hash of the client address, and the visitor's ID. The cache key of the page follows."""
+"""The start of the engine's query for a page's speculation rules: the hash of the client address,
+and the visitor's ID. The cache key of the page follows.
+"""
 
 
 @dataclass(slots=True)
 class _View:
-    """A query, and what is known about its page view so far."""
+    """A browser's request for the speculation rules of the page that it displays, with the data
+    that has been collected so far to compute them.
+    """
 
     query: Query
     page: Url
     cached: CachedPage | None
-    """The response that the visitor gets for the page."""
+    """The cached response that the visitor gets for the viewed page, or None if there is none."""
     history: list[int]
-    """Key hashes of the visitor's pages up to this one, or of this one alone."""
+    """The hashed cache keys of the pages that the visitor has viewed, ending with the current one.
+    Under load, it has only the current page.
+    """
     headers: Headers
     site: Site
     load: Load
     next_pages: NextPages | None = None
     found: dict[bytes, CachedPage | None] = field(default_factory=dict)
-    """The lookups of the current step, by key."""
+    """The results of the cache lookups for this view's links, by key, so that none is repeated.
+    They are discarded before the reply is built, because the cache may have changed.
+    """
 
 
 @dataclass(slots=True)
 class _Source:
-    """A cached page and its links."""
+    """A cached page and the links in its HTML. A browser may be advised to prefetch only URLs that
+    such a page links to.
+    """
 
     page: CachedPage
     links: Links
 
 
 class SpeculationRules(Service):
-    """Handler of the engine's queries for the rules of a page."""
+    """Computes, at the engine's request, which pages a browser should prefetch from the page that
+    it displays. The engine sends the result to the browser as speculation rules.
+    """
 
     def __init__(
         self,
@@ -110,11 +137,12 @@ class SpeculationRules(Service):
         catch_up: Callable[[], Iterator[None]],
         may_serve_stale: Callable[[bytes, float], bool],
     ) -> None:
-        """Create the handler.
+        """Create the handler that computes which pages a browser should prefetch.
 
         Args:
-            catch_up: Processes the new access records in steps.
-            may_serve_stale: Whether an expired object would be served at a Unix time.
+            catch_up: Makes the predictor read the newest access log records, yielding between
+                steps.
+            may_serve_stale: Whether the expired object with a key would be served at a Unix time.
         """
         self._cpu = edge.access.cpu
         self._clock = edge.clock
@@ -127,15 +155,20 @@ class SpeculationRules(Service):
         self._cached = cached
         self._queries: deque[Query] = deque()
         self._parsed: deque[_View] = deque()
-        """Views whose page has been parsed since their query arrived."""
+        """The requests for speculation rules that have waited for their page's HTML to be parsed,
+        and can now join the next batch.
+        """
         self._waiting: set[Query] = set()
-        """The queries whose page is being parsed."""
+        """The requests for speculation rules that wait until their page's HTML is parsed."""
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._waits_until_s = 0.0
 
     def serve(self, query: Query) -> None:
-        """Reply to a query with the rules of its page, together with those that arrive with it."""
+        """Queue the engine's query for which pages a browser should prefetch from a page.
+
+        Queries that arrive together are processed as one batch. After shutdown, the reply is empty.
+        """
         if self._is_stopped:
             query.reply()
         else:
@@ -143,7 +176,9 @@ class SpeculationRules(Service):
             self._wake()
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        """At the end, send empty rules for the queries that are waiting, and for all later ones."""
+        """At shutdown, reply with an empty prefetch list to all waiting and later queries for
+        speculation rules, so that the engine does not wait for them.
+        """
         yield
         self._is_stopped = True
         await cancel_tasks(self._task)
@@ -162,7 +197,8 @@ class SpeculationRules(Service):
         self._parsed.append(view)
         if view.load.level == Level.LOW:
             self._wake()
-        else:  # A run of the model costs as much as 20 views in it, so await the next batch.
+        # One run of the model costs as much as 20 more views in a run, so wait for the next batch.
+        else:
             asyncio.get_running_loop().call_later(BATCH_WAIT_S, self._wake_if_parsed, view)
 
     def _wake_if_parsed(self, view: _View) -> None:
@@ -185,14 +221,21 @@ class SpeculationRules(Service):
             await asyncio.sleep(0)
 
     def _reply_to_rest(self, queries: list[Query], views: list[_View]) -> None:
-        """Send empty rules for the queries of a batch, except those that a later one will serve."""
+        """Send an empty prefetch list for each query of a batch that has had no reply, for example
+        after an error. Queries that wait for their page to be parsed are left for a later batch.
+        """
         batch = {*queries, *(view.query for view in views)}
         postponed = self._waiting.union(view.query for view in self._parsed)
         for query in batch - postponed:
             query.reply()  # This has no effect after another reply.
 
     def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
-        """Add the views of the queries to `views`, and find the candidates of all, in steps."""
+        """Prepare a batch of requests for speculation rules for the prediction model.
+
+        Adds a page view to `views` for each query that need not wait for the parser, and then
+        collects the possible next pages of all views. Yields after each step, so that other work
+        can run.
+        """
         if queries and self._predictor.loads.is_low_for_some_site:
             yield from self._catch_up()
         for query in queries:
@@ -217,7 +260,9 @@ class SpeculationRules(Service):
             await asyncio.sleep(BATCH_WAIT_S)
 
     def _complete(self, views: list[_View], predictions: list[NextPages]) -> Iterator[None]:
-        """Run the model and send the rules, in steps."""
+        """Run the prediction model on a batch of page views, and reply to each with the pages that
+        its browser should prefetch. Yields after each step, so that other work can run.
+        """
         yield from self._predictor.model.predict_in_steps(predictions)
         for view in views:
             self._send(view)
@@ -226,7 +271,12 @@ class SpeculationRules(Service):
     # ------------------------------------------------------------- one view
 
     def _admit(self, query: Query) -> _View | None:
-        """Start parsing the page of a query if necessary. Returns None if it gets empty rules."""
+        """Look up the page and the visitor's history for a request for speculation rules, and start
+        parsing the page's HTML if its links are not known.
+
+        Returns None if the browser gets an empty prefetch list, for example because the page is not
+        public or the load is too high.
+        """
         predictor = self._predictor
         client, visitor_id = _QUERY.unpack_from(query.payload)
         key = query.payload[_QUERY.size :]
@@ -261,15 +311,17 @@ class SpeculationRules(Service):
     def _is_worthwhile(self, key: bytes, page: Url | None, load: Load) -> bool:
         """Whether the node has the CPU time to compute which links of a page browsers prefetch.
 
-        Under load, the first visitor of a page that was not cached gets none, because most such
-        pages have no second one.
+        Under load, this is skipped for the first visitor of a page that was not cached, because
+        most such pages have no second visitor.
         """
         if load.level == Level.LOW or (page is not None and page.views > 0):
             return True
         return load.view_share == 1 and self._cached.find_age_s(key) > NEW_PAGE_S
 
     def _read_page(self, page: Url | None, handle: int) -> Url | None:
-        """Return the page of a cached object, and start to read its links."""
+        """Return the predictor's entry for the URL of a cached page, and start parsing its HTML for
+        links. Without `page`, the entry is created. Returns None if the URL must not be tracked.
+        """
         page = page or self._predictor.objects.read(handle)
         if page is None or not page.key:
             return None
@@ -277,7 +329,9 @@ class SpeculationRules(Service):
         return page
 
     def _wait_for_links(self, view: _View) -> bool:
-        """Let a view wait if its page is being parsed, and return whether it does."""
+        """If the HTML of a viewed page is still being parsed, postpone the request for its
+        speculation rules until the links are known. Returns whether it was postponed.
+        """
         if view.cached is None or self._get_links(view.cached) or len(self._waiting) >= WAITING_MAX:
             return False
         resume = partial(self._resume, view)
@@ -287,9 +341,10 @@ class SpeculationRules(Service):
         return view.query in self._waiting
 
     def _add_linked_urls(self, view: _View) -> None:
-        """Let the counts know the cached pages that a page links to, so that they can be ranked.
+        """Enter the cached pages that a viewed page links to in the predictor's URL table, because
+        only URLs in that table can be predicted.
 
-        Otherwise they would lack those that only bots and background checks have requested.
+        The table would otherwise lack the pages that only bots or the node itself have requested.
         """
         objects = self._predictor.objects
         links = self._get_links(view.cached) if view.cached else None
@@ -298,7 +353,12 @@ class SpeculationRules(Service):
                 objects.read(page.handle)
 
     def _send(self, view: _View) -> None:
-        """Reply with the rules. All lookups are in this step, so no reload divides them."""
+        """Reply to the engine with the pages that the browser should prefetch, at once and on
+        hover.
+
+        All cache lookups happen in this one call, so that a configuration reload cannot come
+        between them.
+        """
         view.found.clear()
         own = self._find_own_source(view)
         sources = [own] if own else []
@@ -318,7 +378,10 @@ class SpeculationRules(Service):
         view.query.reply(file.to_bytes())
 
     def _select_linked(self, view: _View, links: Links) -> list[CachedPage]:
-        """Return the cached pages among the links, in document order."""
+        """Return the cached pages that a page links to, for the browser to prefetch on hover.
+
+        They are in document order, and end once their URLs exceed `LINK_BYTES_MAX` in total.
+        """
         pages = []
         size_bytes = 0
         for link in links.list_first(COUNTED_LINKS_MAX):
@@ -332,13 +395,14 @@ class SpeculationRules(Service):
         return pages
 
     def _select_predicted(self, view: _View, sources: list[_Source]) -> list[CachedPage]:
-        """Return the likely next pages that are cached and linked.
+        """Return the likely next pages that a browser should prefetch at once.
 
-        A page that the visitor has viewed and that its browser caches needs no prefetch.
+        Each must be cached, and linked from the current page, an earlier page of the visitor or the
+        home page. A page that the visitor has viewed and that the browser has cached is left out.
 
         Args:
-            sources: The view's own page, if its links are known. Other pages are added if their
-                links are used.
+            sources: The pages whose links permit a prefetch. It initially has the current page, if
+                its links are known. Other pages are appended if their links are used.
         """
         pages: list[CachedPage] = []
         for url, _ in view.next_pages.rank(native.SENT_PROBABILITY_MIN) if view.next_pages else ():
@@ -357,7 +421,11 @@ class SpeculationRules(Service):
     # ------------------------------------------------------------- lookups
 
     def _find_page(self, key: bytes, view: _View) -> CachedPage | None:
-        """With a staleness budget, the page may have expired. The engine checks that again."""
+        """Return the public, cached page that the visitor's browser would get for a key, or None.
+
+        If the site may serve stale responses, the page may have expired. The engine checks again
+        whether it can be served.
+        """
         if key not in view.found:
             may_be_stale = view.site.has_staleness_budget
             view.found[key] = self._cached.find(key, view.headers, may_be_stale=may_be_stale)
@@ -367,7 +435,11 @@ class SpeculationRules(Service):
         return self._predictor.documents.get_links(page.handle, page.stored_key)
 
     def _find_own_source(self, view: _View) -> _Source | None:
-        """Return the view's page, unless it has expired and would not be served to anyone."""
+        """Return the viewed page and the links in its HTML, from which the prefetch list is made.
+
+        Returns None if the page is not cached or not parsed, or has expired and would not be served
+        stale.
+        """
         page = self._find_page(view.page.key, view)
         if page is None or (links := self._get_links(page)) is None:
             return None
@@ -376,7 +448,12 @@ class SpeculationRules(Service):
         return _Source(page, links) if is_served else None
 
     def _find_other_source(self, link: bytes, view: _View) -> _Source | None:
-        """Return the home page or one of the earlier pages that the model reads, with that link."""
+        """Return a cached page that links to `link`, among the visitor's recent pages and the home
+        page.
+
+        Such a link shows that the URL is no secret, so the browser may be advised to prefetch it
+        even if the current page does not link to it.
+        """
         urls = self._predictor.navigation.urls
         visited = [urls.find(key_hash) for key_hash in view.history[-native.HISTORY_MAX : -1]]
         keys = [page.key for page in visited if page is not None]

@@ -1,12 +1,12 @@
-"""Follows the visitors that use speculation rules: their histories, prefetches and byte budgets.
+"""Tracks which pages each visitor's browser has prefetched, and which of them the visitor opened.
 
 If a visitor opens a page that the browser has prefetched, the node gets no request for that page.
 However, a browser requests a page's speculation rules when it displays the page, and not when it
 only prefetches it. The request for the rules is therefore the only sign that a prefetch was used.
 
-The prefetch is then learned as a page view. Its bytes and those of its main image return to the
-visitor's budget, which limits only unused downloads. Unused prefetches are never learned, so a
-prediction cannot confirm itself.
+The prefetch is then learned as a page view. Each visitor has a *budget* of bytes, which limits only
+unused downloads, so the bytes of the page and of its main image are returned to it. Unused
+prefetches are never learned, so a prediction cannot confirm itself.
 
 Several people may share an address, and one must not get predictions from another's history. The
 history of a *visitor* therefore consists of the rules that were requested on its own connection. If
@@ -36,20 +36,24 @@ if TYPE_CHECKING:
     from neuro.native import UrlTable
 
 BUDGET_BYTES: Final = 1 << 20
-"""The unused prefetches and preloads that one visitor may download: about 8 pages with their
-images. The budget is a token bucket, which refills in `BUDGET_REFILL_S`.
+"""How many bytes one visitor's browser may prefetch without using them: about 8 pages with their
+images. The limit is a token bucket, which refills in `BUDGET_REFILL_S`.
 """
 BUDGET_REFILL_S: Final = 600
 PREFETCH_TTL_US: Final = 300_000_000
 """How long Chromium keeps a prefetched page."""
 HISTORY_MAX: Final = 64
 PREFETCHES_MAX: Final = 16
-"""Prefetches that are remembered per address."""
+"""The number of browser prefetches that are remembered per client address, to recognize when the
+visitor opens one of those pages.
+"""
 IMAGES_MAX: Final = 8
-"""Unused image preloads that are remembered per visitor. One view causes at most 2."""
+"""The number of preloaded but still unused images that are remembered per visitor. One page view
+causes at most 2 preloads.
+"""
 VISITOR_BYTES: Final = 4_096
-"""One visitor is remembered for every this many bytes that the table of counts may use. A visitor
-takes about 1 KiB.
+"""The browsing history of one visitor is remembered for every this many bytes that the predictor's
+URL table may use. A visitor actually takes about 1 KiB.
 """
 
 _US_PER_S: Final = 1_000_000
@@ -57,18 +61,24 @@ _SESSION_GAP_US: Final = native.SESSION_GAP_S * _US_PER_S
 _RELEVANT_FLAGS: Final = re.compile(b"[%b]" % bytes([SPECULATIVE_FLAG, PAGE_VIEW_FLAG | OPEN_FLAG]))
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _ADDRESS_SHIFT: Final = 32
-"""Reduces a visitor's ID or the hash of its address to the part that they have in common."""
+"""A visitor's ID and the hash of the visitor's IP address have the same upper 32 bits. Shifting
+either by this amount gives a key for the address.
+"""
 _RECORD: Final = struct.Struct("=QQQQQQIHBBQ")
 _HASH: Final = struct.Struct("=Q")
 
 
 class _Record(NamedTuple):
-    """An access record with NC_ACCESS_SPECULATIVE, or that of a page view."""
+    """The engine's binary access log record of a page view, or of a request that belongs to browser
+    prefetching: a prefetch, an image preload or a request for speculation rules.
+    """
 
     time_us: int
     page_hash: int
     client: int
-    """The hash of the address, only in a request for rules. For an image preload, its size."""
+    """In a request for speculation rules, the hash of the client's address. In an image preload,
+    this field holds the size of the image instead.
+    """
     visitor_id: int
     size_bytes: int
     handle: int
@@ -82,23 +92,36 @@ class _Record(NamedTuple):
 @dataclass(slots=True)
 class _Visitor:
     full_at_s: float = 0.0
-    """The Unix time at which the byte budget is full again."""
+    """The Unix time at which the visitor's token bucket for prefetched bytes is full again. Each
+    download moves it further into the future.
+    """
     viewed_us: int = 0
     history: list[int] = field(default_factory=list)
-    """Key hashes of the viewed pages, oldest first."""
+    """The hashed cache keys of the pages that the visitor has viewed, oldest first."""
     image_bytes: dict[int, int] = field(default_factory=dict)
-    """The sizes of the images that it has preloaded and not used, by key hash, oldest first."""
+    """The sizes of the images that the visitor's browser has preloaded for pages that were not
+    opened yet, by hashed cache key, oldest first.
+    """
 
 
 class Visitors:
-    """The recent visitors, as their access records show them."""
+    """Tracks, from the access log, the pages that recent visitors have viewed and that their
+    browsers have prefetched. It also accounts for the bytes that each visitor may still prefetch.
+    """
 
     def __init__(
         self, urls: UrlTable, learned: LearnedValues, list_image_hashes: Callable[[int], list[int]]
     ) -> None:
-        """`list_image_hashes` returns the key hashes of the main image of a cached page."""
+        """Create an empty table of visitors and their browser prefetches.
+
+        Args:
+            list_image_hashes: Returns the hashed cache keys of the main image of the cached page
+                with a given handle.
+        """
         self.view_listeners: list[Callable[[bytes], object]] = []
-        """Each gets an access record for every prefetched page that a browser has displayed."""
+        """Callbacks that get an access log record for every prefetched page that a browser has
+        displayed. The node sees no ordinary request for such a view.
+        """
         self.counts: Hints = {
             "rules": 0,
             "prefetched": 0,
@@ -116,17 +139,27 @@ class Visitors:
         # The limits follow the memory of the URL table, and are set with each new entry.
         self._visitors: BoundedTable[int, _Visitor] = BoundedTable(1)
         self._prefetches: BoundedTable[int, bytearray] = BoundedTable(1)
-        """The access records of each address, oldest first and one per URL."""
+        """For each client address, the access log records of the pages that its browsers have
+        prefetched, oldest first and one per URL.
+        """
         self._changed_budgets: dict[int, float] = {}
-        """The `full_at_s` of each visitor that the current block has charged."""
+        """The visitors whose prefetch allowance the current block of access log records has
+        changed, each with the time at which it is full again. The engine gets these at the end of
+        the block.
+        """
         self._used_records: list[bytes] = []
-        """The views in the current block whose prefetch the browser cannot have discarded."""
+        """Access log records for the prefetched pages that visitors have opened in the current
+        block of records. `view_listeners` get them at the end of the block.
+        """
 
     def record_accesses(self, block: bytes) -> bytes:
-        """Learn from the speculative requests in a block of access records.
+        """Track browser prefetches and their use from a block of access log records.
+
+        A browser does not request a prefetched page again when it displays it, but it does request
+        the page's speculation rules.
 
         Returns:
-            The block, with a page view in place of each request for the rules of a prefetched page.
+            The block, in which each such request for rules is replaced by a view of the page.
         """
         result = bytearray(block)
         for match in _RELEVANT_FLAGS.finditer(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
@@ -156,7 +189,9 @@ class Visitors:
         return visitor.history.copy()
 
     def forget_client(self, client: int) -> None:
-        """Erase the visitors at an address."""
+        """Erase the browsing histories and the prefetches of all visitors at an IP address.
+        `client` is the hash of the address.
+        """
         address = client >> _ADDRESS_SHIFT
         self._prefetches.pop(address, None)
         visitor_ids = [each for each in self._visitors if each >> _ADDRESS_SHIFT == address]
@@ -176,8 +211,8 @@ class Visitors:
     def _record_ordinary_view(self, record: _Record) -> None:
         """Forget the prefetch of a page that the same address has now requested normally.
 
-        The browser must have discarded the prefetched copy. The next request for the page's rules
-        would otherwise count that copy as used.
+        The browser must have discarded the prefetched copy. It requests a page's speculation rules
+        whenever it displays the page, and that request would otherwise count the prefetch as used.
         """
         if prefetches := self._prefetches.get(record.visitor_id >> _ADDRESS_SHIFT):
             _pop_record(prefetches, record.page_hash)
@@ -204,14 +239,18 @@ class Visitors:
         return self._urls.bytes_max // VISITOR_BYTES
 
     def _charge(self, record: _Record, size_bytes: int) -> None:
-        """Take bytes from the budget of a record's visitor. A negative number is a refund."""
+        """Deduct downloaded bytes from what the visitor of an access log record may still prefetch.
+
+        A negative number returns the bytes of a prefetch that was used.
+        """
         if (visitor := self._visitors.get(record.visitor_id)) is not None:
             start_s = max(visitor.full_at_s, record.time_us / _US_PER_S)
             visitor.full_at_s = start_s + BUDGET_REFILL_S * size_bytes / BUDGET_BYTES
             self._changed_budgets[record.visitor_id] = visitor.full_at_s
 
     def _record_rules_request(self, record: _Record) -> bytes | None:
-        """Record a request for a page's speculation rules, which shows that it was displayed.
+        """Record a browser's request for the speculation rules of a page, which shows that the
+        browser has displayed the page.
 
         Returns:
             An access record for the page view if the browser had prefetched the page. Otherwise
@@ -234,7 +273,17 @@ class Visitors:
         return view
 
     def _use_prefetch(self, visitor: _Visitor, prefetch: _Record, rules: _Record) -> bytes | None:
-        """Refund a prefetch whose page was displayed, and return the record of that view."""
+        """Record that a visitor has opened a page that the browser had prefetched, and return its
+        bytes to the visitor's prefetch allowance.
+
+        Args:
+            prefetch: The access log record of the prefetch.
+            rules: That of the request for the page's speculation rules, which shows the view.
+
+        Returns:
+            An access log record for the page view, or None if the prefetch is so old that the
+            browser has discarded it.
+        """
         if rules.time_us - prefetch.time_us > PREFETCH_TTL_US:
             return None
         view = _RECORD.pack(
@@ -262,7 +311,10 @@ class Visitors:
         return sum(visitor.image_bytes.pop(each, 0) for each in hashes)
 
     def _drop_idle_visitors(self, now_us: int) -> None:
-        """Forget a few visitors whose session has ended, and whose budget is full again."""
+        """Forget up to two visitors who have been idle for so long that their session has ended.
+
+        Their prefetch allowance has refilled by then, so nothing is lost.
+        """
         for _ in range(2):
             if not _has_left(next(iter(self._visitors.values())), now_us):
                 return
@@ -277,17 +329,22 @@ class Visitors:
 
 
 def _is_declined(record: _Record) -> bool:
-    """Whether the node has declined a speculative request.
+    """Whether an access log record is of a browser prefetch that the node has declined.
 
-    This includes a prefetch of a rule file itself, which gets empty rules. Its record differs from
-    that of a real request for rules in that it lacks the hash of the client's address.
+    This includes a prefetch of the speculation rules themselves, which gets an empty list. Its
+    record differs from that of a real request for rules in that it lacks the hash of the client's
+    address.
     """
     has_client = record.client >> _ADDRESS_SHIFT == record.visitor_id >> _ADDRESS_SHIFT
     return record.status not in _SERVED or (record.outcome == Outcome.BYPASS and not has_client)
 
 
 def _is_shared_connection(rules: _Record) -> bool:
-    """Whether several people may use the connection. The visitor's ID is then the address hash."""
+    """Whether a request came over a connection that several people may use, such as that of a
+    proxy.
+
+    The engine indicates this by using the hash of the client's address as the visitor's ID.
+    """
     return rules.visitor_id == rules.client
 
 
@@ -298,7 +355,10 @@ def _has_left(visitor: _Visitor, now_us: int) -> bool:
 def _get_or_create[Item](
     table: BoundedTable[int, Item], key: int, create: Callable[[], Item], count_max: int
 ) -> Item:
-    """Make an entry the newest one, and return it. In a full table, it replaces the oldest."""
+    """Return the entry for `key` in an LRU table, and mark it as the most recently used.
+
+    A missing entry is created. If the table has `count_max` entries, it replaces the oldest one.
+    """
     if (item := table.get(key)) is not None:
         table.move_to_end(key)
         return item
@@ -308,7 +368,9 @@ def _get_or_create[Item](
 
 
 def _pop_record(records: bytearray, page_hash: int) -> _Record | None:
-    """Remove and return the access record of a page."""
+    """Remove the access log record of a page from a buffer of packed records, and return it, or
+    None if there is none.
+    """
     start = records.find(_HASH.pack(page_hash)) - RECORD_HASH_OFFSET
     if start < 0 or start % RECORD_BYTES != 0:
         return None
