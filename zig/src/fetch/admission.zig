@@ -1,11 +1,12 @@
-//! Gets a connection slot for each attempt at an origin.
+//! Enforces the limit on concurrent connections to an origin. Each origin request needs a *slot*,
+//! which is the permission to use one of these connections.
 //!
 //! While half of the origin's connections are free, a miss takes a slot directly. Otherwise it
 //! waits in Python's fair queue (neuro/edge/origins/slot_queries.py), which grants a slot or times
 //! out. If Python stalls, only the origin's connection limit applies.
 //!
-//! Every request that Python receives is followed by exactly one release message, so no slot can
-//! leak.
+//! Every request for a slot that Python receives is followed by exactly one release message, so no
+//! slot can leak.
 //!
 //! Most origins finish a request even if its connection closes. If the operator has set a limit, a
 //! request therefore keeps its slot after its client has left, as in HAProxy without
@@ -27,15 +28,20 @@ const Origin = @import("../upstream/origin_state.zig").Origin;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SlotKind = @import("../upstream/connection_slots.zig").Kind;
 
-/// How often a waiting miss checks that Python is running and that its response is still wanted.
+/// How often a miss that is queued for an origin connection checks that Python, which manages the
+/// queue, is still running, and that its response is still wanted.
 const poll_interval_ms = 250;
-/// Python counts as stalled if it has not reacted for this long.
+/// If Python, which manages the queues for origin connections, has not reacted for this long, it
+/// counts as stalled. Requests then take free connections without waiting for their turn.
 const stalled_ms = 2000;
 
-/// Python's reply to a request for a slot.
+/// Python's reply to a request that is queued for an origin connection: `go` if it may now use one,
+/// or `busy` if it is rejected because the origin is overloaded.
 const Reply = enum { go, busy };
 
-/// Start the fetch with a slot at the origin, now or later. Without one, respond and finish.
+/// Start the origin request as soon as the origin's connection limit allows it. If connections are
+/// scarce, the miss first waits in a queue. If that wait fails, the client gets a stale response or
+/// an error.
 pub fn acquire(miss: *Miss, origin: *Origin) Error!void {
     const self = &miss.admission;
     std.debug.assert(self.slot == null and self.release_message == null);
@@ -59,9 +65,9 @@ pub fn findFullMembers(set: *const origin_set.OriginSet) origin_set.Mask {
     return full;
 }
 
-/// Whether a miss must keep its connection slot although its client has left. That is so if the
-/// operator has limited the origin's connections, and the origin has received the request but has
-/// not responded yet. The origin is then still working on it.
+/// Whether a request must keep counting toward the origin's connection limit although its client
+/// has left. That is so if the operator has set that limit, and the origin has received the request
+/// but has not responded yet. The origin is then still working on it.
 pub fn mustKeepSlot(miss: *const Miss) bool {
     if (miss.admission.slot == null) return false;
     const fetch = miss.fetch orelse return false;
@@ -69,8 +75,9 @@ pub fn mustKeepSlot(miss: *const Miss) bool {
     return fetch.phase == .exchanging and fetch.hasSentRequest() and !fetch.hasHead();
 }
 
-/// End a miss whose response is no longer needed. If it must keep its slot (`mustKeepSlot`), it
-/// waits in the stage `aborted` until the origin has responded.
+/// End a miss whose response is no longer needed. If the origin is still working on the request and
+/// has a configured connection limit (`mustKeepSlot`), the miss keeps its connection until the
+/// origin responds. It waits for that in the stage `aborted`.
 pub fn abort(miss: *Miss) void {
     const awaits_headers = miss.stage == .fetching or miss.stage == .authorizing;
     if (!awaits_headers or !mustKeepSlot(miss)) return miss.finish();
@@ -80,7 +87,8 @@ pub fn abort(miss: *Miss) void {
     miss.enter(.aborted);
 }
 
-/// Finish a miss in the stage `aborted` once the origin has responded, failed or timed out.
+/// Continue a miss whose client has left, and which only keeps its place in the origin's connection
+/// limit. It finishes once the origin has responded, failed or timed out.
 pub fn advanceAborted(miss: *Miss) void {
     if (!mustKeepSlot(miss)) return miss.finish();
     const reading = &miss.fetch.?.reading;
@@ -121,8 +129,9 @@ fn sendRequest(miss: *Miss) bool {
     );
 }
 
-/// Give a queued background request the priority of a client's request, if a client now waits for
-/// its response. Background requests normally wait behind those of all clients.
+/// Move a background request that is queued for an origin connection up to the priority of a
+/// client's request, if a client now waits for its response. Background requests normally wait
+/// behind those of all clients.
 fn requeueIfAwaited(miss: *Miss) void {
     const self = &miss.admission;
     if (!self.is_queued_last or self.is_granted or !miss.cache.hasWaiters()) return;

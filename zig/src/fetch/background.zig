@@ -4,9 +4,9 @@
 //! clients, so it must not depend on the client that triggered it, nor on this host's address. The
 //! request is therefore an anonymous GET, with a placeholder as its client address.
 //!
-//! The background checks use another placeholder than the other fetches. Clients can trigger
-//! prefetches and revalidations at will, and could otherwise make the origin's rate limit block the
-//! address of the checks.
+//! The background checks, which poll the origin for changed pages, use a different placeholder than
+//! the other fetches. Clients can trigger prefetches and revalidations at will, and could otherwise
+//! make the origin's rate limit block the address of the checks.
 //!
 //! An origin or its firewall may reject a background request although it serves clients. A response
 //! is therefore accepted only if it is cacheable and has the status that clients have got. After
@@ -50,8 +50,9 @@ const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 
 // ---------------------------------------------------------------- starting
 
-/// Create a background GET from the request of another miss. It first runs in a later step, so the
-/// caller may adjust it, and must release its own cache lock. Returns null if out of memory.
+/// Start a background GET for the same URL as the request of `parent`, for example to revalidate a
+/// stale response. The new miss first runs after the caller has returned. The caller may therefore
+/// still adjust it, and must release its own cache lock. Returns null if out of memory.
 pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
     return create(parent.misses, parent.input.event.copyWithSnapshot() orelse return null, kind);
 }
@@ -97,7 +98,8 @@ pub fn createCommand(account: *MemoryAccount, id: u64, encoded: []const u8) ?*Co
     return command;
 }
 
-/// Start a fetch for Python, which gets exactly one result.
+/// Start a background fetch that Python has requested, such as a prefetch. `encoded` has its
+/// arguments. Python gets exactly one result in `result_event`, even if the fetch cannot start.
 pub fn execute(misses: *Misses, result_event: *Blob, encoded: []const u8) void {
     startCommand(misses, result_event, encoded) catch
         state_background.sendResult(misses.loop(), result_event, .{});
@@ -106,11 +108,13 @@ pub fn execute(misses: *Misses, result_event: *Blob, encoded: []const u8) void {
 const Arguments = struct {
     kind: Kind,
     scheme: request_semantics.Scheme,
-    /// A primary key, or the key of the variant to refresh.
+    /// The cache key to fetch. It is the key of the URL, or that of one variant if the fetch
+    /// refreshes that variant.
     key: []const u8,
-    /// The request in HTTP/1.1 syntax.
+    /// The request line and headers of the background request, in HTTP/1.1 syntax.
     head: []const u8,
-    /// Tags of the rules that do not apply.
+    /// A bit mask of rule tags. Site rules with one of these tags are skipped for this background
+    /// request.
     skipped_tags: u8,
 };
 
@@ -197,10 +201,10 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     };
 }
 
-/// Return the names of the request headers to keep if no copy is stored, so that no Vary header
-/// shows which ones select the variant. These are the headers in the site's cache key. If Python
-/// has built the request, all of its headers are kept too, because Python adds only headers on
-/// which the site's responses have varied.
+/// Return the names of the headers that a background request keeps if the URL has no cached copy,
+/// whose Vary header would show which ones select the variant. These are the headers in the site's
+/// cache key. If Python has built the request, all of its headers are kept too, because Python adds
+/// only headers on which the site's responses have varied.
 pub fn listSelectingNames(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const []const u8 {
     const keyed = miss.input.snapshot.site.key.selecting_names;
     if (miss.background.result_event == null) return keyed;
@@ -211,8 +215,9 @@ pub fn listSelectingNames(miss: *const Miss, scratch: *Scratch) Scratch.Error![]
     return names;
 }
 
-/// Remove what identifies the client from `input.request`, except the headers that select the
-/// variant.
+/// Remove everything that identifies the triggering client from a background request, such as its
+/// cookies and its address, because all clients will share the response. The headers in
+/// `selecting_names` stay, because they select the variant.
 pub fn anonymize(
     miss: *Miss,
     scratch: *Scratch,
@@ -227,7 +232,8 @@ pub fn anonymize(
         try input.forwardedAddress(scratch),
     );
     if (!miss.background.isPrefetch()) return;
-    // Sec-Purpose could make the origin respond differently.
+    // Mark the prefetch with a header of our own. The standard Sec-Purpose could make the origin
+    // respond differently than it does to clients.
     const headers = &miss.input.request.message.headers;
     headers.* = try headers.extend(
         scratch,
@@ -235,8 +241,8 @@ pub fn anonymize(
     );
 }
 
-/// Count the fetch toward the site's limit on background requests. Returns false if that is
-/// reached.
+/// Count this fetch toward the site's limit on concurrent background requests. Returns false if
+/// that limit is reached, so that the fetch must be skipped.
 pub fn tryAcquireSlot(miss: *Miss) bool {
     if (miss.background.has_slot) return true;
     miss.background.has_slot = true;
@@ -260,9 +266,9 @@ pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
         response_parser.Lines.find(miss.origin.head.headers, "range") != null;
 }
 
-/// Discard a response that `acceptsStatus` or the caching rules have rejected, and finish. The
-/// stored copy stays, unless the fetch is a check and the response shows that the page is gone or
-/// private.
+/// Discard the response to a background fetch, because it is uncacheable or has an unexpected
+/// status, and finish the miss. The cached copy stays, unless the fetch is a check for changes and
+/// the response shows that the page is gone or private.
 pub fn reject(miss: *Miss, reason: Reason) void {
     recordReason(miss, reason);
     if (miss.background.isCheck()) sendHeaderLines(miss);
@@ -279,16 +285,18 @@ pub fn reject(miss: *Miss, reason: Reason) void {
     miss.finish();
 }
 
-/// Send the response's headers to Python, so that the site's status can name the header or cookie
-/// that keeps a page out of the cache. If the message is lost, the status has only the reason code.
+/// Send Python the headers of a response that a background check could not store. The site's status
+/// report can then name the header or cookie that keeps the page out of the cache. If the message
+/// is lost, that report has only the reason code.
 fn sendHeaderLines(miss: *const Miss) void {
     const id: u64 = (miss.background.result_event orelse return).event.serial;
     const lines = miss.fetch.?.reading.head.lines;
     _ = control_plane.send(&miss.input, "download", 0, &.{ std.mem.asBytes(&id), lines });
 }
 
-/// Whether the stored response must be kept if this response turns out to have an empty body. A
-/// failing application often sends an empty 200, which would replace a good page for all clients.
+/// Whether a background fetch must keep the cached response if the origin's new 200 turns out to
+/// have an empty body. A failing application often sends such a response, which would replace a
+/// good page for all clients. This applies only to sites with background checks for changes.
 pub fn protectsContent(miss: *const Miss) bool {
     const input = &miss.input;
     const stale = miss.cache.stale orelse return false;
@@ -299,7 +307,8 @@ pub fn protectsContent(miss: *const Miss) bool {
         empty_response.hasContent(stale);
 }
 
-/// Record that an empty response was discarded. The stored response stays in the cache.
+/// Record that a background fetch has discarded a 200 with an empty body, which suggests a failing
+/// application. The previous response stays in the cache.
 pub fn recordEmpty(miss: *Miss) void {
     miss.background.result.is_empty = true;
     miss.cache.store_rejection = .background_fetch_rejected;
@@ -323,19 +332,23 @@ fn endStaleWindow(miss: *Miss) void {
     );
 }
 
-/// Record why the response to a check is not stored.
+/// If this fetch is a background check of a page, record why its response is not cached. Python
+/// gets the reason with the result.
 pub fn recordReason(miss: *Miss, reason: Reason) void {
     if (miss.background.isCheck()) miss.background.result.reason = reason;
 }
 
-/// Record where the response to a check redirects to. `headers` have the site's own URLs.
+/// If a background check of a page was redirected, record the Location header, which Python gets
+/// with the result. In `headers`, URLs of the origin must already be rewritten to those of the
+/// site.
 pub fn recordLocation(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
     if (!miss.background.isCheck() or miss.fetch.?.reading.head.status < 300) return;
     const location = headers.first("location") orelse return;
     miss.background.result.location = try miss.input.arena.allocator().dupe(u8, location);
 }
 
-/// Remove all variants of the page, and keep the fetches in flight from storing it again.
+/// Remove all variants of a page from the cache, after a background check has found that it is gone
+/// or private. Fetches in flight are also kept from storing it again.
 fn withdraw(miss: *Miss) void {
     const loop, const key = .{ miss.loop(), miss.input.primaryKey() };
     miss.background.result.is_withdrawn = true;
@@ -349,8 +362,9 @@ fn withdraw(miss: *Miss) void {
     _ = invalidation.invalidateKey(loop.shared, loop.slab, other);
 }
 
-/// Record that the response is stored in `object`, or is being stored. Call before releasing the
-/// lock.
+/// Record that a prefetch or a similar background fetch has stored its response in `object`, or is
+/// storing it, and mark the object as prefetched. Call before releasing the cache lock, because the
+/// result also reports whether clients were waiting for it.
 pub fn recordStored(miss: *Miss, object: *Object) void {
     const state = &miss.background;
     if (!state.isPrefetch()) return;

@@ -1,4 +1,5 @@
-//! Enforces `site.limits.client_in_flight_max`.
+//! Limits how many requests of one client may wait for an origin at the same time
+//! (`site.limits.client_in_flight_max`).
 //!
 //! A request counts until its miss finishes, even if its client has left. A client
 //! therefore gains nothing by cancelling requests. Addresses are grouped as in
@@ -9,11 +10,13 @@ const rate_limit = @import("../rules/rate_limit.zig");
 const Input = @import("state/input.zig").Input;
 const Share = @import("../shared/limits/client_counts.zig").Share;
 
-/// The counters to which a request was added: one for its client, and one for each network that
-/// contains the client. Empty if the request is not counted.
+/// The counters of concurrent requests in which one request is included: one for its client's
+/// address, and one for each network that contains it. Empty if the request is not counted.
 pub const Shares = []const Share;
 
-/// Count a request that needs an origin, or return false if its client is at the limit. Idempotent.
+/// Count a request that needs an origin toward its client's limit on concurrent requests, and
+/// record the counters in `held`. Returns false if the client is at that limit. A request that is
+/// already counted is not counted again.
 pub fn tryEnter(held: *Shares, input: *Input) error{OutOfMemory}!bool {
     // A peer's request was counted by the node that its client is connected to.
     if (held.len > 0 or input.is_background or input.isForPeer()) return true;
@@ -35,7 +38,8 @@ pub fn tryEnter(held: *Shares, input: *Input) error{OutOfMemory}!bool {
     return true;
 }
 
-/// Stop counting the request. Idempotent.
+/// Stop counting a request toward its client's limit on concurrent requests. Does nothing if it is
+/// not counted.
 pub fn leave(held: *Shares, input: *const Input) void {
     if (held.len > 0) input.loop().shared.client_counts.remove(held.*);
     held.* = &.{};

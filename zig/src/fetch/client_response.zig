@@ -36,9 +36,11 @@ const SiteFlag = @import("../rules/site_table.zig").Flag;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Spec = @import("../slab/fill.zig").Spec;
 
-/// Half the size of a thread's output buffer.
+/// The largest total size of the response headers that are sent to a client. It is half the size of
+/// a thread's output buffer.
 const head_bytes_max = abi_types.response_headers_bytes_max;
-/// A multipart boundary is random, so that content cannot be crafted to contain it.
+/// The number of random bytes in the boundary of a multipart/byteranges response. The boundary is
+/// random so that content cannot be crafted to contain it.
 const boundary_bytes = 16;
 const content_length = http_headers.staticNames(&.{"content-length"});
 
@@ -53,7 +55,8 @@ pub const Outcome = enum(u8) {
     BYPASS = abi_types.Outcome.bypass,
 };
 
-/// Create the command that starts a response. `parameter` ends its Cache-Status.
+/// Create the command that sends the status and the headers of a response to the client, and add
+/// Cache-Status to these headers. `parameter` is appended to that header, such as `; stored`.
 pub fn head(
     miss: *const Miss,
     scratch: *Scratch,
@@ -100,8 +103,8 @@ fn describeSource(miss: *const Miss, scratch: *Scratch, outcome: Outcome) Scratc
     return scratch.concat(&.{ "; fwd=", forward });
 }
 
-/// Create the command for a response that is about to be stored. `headers` may have lines that are
-/// only for this client.
+/// Create the command that sends the client the headers of a response that is about to be cached as
+/// `spec`. `headers` may include some that only this client gets, such as Set-Cookie.
 pub fn headOfStored(
     miss: *Miss,
     scratch: *Scratch,
@@ -126,8 +129,9 @@ pub fn headOfStored(
     );
 }
 
-/// Like `head`, with Age, and after applying the client's preconditions and ranges. The command's
-/// offset and length select the body, unless this sets `miss.multipart`.
+/// Create the command that sends the headers of a cached response, with Age, after applying the
+/// client's conditional headers and ranges. The status may thus become 304 or 206. The command's
+/// offset and length select the bytes of the body. For several ranges, `miss.multipart` does.
 pub fn conditionalHead(
     miss: *Miss,
     scratch: *Scratch,
@@ -162,7 +166,8 @@ pub fn conditionalHead(
     return command;
 }
 
-/// Mark the client's access record as a page view if `media_type` is that of a page.
+/// If `media_type` is HTML, mark the request as a page view in its access record, the per-request
+/// entry from which Python learns how visitors navigate.
 pub fn markPageView(miss: *const Miss, media_type: ?[]const u8) void {
     const exchange = miss.client() orelse return;
     if (!content_type.isHtml(media_type orelse return)) return;
@@ -173,7 +178,9 @@ fn knownLength(length: u64) ?u64 {
     return if (length == abi_types.length_unknown) null else length;
 }
 
-/// Send the response from the object that this miss has stored or is filling, and wake the waiters.
+/// Send the client its response from the cache object that this miss has stored or is still
+/// writing. Also report the fetch, and release the cache lock, which wakes the requests that wait
+/// for it.
 pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: Reason) void {
     const loop = miss.loop();
     attachBody(&miss.input, command, object);
@@ -189,11 +196,13 @@ pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: Reaso
 
 pub const CachedOptions = struct {
     outcome: Outcome,
-    /// For a hit, any reason other than `fresh` is also the detail in Cache-Status.
+    /// Why the cached response may be served. For a hit, any reason other than `fresh` also appears
+    /// as the `detail` parameter of Cache-Status.
     reason: Reason = .fresh,
 };
 
-/// Serve a stored object or a fill in progress, and finish. The caller need not pin the object.
+/// Serve a response from the cache, even one that is still being written, and finish the miss. This
+/// function pins the object while it is sent, so the caller need not.
 pub fn sendCached(
     miss: *Miss,
     scratch: *Scratch,
@@ -218,7 +227,8 @@ pub fn sendCached(
     miss.finishUnlessSliced();
 }
 
-/// Create the command that serves a stored object. `length` is that of the complete representation.
+/// Create the command that sends the headers of a cached response to the client. `length` is the
+/// size of the complete body, even if the client gets only a range, or null if it is still unknown.
 pub fn headOfCached(
     miss: *Miss,
     scratch: *Scratch,
@@ -252,7 +262,8 @@ pub fn headOfCached(
     return conditionalHead(miss, scratch, outcome, stored, parameter);
 }
 
-/// Return the last parameters in the Cache-Status of a hit.
+/// Return the end of the Cache-Status header for a hit: the remaining TTL in seconds and, unless
+/// the response is simply fresh, the reason. An example is `; ttl=-3; detail=stale-by-budget`.
 pub fn describeHit(
     miss: *const Miss,
     scratch: *Scratch,
@@ -271,7 +282,8 @@ fn attachBody(input: *const Input, command: *Command, object: *Object) void {
     command.response.object = slab.handleOf(object);
 }
 
-/// Execute a command from `conditionalHead` that has its object.
+/// Send the response headers in `command`, followed by the body of the cached object that is
+/// attached to it. That body may be a single range, several ranges, or a file in slices.
 fn sendWithBody(miss: *Miss, command: *Command) void {
     const object = command.object.?;
     if (SliceLayout.of(object) != null) return slicing.respond(miss, command);
@@ -327,7 +339,7 @@ pub fn sendInterim(miss: *Miss, scratch: *Scratch) Error!void {
         if (miss.stage == .peering) {
             if (!received.has(origin_interim.name)) continue;
         } else if (received.has("location")) {
-            // A 104 names the URL at which the client resumes its upload.
+            // A 104 names the URL at which the client can resume sending its request body.
             const all = try origin_response.endToEndHeaders(miss, miss.fetch.?, scratch, received);
             if (all.first("location")) |url| {
                 headers = try headers.replace(scratch, .{ .name = "Location", .value = url });

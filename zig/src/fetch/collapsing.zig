@@ -12,9 +12,11 @@ const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Misses = @import("miss.zig").Misses;
 
-/// A request waits a second time if the first response was another variant, or was purged.
+/// How often one request may wait for another request's fetch before it fetches by itself. A second
+/// wait is needed if the first response was another variant, or was purged.
 const waits_max = 2;
-/// How often a fetch whose client has left checks whether another request needs its connection.
+/// How often a fetch whose client has left checks whether other requests are queued for a
+/// connection to the origin, in which case it may give up its own.
 const poll_interval_ms = 250;
 
 /// Take the cache lock of the miss's key, or wait for the miss that holds it. Returns true if this
@@ -73,7 +75,8 @@ pub fn keepsWaiting(miss: *Miss) bool {
     return false;
 }
 
-/// Schedule the waiting misses whose lock has been released. Call once per iteration.
+/// Schedule this thread's misses that wait for a cache lock that has since been released, so that
+/// they look up the cache again. Call once per iteration of the event loop.
 pub fn wakeWaiters(misses: *Misses) void {
     if (misses.waiting.first == null) return;
     const wake_count = misses.loop().shared.cache_locks.wake_count.load(.seq_cst);
@@ -90,7 +93,9 @@ pub fn wakeWaiters(misses: *Misses) void {
     }
 }
 
-/// Break the awaited lock if its key has been purged, because that response will not be stored.
+/// Release another request's cache lock by force if its key has been purged since that fetch began.
+/// The response will not be stored, so waiting for it is useless. Returns whether the lock was
+/// released.
 fn breakIfPurged(input: *const Input, lock: *cache_lock.Lock) bool {
     if (!isPurgedSince(input, lock.purge_sequence)) return false;
     lock.forceRelease();
@@ -113,7 +118,7 @@ fn isPurgedSince(input: *const Input, sequence: u64) bool {
 pub fn orphan(miss: *Miss) void {
     miss.collapsing.is_orphaned = true;
     _ = miss.loop().shared.background_count.fetchAdd(1, .seq_cst);
-    // Steps were skipped while the client was closing.
+    // The miss was not advanced while its client was closing, so it may have work to do.
     if (miss.query) |*query| query.has_deferred_work = true else miss.setTimer(0);
 }
 
@@ -122,8 +127,9 @@ pub fn isAbandoned(miss: *const Miss) bool {
     return miss.collapsing.is_orphaned and !miss.cache.hasWaiters();
 }
 
-/// End a miss whose client has left if its response will not be stored, or if no request waits for
-/// it while others are queued for a connection to the origin. Call after each step.
+/// End a miss whose client has left, if its fetch is no longer useful. That is so if its response
+/// will not be stored, or if no request waits for it while others are queued for a connection to
+/// the origin. Call each time that the miss has advanced.
 pub fn checkOrphan(miss: *Miss) void {
     if (!miss.collapsing.is_orphaned or miss.query != null) return;
     if (miss.stage == .passing) return miss.finish();

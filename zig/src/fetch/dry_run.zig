@@ -1,5 +1,6 @@
-//! Predicts how a miss handles a request. It calls the decisions of routing.zig and lookup.zig, and
-//! takes no lock, pin or slot. engine/dry_run.zig runs the earlier phases.
+//! Predicts how the handling of a cache miss would treat a request, without sending it or changing
+//! anything. It calls the same decisions as routing.zig and lookup.zig, but takes no lock and uses
+//! no connection. engine/dry_run.zig does the same for the earlier phases of a request.
 
 const request_plan = @import("../http/caching/request_plan.zig");
 const decoding = @import("drivers/decoding.zig");
@@ -22,21 +23,28 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 pub const Result = struct {
     request: CacheRequest,
     is_image: bool,
-    /// Slab handles of the selected response or fill, and of the URL's Vary marker.
+    /// Handles of the cache entries that the lookup has found, or null. `object` is the selected
+    /// response, which may still be arriving. `marker` is the entry that lists the URL's variants.
     object: ?u64,
     marker: ?u64,
     plan: request_plan.Plan,
-    /// If the action is `reject`, the status of the node's response.
+    /// The HTTP status with which the node itself would respond, if the predicted action is to
+    /// reject the request.
     status: u16 = 504,
     bypasses_cache: bool = false,
-    /// Whether the checks or the staleness budget may serve it instead of a revalidation.
+    /// Whether the expired response might be served without waiting for a revalidation. The site's
+    /// background checks or its staleness budget (its allowance for stale responses) would decide
+    /// that.
     may_use_budget: bool = false,
-    /// The preconditions of a revalidation.
+    /// The conditional headers, such as If-None-Match, that a revalidation would send to the
+    /// origin.
     validators: Headers = .{},
 };
 
-/// Predict the handling of the request in `event`. `is_direct_hit` says that proxy/hit.zig would
-/// serve it, so that no miss would route it. The result points only into `scratch`.
+/// Predict whether the request in `event` would be served from the cache, fetched or rejected,
+/// without doing any of that. `is_direct_hit` means that the fast path for hits (proxy/hit.zig)
+/// would serve it, so that the checks for misses do not apply. The result points only into
+/// `scratch`.
 pub fn run(
     context: *Context,
     scratch: *Scratch,

@@ -64,7 +64,8 @@ fn share(miss: *Miss, cause: Cause) void {
 
 const Fallback = union(enum) { none, must_revalidate, serve: client_response.CachedOptions };
 
-/// Decide whether a stored object may replace a response with this status, or a missing response.
+/// Decide whether a stale response may be served because the origin has failed, as with
+/// `stale-if-error`. `status` is the origin's error status, or null if it has not responded.
 fn findFallback(
     input: *const Input,
     cache: *const CacheUse,
@@ -119,7 +120,9 @@ pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!
     return true;
 }
 
-/// Return how `tryAvoidHungOrigin` would serve the stale response, or null if it would not.
+/// If all origins have stopped responding and the stale response may be served instead, return the
+/// cache status with which to serve it. Otherwise, return null. This changes nothing;
+/// `tryAvoidHungOrigin` acts on it.
 pub fn findHungOriginFallback(
     input: *const Input,
     cache: *const CacheUse,
@@ -156,19 +159,23 @@ pub const Synthetic = struct {
     status: u16,
     /// The reason code for the access log.
     reason: Reason,
-    /// The body without its final newline, unless the site has an error page for the status.
+    /// The body of the response, to which a newline is appended. If the site has a custom error
+    /// page for the status, that page is sent instead.
     text: []const u8,
-    /// Whether `text` is the exact body, which no error page replaces.
+    /// Whether `text` is sent exactly as it is: no newline is appended, and no custom error page
+    /// replaces it.
     is_verbatim: bool = false,
     media_type: []const u8 = "text/plain; charset=utf-8",
-    /// The parameters of Cache-Status. By default, `reason` is the detail.
+    /// The parameters of the Cache-Status header. If null, they are `detail=` and the code of
+    /// `reason`.
     cache_status: ?[]const u8 = null,
     proxy_error: ?[]const u8 = null,
-    /// Additional header lines.
+    /// Further response headers, as lines that each end in CRLF.
     lines: []const u8 = "",
 };
 
-/// Send an error for a request that the node does not forward, and finish.
+/// Respond with the error for `reason`, such as 429 for a rate limit, without contacting an origin,
+/// and finish the miss.
 pub fn reject(miss: *Miss, scratch: *Scratch, comptime reason: Reason) Error!void {
     const status, const text = switch (reason) {
         .only_if_cached => .{
@@ -189,7 +196,9 @@ pub fn reject(miss: *Miss, scratch: *Scratch, comptime reason: Reason) Error!voi
     });
 }
 
-/// Send an uncacheable response of the node, and finish.
+/// Send a response that the node generates itself, such as an error or a redirect, and finish the
+/// miss. The response is marked as uncacheable. If another response has already begun, that one is
+/// aborted instead.
 pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     if (miss.slices.transfer) |transfer| {
         if (slicing.onFailure(miss, transfer, response.reason)) return;
@@ -258,8 +267,9 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     miss.execute(rest.?);
 }
 
-/// End a miss whose step has failed, usually because the headers do not fit into the working
-/// memory.
+/// End a miss whose processing has run out of memory, usually because its headers do not fit into
+/// the thread's temporary buffer. The client gets an error response, or is disconnected if even
+/// that fails.
 pub fn abort(miss: *Miss) void {
     control_plane.notify(&miss.input, "step-failed", "");
     var scratch = miss.input.context.scratch();

@@ -1,8 +1,8 @@
 //! Responses that may never end: tunnels such as WebSocket connections, and live streams.
 //!
-//! Both give up their slot at the origin, so that they cannot starve ordinary requests, and count
-//! toward a limit of their own (shared/limits/fair_slots.zig). downstream/tunnel.zig relays
-//! the traffic of a tunnel.
+//! Neither counts toward the origin's connection limit, so that they cannot starve ordinary
+//! requests. They count toward a limit of their own (shared/limits/fair_slots.zig).
+//! downstream/tunnel.zig relays the traffic of a tunnel.
 //!
 //! A response is a live stream from its start if its media type says so. Any other response without
 //! a length becomes one when it would otherwise time out between two parts of its body.
@@ -24,8 +24,8 @@ const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Socket = @import("../downstream/socket.zig").Socket;
 
-/// Whether the request asks for an upgrade, such as to WebSocket, although the limit on tunnels is
-/// reached. It can then be rejected without contacting the origin.
+/// Whether the request is for a protocol upgrade, such as to WebSocket, although the limit on such
+/// connections is reached. It can then be rejected without contacting the origin.
 pub fn exceedsTunnelLimit(miss: *const Miss) bool {
     if (!miss.input.snapshot.request.is_upgrade) return false;
     var slot = slotFor(miss);
@@ -43,7 +43,8 @@ pub fn wouldOpenTunnel(miss: *const Miss, status: u16) bool {
     return (miss.client() orelse return false).link.carrier == .stream;
 }
 
-/// Forward the origin's 101 response with these headers, and join the two connections.
+/// Forward the origin's 101 (Switching Protocols) response with these headers, and from then on
+/// relay bytes between the client and the origin in both directions.
 pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
@@ -97,7 +98,8 @@ fn findAccepted(miss: *const Miss, scratch: *Scratch) Scratch.Error!?[]const u8 
     // The rest of a request body would be taken for the new protocol.
     if (!fetch.hasSentRequest()) return null;
     const response = try Headers.parse(scratch, fetch.reading.head.lines);
-    // For HTTP/2 and HTTP/3, the node has made the key, so no client can check it.
+    // For an HTTP/2 or HTTP/3 client, this node has generated Sec-WebSocket-Key, so it must also
+    // check the origin's reply to it.
     if (miss.downstream.exchange.?.link.carrier == .stream) {
         const key = request.valueNamed("sec-websocket-key") orelse return null;
         const accept = response.first("sec-websocket-accept") orelse return null;
@@ -119,7 +121,9 @@ pub fn admitIfSilent(miss: *Miss) bool {
     return true;
 }
 
-/// Move a live stream to the origin's limit for streams. Returns false if that is reached.
+/// Count a response as a live stream, such as server-sent events, toward the origin's separate
+/// limit on streams, and give it the longer idle timeout of streams. Returns false if that limit is
+/// reached.
 pub fn admitStream(miss: *Miss) bool {
     const fetch = miss.fetch.?;
     const has_revoked = acquire(miss, &fetch.origin.streams, fetch.origin.streamsMax()) catch {
@@ -137,7 +141,8 @@ fn slotFor(miss: *const Miss) fair_slots.Slot {
     return .init(miss.downstream.request_id, exchange.client.address, exchange.attribution.row);
 }
 
-/// Acquire a slot, and return whether another request was aborted for it.
+/// Take one of the limited places for tunnels or live streams in `pool`. If the pool is full,
+/// another request may be aborted to share it fairly. Returns whether that has happened.
 fn acquire(
     miss: *Miss,
     pool: *fair_slots.FairSlots,

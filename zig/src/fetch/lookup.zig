@@ -41,20 +41,24 @@ const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 const attempts_max = 3;
-/// The most variants that a request examines for one in its preferred language. The variants of the
-/// most common languages tend to be stored first, so they are within this limit.
+/// The most cached variants of a URL that a request examines to find one in its preferred language.
+/// The variants of the most common languages tend to be stored first, so they are within this
+/// limit.
 const language_candidates_max = 32;
 
 pub const Plan = enum {
-    /// The request has been served, or something else will continue it.
+    /// The caller has nothing more to do: the request has got its response, or a timer, a disk job
+    /// or a reply from Python will continue it.
     handled,
     wait,
     fetch,
-    /// A background revalidation is no longer needed.
+    /// The background fetch is not sent, because it is no longer needed, another request is already
+    /// fetching the key, or the site's limit on background requests is reached.
     skip,
 };
 
-/// Decide what to do with a request, and record in `miss` what a fetch needs.
+/// Look up a request in the cache, and serve it if possible. Otherwise, decide whether it waits for
+/// another request's fetch or starts its own, and record in `miss.cache` what that fetch needs.
 pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
     miss.cache.purge_sequence, miss.cache.enforced_purge_sequence =
         miss.loop().shared.purge_history.position();
@@ -148,8 +152,9 @@ fn mayHaveGrown(miss: *const Miss, found: *const Found) bool {
         hit.mayHaveGrown(&miss.input.snapshot.request, found.object.?);
 }
 
-/// Revalidate a file that may have grown. Any client can request such a range, so a copy that could
-/// be served is revalidated at most once a second.
+/// Revalidate a cached file because a client has requested a range past its end, and the file may
+/// have grown at the origin. Any client can request such a range, so a copy that could still be
+/// served is revalidated at most once a second.
 fn revalidateLength(
     miss: *Miss,
     scratch: *Scratch,
@@ -161,7 +166,8 @@ fn revalidateLength(
     miss.cache.forward = if (decision.action.serves()) .request else decision.forward;
     miss.cache.reason = if (decision.reason == .purge_lag) .purge_lag else .range_past_end;
     miss.cache.may_collapse = decision.may_collapse;
-    // The lock comes before the lease, so that requests wait for a revalidation in progress.
+    // Take the cache lock before checking the limit of one revalidation per second, so that
+    // requests wait for a revalidation that is in progress.
     const result = try collapse(miss, scratch, found, object) orelse return null;
     if (result != .fetch or !decision.action.serves()) return result;
     if (loop.shared.leases.tryTake(object.hash, loop.now_ms)) return .fetch;
@@ -172,7 +178,9 @@ fn revalidateLength(
     return .handled;
 }
 
-/// Take the cache lock, or wait for the request that has it.
+/// Prepare a fetch with request collapsing: take the key's cache lock, or wait for the request that
+/// holds it. Returns null if the cached object has changed since the lookup, so that the caller
+/// must look again.
 fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Error!?Plan {
     const loop = miss.loop();
     try miss.cache.setCollapseKey(&miss.input, scratch);
@@ -236,7 +244,7 @@ fn serve(
     {
         background.revalidate(miss, found.object.?);
     }
-    // Variants are unreachable without their marker.
+    // Count a use of the Vary marker too. If it were evicted, no variant could be found.
     if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);
     const is_collapsed = miss.collapsing.wait_count > 0 or found.isFilling();
     const outcome: client_response.Outcome = if (is_collapsed)
@@ -251,8 +259,10 @@ fn serve(
     });
 }
 
-/// Serve an expired or outdated response if the checks or the budget allow it, or query Python.
-/// Returns false if the caller must revalidate it.
+/// Try to serve a response that has expired or predates a change of its site, without making the
+/// client wait for the origin. The site's background checks or its staleness budget (its allowance
+/// for stale responses) must permit that, which may need a query to Python. Returns true if the
+/// response was served or the query was sent, and false if the caller must revalidate it.
 fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const object = found.object.?;
     const action =
@@ -281,7 +291,9 @@ fn onBudgetReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
     miss.setTimer(0);
 }
 
-/// Like `serveExpired`, for a browser prefetch and the expired response for normal requests.
+/// Try to serve a browser's prefetch from the expired response that is cached for normal requests,
+/// under the same conditions as in `serveExpired`. Prefetches have their own cache key, so this
+/// needs a second lookup. Returns false if the request still has to be handled.
 fn serveExpiredToPrefetch(miss: *Miss, scratch: *Scratch) Error!bool {
     var temporary = scratch.*;
     const found, const decision =
@@ -291,7 +303,8 @@ fn serveExpiredToPrefetch(miss: *Miss, scratch: *Scratch) Error!bool {
         try serveExpired(miss, &temporary, &found);
 }
 
-/// Whether the request must be served from the cache or declined; see
+/// Whether the request is a browser prefetch that the node's own speculation rules have caused.
+/// Such a request is served from the cache or declined, and never reaches an origin. See
 /// proxy/prediction/browser_prefetch.zig.
 pub fn isSpeculative(input: *const Input) bool {
     return !input.is_background and browser_prefetch.isSpeculative(&input.snapshot.request);
@@ -311,7 +324,9 @@ fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
         try serveExpired(miss, scratch, &found);
 }
 
-/// Return the cached page that a speculative request may receive if it is fresh enough.
+/// Return the cached page for a browser prefetch that the node's speculation rules have caused,
+/// with the decision whether it is fresh enough to serve. Returns null if there is no page that
+/// such a prefetch may receive.
 pub fn findSpeculative(input: *const Input, scratch: *Scratch) Scratch.Error!?Decided {
     if (findBypassReason(input) != null) return null;
     const result = try findForBrowserPrefetch(input, scratch) orelse
@@ -322,7 +337,8 @@ pub fn findSpeculative(input: *const Input, scratch: *Scratch) Scratch.Error!?De
 
 pub const Decided = struct { Found, request_plan.Plan };
 
-/// Find the response for the request, and decide what to do with it.
+/// Look up the cached response for a request, and decide whether to serve it, revalidate it or
+/// fetch a new one. This does not act on the decision.
 pub fn findAndDecide(input: *const Input, scratch: *Scratch) Scratch.Error!Decided {
     // The variant keys of a long URL are large, so a discarded lookup returns its memory.
     const unused = scratch.*;
@@ -333,8 +349,9 @@ pub fn findAndDecide(input: *const Input, scratch: *Scratch) Scratch.Error!Decid
     return findAndDecideFor(input, scratch, input.request.message);
 }
 
-/// If the request is a browser prefetch, look up the response for normal requests, which may serve
-/// it; see proxy/prediction/browser_prefetch.zig.
+/// For a browser's prefetch, which has its own cache key, look up the response that is cached for
+/// normal requests, because that may serve it too. Returns null for any other request. See
+/// proxy/prediction/browser_prefetch.zig.
 fn findForBrowserPrefetch(input: *const Input, scratch: *Scratch) Scratch.Error!?Decided {
     var normal = input.request.message;
     if (!normal.has_implicit_vary or input.is_background or input.isForPeer() or
@@ -347,7 +364,9 @@ fn findForBrowserPrefetch(input: *const Input, scratch: *Scratch) Scratch.Error!
     return try findAndDecideFor(input, scratch, normal);
 }
 
-/// Like `findAndDecide`, for `message` instead of the request of `input`.
+/// Look up the cached response for `message`, and decide whether to serve it, revalidate it or
+/// fetch a new one. `message` may differ from the client's own request, for example in
+/// Accept-Encoding.
 pub fn findAndDecideFor(
     input: *const Input,
     scratch: *Scratch,
@@ -440,7 +459,8 @@ pub fn freshnessOf(object: *const Object, meta: *const Metadata) reuse.Stored {
 
 pub const Scope = enum { with_fills, stored_only };
 
-/// The result of a lookup. The slab's epoch keeps its objects valid in this iteration.
+/// The result of a cache lookup. Its objects are not pinned, so they are valid only during the
+/// current iteration of the event loop.
 pub const Found = struct {
     scope: Scope,
     object: ?*Object = null,
@@ -461,7 +481,8 @@ pub const Found = struct {
     }
 };
 
-/// Return the response that a request selects (RFC 9111 section 4.1).
+/// Return the cached response for a request. If the URL has variants, the request's headers select
+/// one of them (RFC 9111 section 4.1).
 pub fn find(
     input: *const Input,
     scratch: *Scratch,
@@ -525,8 +546,9 @@ fn isInLanguage(
     return matcher.matches(found.meta.vary_values, language);
 }
 
-/// Return the fill or else the object with exactly this key. One with unreadable metadata is
-/// removed.
+/// Look up exactly this cache key, without selecting a variant, and decode the object's metadata.
+/// If `scope` allows it, a response that is still being written takes precedence over a stored one.
+/// An object whose metadata is unreadable is removed from the cache.
 pub fn findKey(
     input: *const Input,
     scratch: *Scratch,
@@ -543,7 +565,9 @@ pub fn findKey(
     return .{ .scope = scope };
 }
 
-/// Return the fill or else the object with exactly this key, unless another site has fetched it.
+/// Return the cached object with exactly this key, or null if there is none or another site has
+/// fetched it. If `scope` allows it, a response that is still being written takes precedence over a
+/// stored one.
 pub fn findObject(input: *const Input, key: []const u8, scope: Scope) ?*Object {
     const object = findOfAnySite(input, key, scope) orelse return null;
     if (object.isFor(input.owner())) return object;

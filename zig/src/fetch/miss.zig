@@ -1,7 +1,8 @@
-//! State of one request that needs an origin, and a thread's set of them. phases.zig has the steps.
+//! The state of one request that the cache could not serve at once (a `Miss`), and one thread's set
+//! of them. phases.zig has the steps through which a miss goes.
 //!
-//! A miss consumes the same events and issues the same commands as Python does, so the client side
-//! treats its response like any other.
+//! A miss receives events from the client's connection, and writes its response with commands.
+//! Python uses the same events and commands, so the connection treats both kinds of response alike.
 //!
 //! A miss may have no client: a background revalidation never has one, and a cache fill continues
 //! after its client has left.
@@ -48,26 +49,31 @@ const Upstream = @import("forwarding/body_filter.zig").Upstream;
 
 const assert = std.debug.assert;
 
-/// Timers, ordered by deadline in milliseconds (high half) and miss ID (low half).
+/// A thread's timers, at most one per miss. The key has the deadline in milliseconds in its high 64
+/// bits and the ID of the miss in its low ones, so keys are unique and sorted by deadline.
 const Timers = std.Treap(u128, std.math.order);
 
-/// The misses of one thread, and the queues in which they wait.
+/// All cache misses that one engine thread is handling, and the queues in which they wait.
 pub const Misses = struct {
     context: Context,
     all: List = .{},
     timers: Timers = .{},
-    /// Misses that wait for Python, by query ID.
+    /// The misses that wait for a reply from Python, by the ID of their query.
     queries: std.AutoArrayHashMapUnmanaged(u64, *Miss) = .empty,
     /// Misses that wait for another request's fetch, oldest first.
     waiting: List = .{},
-    /// The value of `CacheLocks.wake_count` when `waiting` was last checked.
+    /// The value of `CacheLocks.wake_count`, which rises when a cache lock with waiters is
+    /// released, at the last scan of `waiting`. While it stays the same, no scan is needed.
     seen_wake_count: u64 = 0,
-    /// Misses with body bytes to compress, in round-robin order.
+    /// The misses that have response bytes to compress. They take turns, so that one large body
+    /// does not delay the others.
     compressing: List = .{},
-    /// Misses whose fill is in the thread pool, oldest first.
+    /// The misses whose disk work, such as a cache write, is running in the thread pool, oldest
+    /// first.
     writing: List = .{},
-    /// Misses that hold or await a slice lock, and `SliceLocks.wake_count` when they were last
-    /// checked.
+    /// The misses that hold or await the lock for fetching one slice of a large file, and the value
+    /// of `SliceLocks.wake_count` at the last scan of them. While that stays the same, no scan is
+    /// needed.
     slice_waiting: List = .{},
     seen_slice_wake_count: u64 = 0,
 
@@ -86,50 +92,60 @@ pub const Misses = struct {
     }
 };
 
-/// Continues a miss. `reply` is null if Python has not replied in time, and is valid during the
-/// call.
+/// The callback that continues a miss after its query to Python. `reply` is null if Python has not
+/// replied in time, and is valid only during the call.
 pub const OnReply = *const fn (miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void;
 
-/// The query that a miss waits for.
+/// A query to Python whose reply a suspended miss is waiting for.
 pub const Query = struct {
     id: u64,
     on_reply: OnReply,
-    /// Whether the fetch or the client made progress in the meantime.
+    /// Whether the origin or the client had new data while the miss was waiting for Python. If so,
+    /// the miss must run again after the reply to process that data.
     has_deferred_work: bool = false,
 };
 
 pub const Miss = struct {
     misses: *Misses,
     input: Input,
-    /// Counts toward the client's connection while there is one.
+    /// Accounts for the memory that this miss allocates. While there is a client, that memory also
+    /// counts toward the client's connection.
     memory: MemoryOwner = .{},
-    /// Whether the buffer budget has ended the miss. It finishes once it has left the thread pool.
+    /// Whether the node has cancelled this miss because buffers use too much memory. If a job in
+    /// the thread pool is still using the miss, it finishes after that job.
     is_cancelled: bool = false,
-    /// Only `enter` changes the stage.
+    /// The current state in the miss's state machine. Change it only through `enter`, which checks
+    /// the transition.
     stage: Stage = .{ .routing = .{} },
     in_all: List.Node = .{},
-    /// One of the queues of `Misses`, and when the miss entered it.
+    /// The queue of `Misses` in which this miss waits, if any. The next two fields are its list
+    /// node there, and the time at which it entered.
     queue: ?*List = null,
     in_queue: List.Node = .{},
     queued_ms: u64 = 0,
     timer: Timers.Node = undefined,
     deadline_ms: ?u64 = null,
     query: ?Query = null,
-    /// Valid while `isInThreadPool`.
+    /// The disk work that this miss has submitted to the thread pool. It is valid only while
+    /// `isInThreadPool` is true.
     job: Job = undefined,
 
     downstream: Downstream,
-    /// The layout of the response body, if the client gets several ranges.
+    /// The parts of a multipart/byteranges response, if the client has requested several ranges.
+    /// Otherwise it is empty.
     multipart: []const Part = &.{},
-    /// The slot of a tunnel or a live stream.
+    /// If the response is a tunnel, such as a WebSocket, or a live stream: its place in the limit
+    /// on such long-lived responses.
     lease: ?*Lease = null,
     client_shares: client_limit.Shares = &.{},
-    /// What the metrics already include for this request.
+    /// Whether this request has already been counted in the metrics for fetched responses and for
+    /// queries to Python. Each counts a request once, even if it needs several fetches or queries.
     counted: struct { response: bool = false, query: bool = false } = .{},
 
     cache: CacheUse = .{},
     origin: OriginRequest = .{},
-    /// The request in flight to an origin or a peer. `Stage.allowsResources` says when it exists.
+    /// The request in flight to an origin or a peer, or null. `Stage.allowsResources` defines in
+    /// which stages it must exist.
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
 
@@ -206,7 +222,9 @@ pub const Miss = struct {
         return self.memory.account.allocator();
     }
 
-    /// Go to another stage, and release what only the previous one owns.
+    /// Move the miss to another stage of its state machine, and release what only the previous
+    /// stage needed. Panics if the transition is not allowed, or if the miss then holds the wrong
+    /// resources.
     pub fn enter(self: *Miss, next: Stage) void {
         const previous = self.stage;
         if (!Stage.allowsTransition(previous, next)) {
@@ -221,7 +239,7 @@ pub const Miss = struct {
                 fill.deinit();
             },
             .waiting => |wait| {
-                // A promotion has already turned the waiter into a holder.
+                // A waiter that was allowed to fetch too now holds the lock, and must not leave it.
                 if (self.cache.lock != wait.lock) wait.lock.leave();
                 self.dequeue();
                 self.cancelTimer();
@@ -242,7 +260,9 @@ pub const Miss = struct {
         };
     }
 
-    /// Release all locks, pins and slots, and abort the fetch and the fill. Idempotent.
+    /// End the miss: abort its origin request and its cache write, and release its locks, its
+    /// cached objects and its origin connection. `destroyIfDone` frees it later. Further calls do
+    /// nothing.
     pub fn finish(self: *Miss) void {
         self.enter(.finished);
     }
@@ -271,8 +291,8 @@ pub const Miss = struct {
         self.cache.end(self.loop());
     }
 
-    /// Suspend the miss while `run` is called in the thread pool. `done` must then call
-    /// `leaveThreadPool`.
+    /// Suspend the miss while `run` does blocking work, such as a disk write, in the thread pool.
+    /// `done` is called afterward on the miss's own thread, and must call `leaveThreadPool`.
     pub fn submit(self: *Miss, run: *const fn (*Job) void, done: *const fn (*Job) void) void {
         assert(!self.isInThreadPool());
         self.job = .{ .run = run, .done = done };
@@ -296,17 +316,21 @@ pub const Miss = struct {
         return self.queue == &self.misses.writing;
     }
 
-    /// Finish after a complete object has been sent, unless it was a manifest whose slices follow.
+    /// Finish the miss after its cached response has been handed to the client. A large file that
+    /// is cached in slices is the exception, because the miss must still send and fetch those
+    /// slices.
     pub fn finishUnlessSliced(self: *Miss) void {
         if (self.stage != .slicing) self.finish();
     }
 
-    /// Whether other requests may be reading what this miss writes, so that it outlives its client.
+    /// Whether the miss is writing a response or the slices of a file to the cache. Other requests
+    /// may be reading those, so the miss continues even if its own client leaves.
     pub fn isStoring(self: *const Miss) bool {
         return self.stage == .filling or self.stage == .slicing;
     }
 
-    /// Whether other requests wait for this miss, or are reading what it writes.
+    /// Whether other requests depend on this miss: they wait for its fetch, or are reading the
+    /// response that it writes to the cache.
     pub fn servesOthers(self: *const Miss) bool {
         if (self.cache.hasWaiters()) return true;
         return switch (self.stage) {
@@ -315,24 +339,29 @@ pub const Miss = struct {
         };
     }
 
-    /// Return the socket of the fetch or of the tunnel, if there is one.
+    /// Return the file descriptor of the upstream connection that this miss fetches from or tunnels
+    /// to, or null if it has none.
     pub fn originSocket(self: *const Miss) ?i32 {
         if (self.fetch) |fetch| return (fetch.connection orelse return null).transport.fd;
         return ((self.client() orelse return null).tunnel orelse return null).origin_fd;
     }
 
-    /// Return the response that is arriving, if there is a fetch.
+    /// Return the response that is arriving from an origin or a peer, in the form in which the body
+    /// filter reads it. Returns null if no request is in flight.
     pub fn upstream(self: *Miss) ?Upstream {
         const peer_check = if (self.peer.source != null) &self.peer.progress.check else null;
         return .{ .fetch = self.fetch orelse return null, .peer_check = peer_check };
     }
 
-    /// Pass the bytes that have arrived through `body`, and queue for compression if needed.
+    /// Move the response bytes that have arrived from upstream to the output of the body filter,
+    /// which may compress them. If some still need compression, queue the miss for its turn at
+    /// that.
     pub fn readBody(self: *Miss) void {
         if (self.body.read(&self.input, self.upstream().?)) self.enqueue(&self.misses.compressing);
     }
 
-    /// Destroy the fetch and release its slot at the origin.
+    /// Destroy the request in flight to an origin or a peer, if any, and stop counting it toward
+    /// the origin's connection limit.
     pub fn endFetch(self: *Miss) void {
         peers_request.endAttempt(&self.peer, &self.input, self.fetch);
         tracing.endAttempt(self.trace, self.fetch);
@@ -349,7 +378,9 @@ pub const Miss = struct {
         self.cache.releaseLock(self.loop(), result);
     }
 
-    /// Run the current phase again after this time. Replaces the previous timer.
+    /// Schedule the miss to be advanced again in `after_ms` milliseconds. With 0, that happens as
+    /// soon as the event loop runs its timers. A miss has one timer, so this replaces any earlier
+    /// one.
     pub fn setTimer(self: *Miss, after_ms: u64) void {
         self.cancelTimer();
         self.deadline_ms = self.loop().now_ms +| after_ms;
@@ -366,8 +397,9 @@ pub const Miss = struct {
         entry.set(null);
     }
 
-    /// Send a query to Python and suspend the miss. `on_reply` runs in a later step, unless the
-    /// miss finishes first. The query uses the miss's timer.
+    /// Send a query to Python, and suspend the miss until the reply or the timeout. `on_reply` is
+    /// called then, never from within this call, unless the miss finishes first. The timeout
+    /// replaces any timer that the miss has set.
     pub fn sendQuery(
         self: *Miss,
         topic: []const u8,
@@ -382,8 +414,9 @@ pub const Miss = struct {
         try self.awaitReply(id, if (is_sent) timeout_ms else 0, on_reply);
     }
 
-    /// Suspend the miss until the reply to a query from `control_plane.send`. After a timeout,
-    /// `on_reply` may call this again.
+    /// Suspend the miss until Python replies to a query that the caller has already sent with
+    /// `control_plane.send`, or until the timeout. After a timeout, `on_reply` may call this again
+    /// to keep waiting.
     pub fn awaitReply(
         self: *Miss,
         query_id: u64,
@@ -400,7 +433,8 @@ pub const Miss = struct {
         self.setTimer(timeout_ms);
     }
 
-    /// Stop waiting for the pending query, if there is one. A later reply is ignored.
+    /// Stop waiting for Python's reply, and return the pending query, or null if there is none. A
+    /// reply that arrives later is ignored.
     pub fn takeQuery(self: *Miss) ?Query {
         const pending = self.query orelse return null;
         _ = self.misses.queries.swapRemove(pending.id);
@@ -451,23 +485,26 @@ pub const Miss = struct {
         if (exchange.isOpen()) teardown.close(self.input.context.worker, exchange.link);
     }
 
-    /// Execute a response command, or discard it if there is no client.
+    /// Pass a command, such as "send these headers" or "write these bytes", to the client's
+    /// connection. It is discarded if there is no client.
     pub fn execute(self: *Miss, made: *Command) void {
         self.leaveClientLimitIfFetched();
         self.downstream.execute(made);
     }
 
-    /// Stop counting the request toward its client's limit, if the origin has sent everything. Call
-    /// this before sending to the client. Once the client has the whole response, its next request
-    /// may reach another thread before this miss has finished, and would be rejected.
+    /// Stop counting the request toward its client's limit on concurrent requests, if the origin
+    /// has sent the whole response. Call this before sending to the client. Once the client has the
+    /// whole response, its next request may reach another thread before this miss has finished, and
+    /// would be rejected.
     fn leaveClientLimitIfFetched(self: *Miss) void {
         if ((self.fetch orelse return).phase != .done or self.slices.transfer != null) return;
         client_limit.leave(&self.client_shares, &self.input);
     }
 };
 
-/// Estimate the memory that a pending query takes in Python, for the buffer budget. Python keeps a
-/// copy of the request, and a few objects, until it replies.
+/// Estimate how many bytes of memory a pending query takes in Python, so that they count toward the
+/// node's limit on buffered data. Python keeps a copy of the request, and a few objects, until it
+/// replies.
 fn estimatePythonBytes(input: *const Input) u64 {
     return input.event.event.data_length + (4 << 10);
 }

@@ -34,7 +34,8 @@ const Object = @import("../arena/object_layout.zig").Object;
 const OriginRequest = @import("state/origin_attempts.zig").OriginRequest;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-/// RFC 9110 section 9.2.2.
+/// The methods whose requests may be sent again after a failure, because repeating them has no
+/// further effect (RFC 9110 section 9.2.2).
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
 
 /// Set `input.request` to the client's request as the cache and the origin see it.
@@ -69,8 +70,9 @@ pub fn describeHop(input: *const Input, scratch: *Scratch) Scratch.Error!forward
     };
 }
 
-/// Remove Range from `input.request` if a part of `response` could corrupt the client's download.
-/// Returns whether it was removed.
+/// Remove Range and If-Range from the request if a part of `response` could corrupt the download
+/// that the client resumes, because its earlier part may have another content coding. The client
+/// then gets the whole response. Returns whether the headers were removed.
 pub fn dropUnsafeRange(input: *Input, scratch: *Scratch, response: Headers) Error!bool {
     const headers = &input.request.message.headers;
     if (!input.snapshot.request.has(.if_range) or !headers.has("range")) return false;
@@ -81,7 +83,8 @@ pub fn dropUnsafeRange(input: *Input, scratch: *Scratch, response: Headers) Erro
     return true;
 }
 
-/// Start the fetch that lookup.zig has planned.
+/// Build the origin request of a miss, choose one of the site's origins, and send the request as
+/// soon as a connection to it is available.
 pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     const snapshot = miss.input.snapshot;
     const now_ms = miss.loop().now_ms;
@@ -143,7 +146,8 @@ fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Erro
     try admission.acquire(miss, member.origin);
 }
 
-/// Start the attempt for which the miss has a slot.
+/// Send the prepared request to the chosen origin. The miss must already have been granted one of
+/// that origin's limited connections.
 pub fn startFetch(miss: *Miss) Error!void {
     if (miss.authorization.pending != null) return forward_auth.startFetch(miss);
     const member = miss.origin.member;
@@ -180,7 +184,8 @@ fn isRetryable(input: *const Input, method: []const u8) bool {
         http_headers.indexOf(&idempotent_methods, method) != null;
 }
 
-/// Start a fetch that has its request, at an origin or a peer, and give it to the miss.
+/// Start sending a request that has already been serialized into `fetch`, to an origin or a peer.
+/// The miss takes ownership of the fetch, and enters the stage in which it waits for the response.
 pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_connection: bool) void {
     std.debug.assert(miss.fetch == null);
     fetch.context = miss;
@@ -204,8 +209,9 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
     if (miss.input.hasNodeAddress()) abi_types.bump(&fetch.stats().background_requests, 1);
 }
 
-/// Return the request headers with the cache's preconditions in place of the client's, if the cache
-/// needs the complete response or revalidates one (RFC 9111 section 4.3.1).
+/// Return the headers for the origin request. If the cache needs the complete response or
+/// revalidates a stored one, the client's Range and conditional headers are replaced with the
+/// cache's own (RFC 9111 section 4.3.1).
 fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var headers = miss.input.request.message.headers;
     var validators = Headers{};
@@ -230,10 +236,11 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     );
 }
 
-/// Return the preconditions that revalidate a stored response.
+/// Return the conditional headers, such as If-None-Match, that revalidate a stored response.
 ///
-/// A page's validators often cover only its own text, so that a 304 would hide a changed menu. An
-/// outdated page is therefore fetched without them, as in a check.
+/// A page's ETag and Last-Modified often cover only its own text, so a 304 could hide a changed
+/// menu. If the site may have changed since a page was cached, the result is therefore empty, and
+/// the page is fetched in full.
 pub fn listValidators(
     input: *const Input,
     scratch: *Scratch,
@@ -246,7 +253,9 @@ pub fn listValidators(
     return validation.preconditions(scratch, stored, @intCast(input.loop().wall_s));
 }
 
-/// Whether the origin gets only what is in the cache key, instead of the client's whole request.
+/// Whether the origin request is reduced to what the cache key covers, for example without the
+/// query parameters that the key ignores. That is needed if the response may be cached. Otherwise,
+/// the origin gets the client's whole request.
 pub fn isForKey(miss: *const Miss) bool {
     // If-Match refers to a cached response, so the origin must see the request that produced it.
     return miss.cache.is_used or
@@ -300,8 +309,9 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     };
 }
 
-/// Whether one of these values of Authorization applies to the whole connection (RFC 4559 section
-/// 6).
+/// Whether one of these Authorization values uses NTLM or Negotiate. These schemes authenticate the
+/// whole connection instead of one request (RFC 4559 section 6), so other clients must not reuse
+/// it.
 pub fn authenticatesConnection(values: anytype) bool {
     var rest = values;
     while (rest.next()) |value| {

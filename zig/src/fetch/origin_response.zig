@@ -61,7 +61,9 @@ const content_headers = http_headers.staticNames(&.{
 });
 const set_cookie = http_headers.staticNames(&.{"set-cookie"});
 
-/// Whether enough of the response has arrived for `storeOrPass`.
+/// Whether enough of the origin's response has arrived to decide whether to cache it. Normally that
+/// needs only the headers. If the body is being buffered, it must have ended, filled the buffer or
+/// timed out.
 pub fn isReady(miss: *const Miss) bool {
     const fetch = miss.fetch.?;
     if (miss.stage == .fetching) return fetch.hasHead();
@@ -161,8 +163,8 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     }
 }
 
-/// Return the headers without those of the origin's hop, and with Via, Date and the site's own
-/// URLs.
+/// Return the origin's response headers in the form for clients. Hop-by-hop headers are removed,
+/// Via and Date are added, and URLs that name the origin are rewritten to those of the site.
 pub fn endToEndHeaders(
     miss: *Miss,
     fetch: *Fetch,
@@ -211,7 +213,8 @@ fn applySiteRules(
     });
 }
 
-/// Return the response as the caching rules take it.
+/// Return the input from which the HTTP caching rules decide whether and how long to store a
+/// response: its status, its headers, and the times of the request and the response.
 fn describe(
     miss: *const Miss,
     fetch: *const Fetch,
@@ -242,7 +245,9 @@ fn evaluate(
     );
 }
 
-/// Decide whether the client headers of the request allow `outcome`; see drivers/reducing.zig.
+/// Decide whether a response may be cached as `outcome` says, given which of the visitor's headers
+/// the origin has seen. A response that only a site rule makes cacheable must not depend on them;
+/// see drivers/reducing.zig.
 fn reviewClientHeaders(
     miss: *Miss,
     scratch: *Scratch,
@@ -297,8 +302,10 @@ fn isForOneClient(
     return names.len > 0;
 }
 
-/// Turn a response into the requested image variant. `entry` is null if it will not be stored.
-/// Returns false if that takes time. `storeOrPass` then runs again.
+/// If the site converts images, resize or re-encode the response as the request selects. `entry`
+/// describes how it will be cached, or is null if it will not be. Returns true if the caller may
+/// proceed with the response. Otherwise, the miss has failed, or waits for the body or the
+/// conversion, after which `storeOrPass` runs again.
 fn convertImage(
     miss: *Miss,
     fetch: *Fetch,
@@ -326,7 +333,9 @@ fn onImageConverted(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!vo
     try storeOrPass(miss, scratch);
 }
 
-/// Wait briefly for the rest of a small body. Returns false if there is no reason to.
+/// Start a wait of up to 20 ms for the rest of a small cacheable body, so that it can be stored in
+/// one step. Returns false if waiting is pointless or too costly, for example because the body is
+/// complete or large.
 fn startBuffering(miss: *Miss, fetch: *Fetch) bool {
     if (miss.stage == .buffering or
         fetch.phase == .done or
@@ -342,7 +351,8 @@ fn startBuffering(miss: *Miss, fetch: *Fetch) bool {
     return true;
 }
 
-/// Run `storeOrPass` again when the body is complete or fills the buffer, or after a short time.
+/// Buffer the response body, and decide again whether to cache it (`storeOrPass`) when it is
+/// complete, when it fills the buffer, or after 20 ms.
 fn awaitBody(miss: *Miss, fetch: *Fetch) void {
     if (miss.stage != .buffering) miss.enter(.buffering);
     fetch.window = buffered_bytes_max + 1;
@@ -457,7 +467,8 @@ fn store(
 
 // ---------------------------------------------------------------- updates of a stored response
 
-/// Serve the stale response after a 304 to its validators (RFC 9111 section 4.3.4).
+/// Handle the origin's 304 to a revalidation: serve the stale response, and refresh it in the cache
+/// if the 304 applies to it for all clients (RFC 9111 section 4.3.4).
 fn applyNotModified(
     miss: *Miss,
     fetch: *Fetch,
@@ -481,7 +492,8 @@ fn applyNotModified(
     try sendWithoutUpdate(miss, scratch, response, stored, reason);
 }
 
-/// Serve the stale body that the origin has confirmed to this client. The cache does not change.
+/// Serve the stale response to this client after the origin's 304, without refreshing it in the
+/// cache. This is for a 304 that may not apply to other clients, or to the stored response.
 fn sendWithoutUpdate(
     miss: *Miss,
     scratch: *Scratch,
@@ -496,7 +508,8 @@ fn sendWithoutUpdate(
     sendRevalidated(miss, head, reason);
 }
 
-/// Update or delete the stored response after a HEAD (RFC 9111 section 4.3.5).
+/// Handle the origin's response to a HEAD. If it matches the stored response, refresh that one, and
+/// if it describes other content, delete it (RFC 9111 section 4.3.5).
 fn applyHead(
     miss: *Miss,
     fetch: *Fetch,
@@ -518,7 +531,9 @@ fn applyHead(
     try pass(miss, scratch, response, .head_mismatch, false);
 }
 
-/// Update the headers and the lifetime of the stale response, and serve it (RFC 9111 section 3.2).
+/// Refresh the headers and the TTL of a stale response from the origin's 304 or its response to a
+/// HEAD, and serve it (RFC 9111 section 3.2). If the new headers make it uncacheable, it may be
+/// deleted instead.
 fn update(
     miss: *Miss,
     fetch: *Fetch,
@@ -613,8 +628,8 @@ fn update(
     sendRevalidated(miss, head, miss.cache.store_rejection orelse reason);
 }
 
-/// Create the head for the body of the stale response. Only this client gets the cookies that the
-/// update sets.
+/// Create the command that sends the headers of a cached response that has just been revalidated.
+/// If the origin's 304 sets cookies, they are added for this client only.
 fn headOfRevalidated(
     miss: *Miss,
     scratch: *Scratch,
@@ -648,8 +663,9 @@ fn sendRevalidated(miss: *Miss, head: *Command, reason: Reason) void {
 
 // ---------------------------------------------------------------- requests that bypass the cache
 
-/// Forward the response once what it invalidates is gone. The response to a POST may also be
-/// stored.
+/// Forward the response to a request that bypasses the cache. After a write request such as a POST,
+/// first remove the cached responses that it has changed. The response to a POST may also be
+/// stored, if the origin declares it cacheable.
 fn invalidateAndPass(
     miss: *Miss,
     fetch: *Fetch,

@@ -20,14 +20,16 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Transformed = @import("../rules/origin/response_rules.zig").Transformed;
 
-/// A client that stalls the origin for longer loses its origin connection if another request needs
-/// one.
+/// If a slow client keeps an uncached transfer stalled for longer than this, and other requests are
+/// queued for a connection to the origin, its request is aborted to free that connection.
 const slow_client_ms = 2000;
 pub const poll_interval_ms = 500;
-/// A complete body up to this size is sent together with the headers.
+/// An uncached body of up to this size that has arrived completely is sent to the client in one
+/// write with the headers.
 const inline_bytes_max = 16384;
 
-/// Send the response head and start streaming. `reason` says why the response is not stored.
+/// Send the headers of a response that is not cached to the client, and start streaming its body.
+/// `reason` says why it is not cached, and appears in Cache-Status.
 pub fn begin(
     miss: *Miss,
     scratch: *Scratch,
@@ -92,8 +94,9 @@ pub fn begin(
     beginStream(miss, command, is_live);
 }
 
-/// Return the last parameters of Cache-Status. Only a local client gets the names of the cookies
-/// and headers behind `reason`, because they reveal a site's rules and its HttpOnly cookies.
+/// Return the end of the Cache-Status header for an uncached response, with the reason why it is
+/// not stored. Only a local client also gets the names of the responsible cookies and headers,
+/// because they reveal a site's rules and its HttpOnly cookies.
 fn describeReason(miss: *const Miss, scratch: *Scratch, reason: Reason) Scratch.Error![]const u8 {
     if (miss.cache.forward == .method) return "";
     const input = &miss.input;
@@ -120,14 +123,17 @@ fn beginStream(miss: *Miss, command: *Command, is_live: bool) void {
     advance(miss);
 }
 
-/// Whether a complete body can be sent in the same command as its head.
+/// Whether a complete body can be sent in one write with its headers. It must be small, and the
+/// client must have a socket of its own, as in HTTP/1.1.
 fn fitsInline(miss: *Miss, body: []const u8) bool {
     const exchange = miss.client() orelse return false;
     return body.len <= inline_bytes_max and
         Socket.of(exchange.link) != null;
 }
 
-/// Continue after more body bytes, the end of the body or a timer.
+/// Forward the bytes of an uncached response that have arrived from the origin, and finish the miss
+/// at the end of the body. This also runs on a timer, to abort a client that reads too slowly while
+/// other requests need its origin connection.
 pub fn advance(miss: *Miss) void {
     const exchange = miss.client() orelse return;
     const fetch = miss.fetch.?;
@@ -158,8 +164,9 @@ pub fn advance(miss: *Miss) void {
     }
 }
 
-/// Decide whether a client that has stalled the origin for this long loses its connection, and
-/// count it.
+/// Decide whether to abort a slow client's request, to free its origin connection for requests that
+/// are queued for one. `stalled_ms` is how long the origin has waited for that client. If so, this
+/// counts the event in the metrics and returns true, and the caller must abort the request.
 pub fn tryPreempt(miss: *const Miss, stalled_ms: u64) bool {
     const fetch = miss.fetch.?;
     if (stalled_ms <= slow_client_ms or miss.lease != null or !fetch.origin.isScarce()) {
@@ -169,7 +176,8 @@ pub fn tryPreempt(miss: *const Miss, stalled_ms: u64) bool {
     return true;
 }
 
-/// Resume reading from the origin after the client has drained most of its queue.
+/// Resume reading an uncached response from the origin, after the client has read most of the data
+/// that was queued for it.
 pub fn onWritable(miss: *Miss) void {
     const fetch = miss.fetch.?;
     fetch.unforwarded_bytes = 0;
@@ -178,7 +186,8 @@ pub fn onWritable(miss: *Miss) void {
     advance(miss);
 }
 
-/// Send a part of the body, which is copied.
+/// Send a part of a response body to the client. The bytes are copied, so the caller may free them.
+/// `is_last` ends the response.
 pub fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
     const command = miss.command(if (bytes.len > 0) .write else .finish, bytes) catch {
         return miss.abortResponse();

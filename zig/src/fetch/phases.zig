@@ -50,11 +50,13 @@ const Miss = @import("miss.zig").Miss;
 const Misses = @import("miss.zig").Misses;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-/// Compression steps per round of the event loop, which bounds the delay to cache hits.
+/// How many chunks of response bodies a thread compresses in one iteration of its event loop. The
+/// limit bounds the delay that compression causes to cache hits.
 const compression_steps_max = 2;
 const timers_per_iteration_max = 64;
 
-/// Do as much as the miss can without waiting.
+/// Do the work of the miss's current stage, until it must wait for the client, an upstream server,
+/// the disk or Python.
 fn runPhase(miss: *Miss) Error!void {
     var scratch = miss.input.context.scratch();
     try upload.send(miss, &scratch);
@@ -69,13 +71,15 @@ fn runPhase(miss: *Miss) Error!void {
         .passing => passthrough.advance(miss),
         .slicing => try slicing.advance(miss, miss.slices.transfer.?),
         .aborted => admission.advanceAborted(miss),
-        // The end of a job or a reply from Python continues these.
+        // A miss in these stages continues only when its job ends or Python replies.
         .verifying, .invalidating, .queued, .converting => {},
         .tunneling, .finished => {},
     }
 }
 
-/// Reject or suspend a request that cannot proceed, or else look it up. Runs again after each wait.
+/// Check the preconditions of a request, and look it up in the cache if they hold. The request is
+/// rejected if, for example, the limit on tunnels is reached. It is suspended if, for example, its
+/// body is still being buffered, and this function then runs again after the wait.
 fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
     if (peers_serving.disagrees(&miss.input)) return peer_client.decline(miss);
     if (!try peer_client.awaitPurges(miss)) return;
@@ -107,7 +111,8 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     try peering.begin(miss, scratch);
 }
 
-/// Retry a failed attempt, or decide what to do with the origin's response once enough has arrived.
+/// Handle progress on an origin request. If the attempt has failed, try another origin. Otherwise,
+/// once enough of the response has arrived, store it or pass it to the client.
 fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     if (fetch.flags.is_withdrawn and fetch.phase == .done and !fetch.hasHead()) {
@@ -120,7 +125,8 @@ fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
     if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, scratch);
 }
 
-/// Run the current phase. The miss may be freed.
+/// Continue a cache miss after an event or a timer, as far as it can go without waiting. This may
+/// finish and free the miss, so the caller must not use it afterward.
 pub fn advance(miss: *Miss) void {
     if (isClosing(miss) or miss.isInThreadPool()) return;
     if (miss.is_cancelled) return cancel(miss);
@@ -133,12 +139,14 @@ pub fn advance(miss: *Miss) void {
     miss.destroyIfDone();
 }
 
-/// End a miss that has no client, to free its memory. The miss may be freed.
+/// Abort a miss that has no client, such as a background fetch, to free its memory. If a job in the
+/// thread pool is using the miss, it ends after that job. The caller must not use it afterward.
 pub fn cancel(miss: *Miss) void {
     std.debug.assert(!miss.hasClient());
     miss.is_cancelled = true;
     if (miss.isInThreadPool()) {
-        // The job does not use the connection, whose kernel queue may be long.
+        // Close the origin connection now. The job does not use it, and it may hold much kernel
+        // memory.
         const fetch = miss.fetch orelse return;
         return if (fetch.phase == .exchanging) fetch.fail(.closed);
     }
@@ -146,13 +154,15 @@ pub fn cancel(miss: *Miss) void {
     miss.destroyIfDone();
 }
 
-/// Whether the client has left, but the miss has not received its CLOSED event yet. The miss must
-/// not advance then, because that event decides whether it continues.
+/// Whether the client has left, but the miss has not yet processed the CLOSED event that reports
+/// this. The miss must not advance in between, because the handler of that event decides whether
+/// its fetch continues.
 fn isClosing(miss: *const Miss) bool {
     return miss.downstream.exchange != null and !miss.hasClient() and !miss.isStoring();
 }
 
-/// Continue the miss that waits for this query, if it still does. It may be freed.
+/// Pass Python's reply to the miss that waits for this query, and continue that miss, which may
+/// free it. `reply` is null after a timeout. Does nothing if no miss waits for the query any more.
 pub fn onReply(misses: *Misses, query_id: u64, reply: ?[]const u8) void {
     if (isClosing(misses.queries.get(query_id) orelse return)) processEvents(misses);
     const miss = misses.queries.get(query_id) orelse return;
@@ -164,7 +174,8 @@ pub fn onReply(misses: *Misses, query_id: u64, reply: ?[]const u8) void {
     miss.destroyIfDone();
 }
 
-/// Continue a miss after the job from `Miss.submit`. It may be freed.
+/// Continue a miss after its job in the thread pool (see `Miss.submit`) has ended. This may finish
+/// and free the miss.
 pub fn onJobDone(job: *Job) void {
     const miss = Miss.ofJob(job);
     miss.leaveThreadPool();
@@ -177,12 +188,14 @@ pub fn onFetchProgress(fetch: *Fetch) void {
 
 // ---------------------------------------------------------------- events of the client side
 
-/// Process the thread's request events, in order.
+/// Process all pending events from this thread's client connections, in order. An event reports a
+/// new miss, a part of a request body, a client that can take more data, or one that has left.
 pub fn processEvents(misses: *Misses) void {
     while (processEvent(misses)) {}
 }
 
-/// Process the oldest event, or return false if there is none.
+/// Process the oldest pending event from this thread's client connections, such as a new miss or a
+/// part of a request body. Returns false if there is none.
 pub fn processEvent(misses: *Misses) bool {
     const blob = request_events.popLocal(misses.loop()) orelse return false;
     if (blob.event.kind == abi_types.EventKind.request) {
@@ -202,7 +215,8 @@ pub fn processEvent(misses: *Misses) bool {
     return true;
 }
 
-/// Create the miss for a REQUEST event, unless its client has already left.
+/// Create a miss for a request that the cache could not serve at once, and start processing it. The
+/// request is dropped if its client has already left.
 fn start(misses: *Misses, blob: *request_events.Blob) void {
     if (blob.exchange) |exchange| {
         if (exchange.request != blob.event.request) return blob.destroy();
@@ -216,7 +230,8 @@ fn start(misses: *Misses, blob: *request_events.Blob) void {
     blob.destroy();
 }
 
-/// Handle an event for a miss.
+/// Pass an event from the client's connection to its miss: a part of the request body has arrived,
+/// the client can take more of the response, or the request has ended.
 fn consume(miss: *Miss, blob: *request_events.Blob) void {
     switch (blob.event.kind) {
         abi_types.EventKind.body => upload.receive(miss, blob),
@@ -237,7 +252,9 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
 
 // ---------------------------------------------------------------- queues
 
-/// Resume waiting requests and do a bounded amount of compression. Call once per round.
+/// Do the pending work of this thread's misses: wake those whose lock was released, run the expired
+/// timers, send the batches of messages that are due to Python, and compress a bounded amount of
+/// data. Call once per iteration of the event loop.
 pub fn runQueues(misses: *Misses) void {
     collapsing.wakeWaiters(misses);
     slicing.resumeWaiting(misses);
@@ -274,7 +291,8 @@ pub fn sleepMs(misses: *Misses) ?u64 {
     return sleep_ms;
 }
 
-/// Abort the misses without a client. All clients are closed, and the thread pool is idle.
+/// Abort and free all remaining misses of a thread that is shutting down. The caller must already
+/// have closed all client connections, and the thread pool must be idle.
 pub fn closeAll(misses: *Misses) void {
     defer for (misses.context.batches()) |batch| batch.flush(misses.loop());
     defer misses.queries.clearAndFree(misses.loop().memory.allocator());

@@ -1,6 +1,6 @@
-//! The first phase of a miss: waits until its site is open and its client is authorized, and
-//! responds to the requests that must not reach an origin. neuro/edge/router.py replies to the
-//! queries.
+//! The first phase of a miss. It waits until Python has loaded (opened) the request's site, and
+//! until the client is authorized. It also responds to the requests that must not reach an origin,
+//! such as forwarding loops. neuro/edge/router.py replies to the queries for a site.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -20,11 +20,14 @@ const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 const open_timeout_ms = 60_000;
-/// Each reload during the wait can make another query necessary.
+/// How often one request may query Python to load its site's configuration before it gets a 503.
+/// Each reload of the configuration during the wait can make another query necessary.
 const open_queries_max = 8;
 const allow = "Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
 
-/// Return whether the miss may go on. If not, it has finished or continues in a later step.
+/// Do the checks that precede the cache lookup: wait for the site's configuration, run forward
+/// authentication, and respond to requests that must not reach an origin. Returns true if the miss
+/// may proceed to the lookup. Otherwise, it has finished, or continues after a wait.
 pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     if (!miss.input.snapshot.has_settings) {
         miss.stage.routing.query_count += 1;
@@ -55,7 +58,8 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     return false;
 }
 
-/// Return the node's response to a request that must not reach an origin.
+/// Return the response that the node generates for a request that must not reach an origin, such as
+/// a TRACE or a forwarding loop. Returns null for an ordinary request.
 pub fn findLocalResponse(input: *const Input, headers: Headers) ?failure.Synthetic {
     const method = input.snapshot.request.head.method;
     if (std.mem.eql(u8, method, "CONNECT") or std.mem.eql(u8, method, "TRACE")) {
@@ -134,9 +138,9 @@ fn tryAdoptSettings(input: *const Input) bool {
     return true;
 }
 
-/// Evaluate a waiting request again with the current site table. This is needed after a reload,
-/// because Python adds no more settings to the table that it has replaced. Returns false if the new
-/// rules reject the request or give it another cache key.
+/// Evaluate a request again with the current configuration, after a reload has happened while it
+/// waited for its site to be loaded. Python loads no more sites into the configuration that it has
+/// replaced. Returns false if the new rules reject the request or give it another cache key.
 fn moveToCurrentTable(input: *const Input) error{OutOfMemory}!bool {
     const loop = input.loop();
     const snapshot = input.snapshot;

@@ -1,4 +1,5 @@
-//! The stages of a miss, the data that exists only in one of them, and the allowed transitions.
+//! The state machine of a cache miss: its stages, the data that exists only in one of them, and the
+//! allowed transitions.
 //!
 //! `Miss.enter` is the only function that changes the stage. It checks these tables, and releases
 //! what the payload of the previous stage owns.
@@ -8,25 +9,29 @@ const CacheFill = @import("storing/cache_fill.zig").CacheFill;
 const Lock = @import("../shared/cache_lock.zig").Lock;
 
 pub const Stage = union(enum) {
-    /// Waiting until the site is open, or for the delay of an image preload.
+    /// The first stage of a miss. It waits here until Python has loaded the site's configuration,
+    /// or while a browser's request to preload an image is delayed on purpose.
     routing: struct { query_count: u8 = 0, has_delayed: bool = false },
     /// Waiting for the response of an authentication server.
     authorizing,
     /// Buffering the request body, looking up the cache, and choosing where to fetch from.
     looking_up,
-    /// Waiting for the checksum of a body from before a restart.
+    /// Waiting while a cached body from before a restart is read from disk and checked for
+    /// corruption.
     verifying: *JobWait,
     /// Waiting for another request's fetch. The miss counts among the waiters of `lock`.
     waiting: struct { lock: *Lock, deadline_ms: u64 },
-    /// Waiting for a connection slot at the origin.
+    /// Waiting in the queue for a connection to the origin, whose connections are limited.
     queued: struct { since_ms: u64, query_id: u64 },
-    /// Waiting for a peer's response.
+    /// Waiting for the response of another node of the cluster.
     peering,
     /// Waiting for the origin's response headers.
     fetching,
-    /// Waiting until the removal of what an unsafe request has changed is durable.
+    /// Holding back the response to a write request, such as a POST, until the removal of the
+    /// cached responses that it has changed is on disk.
     invalidating: *JobWait,
-    /// Waiting for the rest of a small cacheable body, or of an image.
+    /// Waiting for the rest of a body that is processed as a whole: a small cacheable response, an
+    /// image that will be converted, or a download for Python.
     buffering,
     /// Waiting for Python to convert an image.
     converting,
@@ -34,18 +39,22 @@ pub const Stage = union(enum) {
     filling: *CacheFill,
     /// Streaming a response that is not stored.
     passing,
-    /// Counting toward the limits while downstream/tunnel.zig relays an upgraded connection.
+    /// Relaying an upgraded connection, such as a WebSocket. downstream/tunnel.zig moves the bytes,
+    /// and the miss exists only so that the connection counts toward the limit on tunnels.
     tunneling,
-    /// Sending a sliced file. Each request for missing slices goes through `peering` or `fetching`.
+    /// Sending a large file that is cached in slices. For each request for missing slices, the miss
+    /// goes to the stage `peering` or `fetching`, and then returns.
     slicing,
-    /// Keeping the connection slot of a client that has left, until the origin responds.
+    /// The client has left, but the origin is still working on its request. The request keeps
+    /// counting toward the origin's connection limit until the origin responds.
     aborted,
     finished,
 
     pub const Tag = std.meta.Tag(Stage);
 
-    /// Part of a job that runs to its end even if the miss finishes. Leaving the stage ends the
-    /// wait, and the job must then not use the miss.
+    /// A flag in a thread pool job that shows whether a miss still waits for that job. The job runs
+    /// to its end even if the miss finishes first. `is_active` is then false, and the job must not
+    /// use the miss, which may have been freed.
     pub const JobWait = struct { is_active: bool = true };
 
     /// Whether a miss may go from one stage to another. It may finish in any stage.
@@ -54,7 +63,8 @@ pub const Stage = union(enum) {
     }
 
     fn successorsOf(stage: Tag) []const Tag {
-        // The next attempt, or a stored response that is sliced.
+        // The stages that can follow once a source has been chosen: another attempt at an origin or
+        // a peer, or sending a cached file from its slices.
         const sources = [_]Tag{ .queued, .fetching, .peering, .slicing };
         const responses = [_]Tag{ .invalidating, .filling, .passing, .tunneling };
         return switch (stage) {
@@ -74,7 +84,8 @@ pub const Stage = union(enum) {
         };
     }
 
-    /// What a miss owns across stages.
+    /// The resources that a miss can hold across stages: an upstream request, a place in the
+    /// origin's connection limit, a cache lock, a pinned stale response, and a download of slices.
     pub const Resources = packed struct {
         fetch: bool = false,
         origin_slot: bool = false,
@@ -83,11 +94,13 @@ pub const Stage = union(enum) {
         transfer: bool = false,
     };
 
-    /// Whether a miss may own exactly these resources once it has entered a stage.
+    /// Whether it is valid for a miss to hold exactly these resources when it enters a stage. For
+    /// example, a miss that waits for another request's fetch must hold none. Each transition
+    /// asserts this, to catch leaks.
     pub fn allowsResources(stage: Tag, has: Resources) bool {
         return switch (stage) {
             .routing, .waiting, .finished => has == Resources{},
-            // A waiter that is promoted holds the lock during its next lookup.
+            // A waiter that is allowed to fetch too holds the lock during its next lookup.
             .looking_up, .verifying => has == Resources{ .cache_lock = has.cache_lock },
             .queued, .tunneling => !has.fetch and !has.origin_slot,
             .authorizing => has == Resources{ .fetch = true, .origin_slot = true },

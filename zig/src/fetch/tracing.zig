@@ -10,7 +10,8 @@ const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Headers = @import("../http/headers.zig").Headers;
 const Input = @import("state/input.zig").Input;
 
-/// The status of a request whose client has left, as in the access log.
+/// The status in the trace of a request whose client has left before the response. It is 499, as in
+/// the access log.
 const client_closed_request = 499;
 
 const Span = struct { id: [16]u8, started_us: u64 };
@@ -18,7 +19,8 @@ const Span = struct { id: [16]u8, started_us: u64 };
 pub const Trace = struct {
     input: *Input,
     id: [32]u8,
-    /// Empty if the trace starts here.
+    /// The ID of the caller's span from the `traceparent` header, or empty if the trace starts at
+    /// this node.
     parent_id: []const u8,
     random: std.Random.DefaultPrng,
     request: Span = undefined,
@@ -34,8 +36,9 @@ pub const Trace = struct {
     }
 };
 
-/// Start to trace the request if its `traceparent` says so, or else by random sampling. The other
-/// functions take the result, and do nothing if it is null.
+/// Start a distributed trace of the request if its `traceparent` header is marked as sampled, or,
+/// without that header, if random sampling selects it. Returns null if it is not traced. The other
+/// functions in this file take the result, and do nothing if it is null.
 pub fn begin(input: *Input, headers: Headers) error{OutOfMemory}!?*Trace {
     const every = input.snapshot.settings.trace_every orelse return null;
     const parent = trace_context.findParent(headers);
@@ -58,8 +61,8 @@ pub fn begin(input: *Input, headers: Headers) error{OutOfMemory}!?*Trace {
     return trace;
 }
 
-/// Start the span of an upstream request, and return its `traceparent` line; empty if it is not
-/// traced.
+/// Start the tracing span of a request to an origin or a peer, and return the `traceparent` header
+/// line to send with it. The result is empty if the request is not traced.
 pub fn beginAttempt(traced: ?*Trace) error{OutOfMemory}![]const u8 {
     const trace = traced orelse return "";
     trace.attempt = trace.startSpan();
@@ -94,7 +97,8 @@ pub fn endAttempt(traced: ?*Trace, last_fetch: ?*const Fetch) void {
     send(trace, "upstream", span, null, .{ origin, 0 }, error_code);
 }
 
-/// Record the response of a traced request. With `is_filling`, also start the span for storing it.
+/// Record the status and the cache status of a traced request's response. If `is_filling` is set,
+/// the response is being written to the cache, and this also starts the span for that.
 pub fn recordResponse(
     traced: ?*Trace,
     response: *const abi_types.Response,

@@ -9,8 +9,8 @@
 //! that are rejected at a limit instead.
 //!
 //! No byte is consumed until the request head has been sent, so a failed connection attempt can
-//! still fail over. The upload continues during the response, because an origin may respond while
-//! it reads.
+//! still fail over. The request body continues to be sent during the response, because an origin
+//! may respond while it reads.
 
 const std = @import("std");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
@@ -33,21 +33,26 @@ const Upload = @import("forwarding/request_body.zig").Upload;
 
 const window_bytes = proxy_exchange.upload_window_bytes;
 
-/// Buffered bytes beyond these go to disk. Nearly every form and API call is smaller.
+/// How much of a request body is buffered in memory. The rest goes to a temporary file. Nearly
+/// every form and API call is smaller.
 const memory_bytes_max = 128 << 10;
-/// On a node without temporary files, a body of unknown length may use this fraction of the buffer
-/// budget instead.
+/// If the node cannot use temporary files, a request body of unknown length may be buffered in
+/// memory instead. It may then take 1/16 of the node's limit on buffered data.
 const memory_budget_divisor = 16;
-/// A write that takes longer ends buffering, because the file system may be frozen.
+/// If a write to a request body's temporary file takes longer than this, the body is no longer
+/// buffered, because the file system may be frozen.
 const write_ms_max = 2000;
-/// How long to wait for an origin that may not support 100 Continue (RFC 9110 section 10.1.1).
+/// How long to wait for the origin's 100 Continue before sending the request body anyway, because
+/// the origin may not support it (RFC 9110 section 10.1.1).
 const continue_wait_ms = 1000;
-/// A client is slow if the origin waits more than `passthrough.slow_client_ms` for this many bytes.
+/// A client counts as slow if the origin has to wait longer than `passthrough.slow_client_ms` for
+/// this many bytes of its request body. It may then lose its origin connection to other requests.
 const slow_client_bytes = 128 << 10;
 
 // ---------------------------------------------------------------- receiving
 
-/// Take the bytes of a BODY event. The miss may be freed.
+/// Add the next part of the client's request body to the buffer, and continue the miss. This may
+/// finish and free the miss, so the caller must not use it afterward.
 pub fn receive(miss: *Miss, blob: *const Blob) void {
     const self = &miss.upload;
     if (self.state == .done or self.state == .broken) return;
@@ -84,8 +89,8 @@ fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, Wro
     self.is_complete = is_last;
 }
 
-/// Let the client send up to a window of bytes. The first call sends 100 Continue if it expects
-/// that.
+/// Allow the client's connection to read more of the request body, up to the size of the flow
+/// control window. The first call also sends 100 Continue, if the client expects that.
 fn requestMore(miss: *Miss) error{OutOfMemory}!void {
     const exchange = miss.downstream.exchange.?;
     const requested = exchange.credit + (exchange.uploaded_bytes - miss.upload.received_bytes);
@@ -104,8 +109,9 @@ fn onSpillProgress(owner: *anyopaque) void {
 
 // ---------------------------------------------------------------- buffering
 
-/// Buffer the body as far as the settings allow. Returns whether the origin may be contacted. If
-/// not, the miss has finished or continues in a later step.
+/// Buffer the request body before the origin is contacted, as far as the site's settings allow.
+/// Returns true once the origin may be contacted. Otherwise, the miss waits for more of the body,
+/// or has been rejected because the body is too large to buffer.
 pub fn buffer(miss: *Miss, scratch: *Scratch) Error!bool {
     const self = &miss.upload;
     const request = &miss.input.snapshot.request;
@@ -189,8 +195,8 @@ fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfM
     return .waiting;
 }
 
-/// Begin or continue to wait for the body. Returns false once buffering has lasted for `limit_ms`
-/// in total. Unlike in `waitUpTo`, the arrival of bytes does not restart that time.
+/// Begin or continue to wait for more of the request body. Returns false once buffering has lasted
+/// for `limit_ms` in total. Unlike in `waitUpTo`, the arrival of bytes does not restart that time.
 fn bufferUpTo(miss: *Miss, limit_ms: u64) bool {
     const self = &miss.upload;
     self.buffering_since_ms = self.buffering_since_ms orelse miss.loop().now_ms;
@@ -205,7 +211,9 @@ fn findMemoryBytesMax(input: *const Input) u64 {
     return shared.buffer_budget.bytes_max / memory_budget_divisor;
 }
 
-/// Begin or continue a wait. Returns false once it has lasted for `limit_ms`.
+/// Begin or continue a wait during the transfer of a request body: for the client, the disk or the
+/// origin's 100 Continue. Sets a timer for the remaining time, or returns false once the wait has
+/// lasted for `limit_ms`.
 fn waitUpTo(miss: *Miss, limit_ms: u64) bool {
     const left_ms = limit_ms -| miss.upload.wait(miss.loop().now_ms);
     if (left_ms > 0) miss.setTimer(left_ms);
@@ -214,7 +222,8 @@ fn waitUpTo(miss: *Miss, limit_ms: u64) bool {
 
 // ---------------------------------------------------------------- sending
 
-/// Pass the next bytes to the fetch if it has sent the previous ones. This may finish the miss.
+/// Forward the next part of the request body to the origin or peer, if the previous part has been
+/// sent. This finishes the miss with an error if the body is invalid or the client is too slow.
 pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     const self = &miss.upload;
     if (self.state == .done) return;
@@ -276,7 +285,8 @@ fn writeBuffered(
     fetch.wake();
 }
 
-/// End the upload. From now on the response is subject to its own timeouts.
+/// Stop sending the request body, because it is complete or the rest is no longer needed, and free
+/// its buffers. From now on, the timeouts for the origin's response apply.
 fn end(miss: *Miss, body: enum { complete, incomplete }) void {
     const fetch = miss.fetch.?;
     miss.upload.deinit();
@@ -285,7 +295,9 @@ fn end(miss: *Miss, body: enum { complete, incomplete }) void {
     fetch.wake();
 }
 
-/// Close the origin connection, so that the origin cannot mistake the body for a complete one.
+/// Fail a request whose body is invalid or arrives too slowly. The client gets `status`, unless its
+/// response has already begun. The origin connection is closed, so that the origin cannot mistake
+/// the partial body for a complete one.
 fn fail(miss: *Miss, scratch: *Scratch, status: u16) Error!void {
     miss.upload.deinit();
     switch (miss.stage) {
