@@ -19,35 +19,43 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Span = @import("../../http/caching/range.zig").Span;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
-/// The cost of compressing one step's bytes in `open`, in steps of upstream/scheduler.zig. Charging
-/// it limits how many bodies a thread compresses before it serves hits again.
+/// How many steps of the origin I/O scheduler (upstream/scheduler.zig) it costs to compress one
+/// full chunk of a body as soon as it arrives. A thread has a limited number of such steps per
+/// iteration, so this bounds how many bodies it compresses before it serves hits again.
 const fetch_steps_per_step = 8;
-/// How long the encoder may hold bytes back while the origin pauses.
+/// How long the compressor may hold back output while the origin pauses. After that, it is flushed,
+/// so that the client gets what has arrived.
 const flush_after_ms = 20;
 
 pub const State = enum { open, ended, failed };
 
-/// The response whose body is read.
+/// The response from an origin or a peer whose body is being read.
 pub const Upstream = struct {
     fetch: *Fetch,
-    /// Null if the response is from an origin.
+    /// Verifies the checksum of a body from another node. Null if the response is from an origin.
     peer_check: ?*PeerCheck,
 };
 
 pub const BodyFilter = struct {
-    /// The length after filtering, if it is known.
+    /// The length of the body as the client gets it, after any compression or cutting to a range.
+    /// Null if it is not known in advance.
     length: ?u64 = null,
-    /// The whole body, if it was available in `open`. Then `read` must not be called.
+    /// The whole body as the client gets it, if all of it was already available when the filter was
+    /// opened. In that case, `read` must not be called.
     complete: ?[]const u8 = null,
-    /// Bytes from `read` that the caller has not cleared yet.
+    /// The filtered body bytes that `read` has produced. They accumulate until the caller has used
+    /// them and calls `clearOutput`.
     output: std.ArrayList(u8) = .empty,
-    /// If set, the bytes that remain to be sent, counted from the next one that arrives.
+    /// If the client gets only a range of the body: how many of the arriving bytes are still to be
+    /// skipped (`offset`), and how many are then still to be sent (`length`).
     part: ?Span = null,
     encoder: ?*Encoder = null,
-    /// Whether it is this miss's turn for one compression step.
+    /// Whether it is this response's turn to compress one chunk. The responses of a thread take
+    /// turns, so that compression does not delay cache hits for long.
     may_compress: bool = false,
     flush_at_ms: ?u64 = null,
-    /// Checks the origin's bytes, before any compression.
+    /// Checks the body against the digest that the origin has stated in a header, before any
+    /// compression. Null if no digest is checked.
     verifier: ?*caching_digest.Verifier = null,
     advice: ?*ResponseSample = null,
     state: State = .open,
@@ -59,7 +67,9 @@ pub const BodyFilter = struct {
         self.* = .{};
     }
 
-    /// Set up the filter. This consumes nothing, so it can be repeated if a fill cannot start.
+    /// Set up the filter for a response body, which `action` says to leave unchanged, cut to a
+    /// range, replace or compress. This consumes no bytes of the response, so it can be called
+    /// again if the cache write cannot start.
     pub fn open(
         self: *BodyFilter,
         input: *const Input,
@@ -95,7 +105,9 @@ pub const BodyFilter = struct {
         self.length = if (self.complete) |body| body.len else declared;
     }
 
-    /// Set `verifier` if the origin states a digest. Call between `open` and `read`.
+    /// If the origin states a digest of the body in a header such as Content-Digest, start
+    /// verifying the body against it. Call after `open` and before `read`. `isIntact` has the
+    /// result.
     pub fn verifyDigest(
         self: *BodyFilter,
         input: *Input,
@@ -118,8 +130,9 @@ pub const BodyFilter = struct {
         return !fetch.reading.has_extra_bytes;
     }
 
-    /// Append the bytes that are ready to `output`, and update `state`. Returns true if more bytes
-    /// wait for compression, which continues in the first call after `may_compress` is set.
+    /// Filter the body bytes that have arrived, append the result to `output`, and update `state`
+    /// if the body has ended or failed. Returns true if more bytes wait for compression. That
+    /// continues in the first call after `may_compress` is set.
     pub fn read(self: *BodyFilter, input: *const Input, upstream: Upstream) bool {
         if (self.state != .open) return false;
         const fetch = upstream.fetch;
@@ -171,7 +184,8 @@ pub const BodyFilter = struct {
         return true;
     }
 
-    /// Do one compression step if `may_compress`. Returns whether no work is left.
+    /// Compress one chunk of the body bytes that have arrived, if it is this response's turn
+    /// (`may_compress`). Returns true if nothing is left to compress for now.
     fn compress(self: *BodyFilter, input: *const Input, fetch: *Fetch) error{OutOfMemory}!bool {
         const received = &fetch.reading.body;
         const now_ms = input.loop().now_ms;
@@ -206,7 +220,8 @@ pub const BodyFilter = struct {
     }
 };
 
-/// Return a verifier for the digest that the origin states, or null if there is none.
+/// Return a verifier that checks a body against the digest in a response header such as
+/// Content-Digest, or null if the origin states no digest.
 pub fn createVerifier(
     input: *Input,
     fetch: *Fetch,

@@ -1,5 +1,5 @@
-//! A miss's connection slot at an origin, or its place in Python's queue for one.
-//! fetch/admission.zig acquires it.
+//! A miss's slot at an origin, which is its permission to use one of the origin's limited
+//! connections, or its place in Python's queue for such a slot. fetch/admission.zig acquires it.
 
 const control_plane = @import("../messages/control_plane.zig");
 const request_events = @import("../../proxy/request_events.zig");
@@ -8,20 +8,25 @@ const Input = @import("../state/input.zig").Input;
 const Origin = @import("../../upstream/origin_state.zig").Origin;
 const SlotKind = @import("../../upstream/connection_slots.zig").Kind;
 
-/// The state of the latest attempt.
+/// Whether a miss holds one of an origin's limited connections or is queued for one, for its latest
+/// attempt to send the request.
 pub const Admission = struct {
     origin: *Origin = undefined,
     slot: ?SlotKind = null,
-    /// The message that releases the slot or leaves Python's queue. It is set from when the slot is
-    /// requested from Python. It is allocated in advance, because Python would keep the slot
-    /// forever if the allocation failed later.
+    /// The message that notifies Python that this request has released its origin connection, or
+    /// has left the queue for one. It is set from the moment that the request joins that queue. It
+    /// is allocated in advance, because Python would count the connection as busy forever if the
+    /// allocation failed later.
     release_message: ?*Blob = null,
-    /// Whether Python has granted the slot.
+    /// Whether Python, which manages the queue for origin connections, has allowed this request to
+    /// use one.
     is_granted: bool = false,
-    /// Whether the request is queued behind those of all clients.
+    /// Whether this is a background request that waits for an origin connection behind the requests
+    /// of all clients.
     is_queued_last: bool = false,
 
-    /// Release the slot, or leave the queue. Idempotent.
+    /// Stop counting the request toward the origin's connection limit, or remove it from the queue
+    /// for a connection. Further calls do nothing.
     pub fn release(self: *Admission, input: *const Input) void {
         if (self.slot) |kind| {
             self.slot = null;
@@ -36,7 +41,8 @@ pub const Admission = struct {
     }
 };
 
-/// Make Python read the origin's slot counts. At most one such event per origin is pending.
+/// Notify Python that it should read again how many of an origin's connections are in use, so that
+/// it can pass free ones to queued requests. At most one such notification per origin is pending.
 pub fn requestSynchronization(input: *const Input, origin: *Origin) void {
     const now_ms = input.loop().now_ms;
     if (origin.slots.requested_ms.cmpxchgStrong(0, now_ms, .seq_cst, .seq_cst) != null) {

@@ -1,5 +1,6 @@
-//! Checks a body from a peer's cache against its checksum, and against its hash in the object
-//! directory.
+//! Verifies a body from another node's cache against the checksum that this peer has sent. If the
+//! object directory, the cluster's list of which node has which object, has a SHA-256 hash of the
+//! body, that is checked too.
 
 const std = @import("std");
 const crc32c = @import("../../crc32c.zig");
@@ -8,15 +9,18 @@ const Input = @import("../state/input.zig").Input;
 const Sha256 = @import("../../sha2.zig").Sha256;
 
 pub const PeerCheck = struct {
-    /// Null if the peer has stated no checksum, or once the body has been checked.
+    /// The CRC-32C that the peer has stated for the body. It is null if the peer has stated none,
+    /// and after the body has been verified.
     expected_checksum: ?u32 = null,
     checksum: u32 = 0,
-    /// Set if the object directory has the hash of this body.
+    /// Computes the SHA-256 hash of the body. It is set only if the cluster's directory of cached
+    /// objects has a hash to compare it with.
     hasher: ?*Sha256 = null,
     expected_hash: []const u8 = "",
 
-    /// Add the buffered bytes of the fetch; the caller must then consume them. Returns false if
-    /// they complete a wrong body.
+    /// Add the newly received bytes of a peer's response to the running checksum. The caller must
+    /// then consume them, so that they are not added twice. Returns false if the body is now
+    /// complete and does not match its expected checksum or hash.
     pub fn verify(self: *PeerCheck, input: *const Input, fetch: *const Fetch) bool {
         const expected = self.expected_checksum orelse return true;
         self.checksum = crc32c.extend(self.checksum, fetch.reading.body.items);

@@ -13,52 +13,62 @@ const Spill = @import("../../upstream/spill.zig").Spill;
 pub const Upload = struct {
     state: enum {
         buffering,
-        /// Waiting until the request head has been sent.
+        /// Buffering has ended. The request body waits until the request headers have been sent to
+        /// the origin.
         connecting,
         /// Waiting for the origin's 100 Continue.
         expecting,
         sending,
-        /// The fetch has the whole body or wants no more of it, or there is no body.
+        /// Nothing more of the request body has to be forwarded: there is none, all of it has been
+        /// handed to the origin request, or the origin accepts no more of it.
         done,
-        /// The body did not have its declared length, or could not be buffered.
+        /// The request body did not have its declared length, or could not be buffered.
         broken,
     } = .buffering,
-    /// Bytes that the fetch has not taken. Those in `spill` follow those in `memory`.
+    /// The bytes of the request body that have been received but not forwarded yet. The earliest
+    /// are in `memory`, and any further ones in the temporary file `spill`.
     memory: std.ArrayList(u8) = .empty,
     spill: ?*Spill = null,
     received_bytes: u64 = 0,
     is_complete: bool = false,
     buffering_since_ms: ?u64 = null,
-    /// When the current wait for the client, the disk or 100 Continue began.
+    /// When the current wait began, or null if there is none. The transfer of a request body may
+    /// wait for the client, the disk or the origin's 100 Continue.
     waiting_since_ms: ?u64 = null,
-    /// Time spent waiting for upload.zig's `slow_client_bytes`, before the current wait.
+    /// How long the origin has waited for the client to send the current 128 KiB of the request
+    /// body (`slow_client_bytes` in upload.zig), excluding the current wait. This detects slow
+    /// clients.
     waited_ms: u64 = 0,
 
-    /// Discard the buffered bytes, and ignore any further ones. Idempotent.
+    /// Discard the buffered part of the request body, and ignore any bytes that still arrive.
+    /// Further calls do nothing.
     pub fn deinit(self: *Upload) void {
         memory_account.freeList(&self.memory);
         if (self.spill) |spill| spill.close();
         self.* = .{ .state = .done };
     }
 
-    /// Return the body if it is sent together with the request head, or null if it is streamed.
+    /// Return the request body if all of it is in memory, so that it is sent together with the
+    /// request headers. Returns null if it must be streamed.
     pub fn inlineBody(self: *const Upload) ?[]const u8 {
         return if (self.state == .done) self.memory.items else null;
     }
 
-    /// Begin a wait unless one is in progress, and return how long it has lasted.
+    /// Return how many milliseconds the transfer of the request body has been waiting, for example
+    /// for the client. If it was not waiting, the wait begins now, and the result is 0.
     pub fn wait(self: *Upload, now_ms: u64) u64 {
         self.waiting_since_ms = self.waiting_since_ms orelse now_ms;
         return now_ms - self.waiting_since_ms.?;
     }
 };
 
-/// Whether origins read the body of a request with this method.
+/// Whether origins expect a body in a request with this method: POST, PUT or PATCH.
 pub fn hasContent(method: []const u8) bool {
     return http_headers.indexOf(&.{ "POST", "PUT", "PATCH" }, method) != null;
 }
 
-/// Add the headers that frame the body of the origin request.
+/// Add the headers that delimit the body of a request to an origin or a peer: Content-Length or
+/// `Transfer-Encoding: chunked`, and Expect if that is forwarded.
 pub fn addFraming(
     input: *const Input,
     scratch: *Scratch,

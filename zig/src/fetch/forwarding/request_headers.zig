@@ -1,4 +1,4 @@
-//! Headers that requests to an origin and requests to a peer derive in the same way.
+//! Helpers for the headers that are built in the same way for requests to an origin and to a peer.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -12,8 +12,9 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 pub const client_conditionals =
     http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
-/// Return `headers` with the Accept-Encoding value that has selected a stored response. With
-/// another value, the origin could respond with another representation than the stored one.
+/// Return the request headers with the Accept-Encoding value under which a cached response was
+/// stored, for revalidating that response or fetching more of it. With a different value, the
+/// origin could respond with a different representation than the stored one.
 pub fn withStoredCoding(
     scratch: *Scratch,
     headers: Headers,
@@ -28,7 +29,8 @@ pub fn withStoredCoding(
     return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value });
 }
 
-/// Return the headers of a request to an origin or a peer, with the client's upgrade if it has one.
+/// If the client requests a protocol upgrade, such as to WebSocket, add the Connection and Upgrade
+/// headers for it to a request to an origin or a peer.
 pub fn addUpgrade(input: *const Input, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
     const request = &input.snapshot.request;
     if (!request.is_upgrade) return headers;
