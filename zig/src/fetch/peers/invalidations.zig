@@ -1,4 +1,4 @@
-//! Reports the URLs that unsafe requests have changed to
+//! Reports the URLs that write requests such as POST have changed to
 //! neuro/features/purge/cluster_invalidation.py, which purges them on all nodes.
 //!
 //! Any client can send such requests, so the reports are rate limited. The limit bounds Python's
@@ -16,9 +16,11 @@ const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Distinguishes these limits from those of the sites.
+/// Takes the place of a site ID in the rate limits on cluster-wide invalidations, so that they do
+/// not share counters with any site's own rate limits.
 const limiter_id = std.hash.Wyhash.hash(0, "invalidations");
-/// A longer URL counts as several.
+/// In the rate limits on cluster-wide invalidations, a URL counts once more for each multiple of
+/// this length. A URL of 600 bytes thus counts as 3.
 const url_bytes = 256;
 const warning_limit = rate_limit.Limit{
     .id = 0,
@@ -34,8 +36,9 @@ const Budget = struct {
     is_per_client: bool = false,
 
     const client = Budget{ .id = 1, .urls_per_s = 10, .burst = 200, .is_per_client = true };
-    /// URLs that this node had cached have a separate limit, so that write requests for invented
-    /// URLs cannot keep them from being purged.
+    /// The rate limit on cluster-wide invalidations of URLs that this node had cached. It is
+    /// separate from that for other URLs, so that write requests for invented URLs cannot use it
+    /// up.
     const cached = Budget{ .id = 2, .urls_per_s = 25, .burst = 500 };
     const uncached = Budget{ .id = 3, .urls_per_s = 25, .burst = 500 };
 
@@ -50,7 +53,9 @@ const Budget = struct {
     }
 };
 
-/// Record and report what an unsafe request has changed. Call before it is removed from the cache.
+/// Record which URLs and cache groups a write request such as a POST has changed, so that this node
+/// does not fetch old copies from its peers. Also report the URLs to Python, which purges them on
+/// all nodes. Call before they are removed from this node's cache.
 pub fn record(
     input: *const Input,
     fetch: *const Fetch,
@@ -71,12 +76,14 @@ pub fn record(
     }
 }
 
-/// Report a changed URL, unless the next batch has it already. `was_cached` refers to this node.
+/// Report a changed URL to Python for a purge on all nodes, unless it is already in the next batch
+/// of such purges or a rate limit is reached. `was_cached` says whether this node had the URL
+/// cached.
 fn report(input: *const Input, url: []const u8, was_cached: bool) void {
     const loop = input.loop();
     const state = &loop.shared.cluster;
     const batch = state.invalidation_batch.load(.seq_cst);
-    // The node that relays a request reports it.
+    // For a peer's request, the node to which the client is connected reports the URL.
     if (batch == 0 or input.isForPeer()) return;
     const hash = loop.slab.hashKey(url).lo;
     const recent = &state.recent_invalidations[hash % state.recent_invalidations.len];

@@ -4,7 +4,9 @@
 //! A peer gets the client's own request and applies the site's rules itself. Requests whose
 //! response cannot be shared go to a peer only if this node cannot reach the origin.
 //!
-//! For a sliced file, the owner gets the range that the origin would get (slices/slices.zig).
+//! Each key has an *owner*, the node that fetches it from the origin for all nearby nodes. For a
+//! large file that is cached in slices, the owner gets the range that the origin would get
+//! (slices/slices.zig).
 //!
 //! The peer also applies the site's timeouts, and sends heartbeats while it waits. This node gives
 //! up only on a peer that falls silent, because the origin would otherwise get the request twice.
@@ -35,11 +37,13 @@ const Origin = @import("../../upstream/origin_state.zig").Origin;
 const Rating = @import("../../slab/admission.zig").Rating;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// The largest stale copy that is replaced by fetching the whole response from its owner. A larger
-/// one is revalidated at the origin, because a 304 is cheaper than the transfer.
+/// The largest stale response that is refreshed by fetching all of it again from the peer that is
+/// responsible for its key. A larger one is revalidated at the origin, because a 304 is cheaper
+/// than the transfer.
 const revalidation_bytes_max = 256 << 10;
 const peer_header_bytes_max = 192;
-/// No client waits for a background request, so it can wait for a busy control plane.
+/// How long a background request waits for Python to report which nodes have a copy of its object.
+/// No client waits for such a request, so it can wait even if Python is busy.
 const background_directory_timeout_ms = 15_000;
 const replaced_headers = http_headers.staticNames(&.{
     "host",
@@ -53,45 +57,57 @@ pub const State = struct {
     listing: peers_sources.Listing = .{},
     writes: writes.State = .{},
     has_used_fallbacks: bool = false,
-    /// Whether the predictor may learn from the client's request.
+    /// Whether the model that predicts the next pages may learn from the client's request. If so,
+    /// this node prefers to store a copy of a peer's response, because learning needs one.
     is_learned: bool = false,
-    /// The policy's rating of the object. A request counts once, however many peers it tries.
+    /// How valuable the eviction policy considers the requested object, which affects whether a
+    /// peer's response is stored here. It is computed once, so that a request that tries several
+    /// peers counts only once.
     rating: ?Rating = null,
-    /// Why the origin has failed, if that is the reason for trying peers.
+    /// How this node's own request to the origin has failed, if that is why it now tries peers. The
+    /// client gets this error if no peer succeeds.
     origin_failure: ?Cause = null,
 
-    /// The peer to which the fetch goes. The remaining members describe that fetch.
+    /// The peer to which the current request goes, or null if it goes to an origin. The fields
+    /// below describe that request.
     source: ?peers_sources.Source = null,
-    /// The code for `Reason.peer`, which includes the node ID.
+    /// The name of the peer in Cache-Status and in the access log, such as `peer-3`.
     name: []const u8 = "",
     attempt: origin_set.Attempts = undefined,
     is_body_streamed: bool = false,
-    /// Whether the request has the cache's own range.
+    /// Whether the request to the peer has a Range that the cache has chosen to fetch whole slices,
+    /// instead of the client's.
     has_range: bool = false,
-    /// The start of the revalidation round that the request has stated, or 0.
+    /// When this node began to revalidate all of its cached objects because it may have missed a
+    /// purge, as stated in the request to the peer. It is 0 if no such revalidation is in progress.
     round_began_us: u64 = 0,
     progress: response.Progress = .{},
 };
 
-/// Return how long to wait for the object directory, or null if a query would be useless.
+/// Return how long a miss may wait for Python to look up which nodes have a copy of its object.
+/// Returns null if that lookup is not worthwhile, for example because the cluster's directory of
+/// objects certainly lacks the key.
 pub fn findDirectoryTimeoutMs(
     self: *const State,
     input: *const Input,
     cache: *const CacheUse,
 ) ?u64 {
-    // Peers revalidate against the owner, so no holder has a newer copy.
+    // Peers revalidate against the key's owner, so no other node has a newer copy than that one.
     if (!isShareable(self, input, cache) or cache.stale != null or !mayBeListed(input)) return null;
     if (input.is_background) return background_directory_timeout_ms;
     return input.loop().cluster.rules.directory_timeout_ms;
 }
 
-/// Whether peers may reach the origin after this failure.
+/// Whether a request may be sent through other nodes after this node's own origin request has
+/// failed with `cause`. That is tried once, only if the origin was unreachable, and never for a
+/// peer's request.
 pub fn mayFallBack(self: *const State, input: *const Input, cause: Cause) bool {
     return cause.isUnreachable() and !self.has_used_fallbacks and !input.isForPeer() and
         mayUsePeers(input);
 }
 
-/// Replace the sources with the peers that may reach the origin.
+/// After this node has failed to reach the origin, replace the list of peers to try with those that
+/// may still reach it. `cause` is kept as the error for the case that they fail too.
 pub fn chooseFallbacks(
     self: *State,
     input: *const Input,
@@ -116,20 +132,23 @@ pub fn routeOf(input: *const Input) *const cluster.Route {
 pub fn mayUsePeers(input: *const Input) bool {
     const loop = input.loop();
     if (loop.cluster.peers.len == 0) return false;
-    // The copy of a third node could be older than the sender's revalidation round.
+    // The sender may have missed a purge, and a third node's copy could be older than that.
     if (input.from_peer.round_began_s != 0) return false;
-    // A peer would not send the identity to the origin, and might store the response.
+    // After forward authentication, a peer would not send the user's identity to the origin, and
+    // might store the response.
     if (input.snapshot.decision.isForOneUser()) return false;
     return loop.shared.cluster.known_position.load(.seq_cst) != cluster.position_unknown;
 }
 
-/// Whether this node fetches the request's key for the near nodes.
+/// Whether this node is the owner of the request's cache key: the one that fetches it from the
+/// origin for all nearby nodes.
 pub fn isOwner(input: *const Input) bool {
     const owner = peers_sources.findOwner(input.primaryKey(), routeOf(input)) orelse return false;
     return owner == input.loop().cluster.own;
 }
 
-/// Return how many nodes share an owner for each key.
+/// Return the number of nearby nodes among which the cache keys are divided, so that only one of
+/// them fetches each key from the origin.
 pub fn countNearNodes(input: *const Input) usize {
     return routeOf(input).owners.len;
 }
@@ -145,7 +164,7 @@ fn isShareable(self: *const State, input: *const Input, cache: *const CacheUse) 
     };
     const is_without_origin = self.origin_failure != null or
         routeOf(input).is_origin_unreachable;
-    // A manifest has no body, so its size is no reason to go to the origin.
+    // The cache entry of a sliced file has no body, so even a large one counts as small here.
     return cache.may_collapse and
         (stale.bodyLength() <= revalidation_bytes_max or is_without_origin);
 }
@@ -154,7 +173,9 @@ pub fn isForRange(input: *const Input) bool {
     return input.request.message.headers.has("range");
 }
 
-/// Whether the object directory may have the key. This has few false positives.
+/// Whether the cluster's directory of cached objects may have an entry for the request's key. This
+/// checks a compact filter, which has few false positives, to avoid a query to Python for most
+/// keys.
 fn mayBeListed(input: *const Input) bool {
     const counts = input.loop().shared.directory_counters.load(.acquire) orelse return false;
     const key_digest = change_feed.digestOf(input.primaryKey());
@@ -163,7 +184,8 @@ fn mayBeListed(input: *const Input) bool {
     return @atomicLoad(u8, &counts[index], .monotonic) != 0;
 }
 
-/// Choose the peers to try. `listing` is the reply of the object directory.
+/// Choose the peers to try for a miss, in order, and store them in `self.sources`. `listing` is
+/// Python's encoded reply about which nodes have a copy of the object, or null if there is none.
 pub fn chooseSources(
     self: *State,
     input: *Input,
@@ -185,7 +207,8 @@ pub fn chooseSources(
         .route = route,
         .holders = self.listing.holders,
         .requester = input.from_peer.node,
-        // Without a range of the cache's own, the owner would fetch all of a possibly huge file.
+        // Unless the request has a range of whole slices, the owner would fetch all of a possibly
+        // huge file.
         .may_fetch = !is_warming and (!isForRange(input) or slicing.range != null),
         .is_new = cache.stale == null and
             loop.shared.cluster.previous_owners.areQueried(loop.now_ms),
@@ -214,10 +237,11 @@ pub fn chooseSliceSources(
     if (prefersPeers(input, false)) addFallbacks(self, input, cache, slicing);
 }
 
-/// Whether the origin is probably unreachable, so that the fallbacks are tried before it.
+/// Whether this node probably cannot reach the origin, so that it sends the request through other
+/// nodes before it tries the origin itself.
 fn prefersPeers(input: *const Input, is_body_streamed: bool) bool {
     const origins: *origin_set.OriginSet = @ptrFromInt(input.route().origin_set);
-    // A streamed upload could not go to the origin after a peer has failed.
+    // A streamed request body could not be sent again to the origin after a peer has failed.
     return routeOf(input).is_origin_unreachable or
         (!is_body_streamed and origins.isCutOff(input.loop().now_ms));
 }
@@ -239,7 +263,8 @@ fn addFallbacks(
 
 // ---------------------------------------------------------------- sending
 
-/// Begin an attempt at the next available peer and set `source`. Returns null if none is left.
+/// Select the next available peer from the list of those to try, and record it in `source`. Returns
+/// the server to connect to, or null if no peer is left.
 pub fn beginNextAttempt(self: *State, input: *const Input) ?*Origin {
     const state = &input.loop().shared.cluster;
     while (self.sources.next()) |source| {
@@ -252,7 +277,8 @@ pub fn beginNextAttempt(self: *State, input: *const Input) ?*Origin {
     return null;
 }
 
-/// Returns null if the peer is gone, has failed too often, or has no connection left.
+/// Select a peer for the next request, and return the server to connect to. Returns null if the
+/// peer has left the cluster, has failed too often, or has no free connection.
 fn beginAttempt(self: *State, input: *const Input, source: peers_sources.Source) ?*Origin {
     const loop = input.loop();
     const set_address = loop.cluster.findPeer(source.node) orelse return null;
@@ -265,7 +291,8 @@ fn beginAttempt(self: *State, input: *const Input, source: peers_sources.Source)
     return origin;
 }
 
-/// Whether a peer gets the cache's own range.
+/// Whether a request to a peer has the Range that the cache has chosen to fetch whole slices of a
+/// large file. Only a peer that may fetch from the origin gets such a range.
 fn sendsRange(
     operation: peer_protocol.Operation,
     input: *const Input,
@@ -277,9 +304,8 @@ fn sendsRange(
         (slicing.range != null and !input.request.message.headers.has("accept-encoding"));
 }
 
-/// Add to a peer request how long ago this node began its revalidation round, if it has one. In
-/// such a round, a node that may have missed a purge revalidates all copies, so the peer must not
-/// send one that is older.
+/// If this node may have missed a purge and is therefore revalidating all of its cached objects,
+/// state in a peer request how long ago that began. The peer must not send a copy from before then.
 fn describeRound(self: *State, input: *const Input, header: *peer_protocol.Request) void {
     self.round_began_us = input.loop().slab.revalidation.began_us.load(.seq_cst);
     if (self.round_began_us == 0) return;
@@ -287,7 +313,8 @@ fn describeRound(self: *State, input: *const Input, header: *peer_protocol.Reque
     header.round_age_ms = std.math.lossyCast(u32, age_us / std.time.us_per_ms);
 }
 
-/// Return the request head for `source`. `trace_line` replaces the client's traceparent, if set.
+/// Return the request line and the headers to send to the selected peer, including the header of
+/// the peer protocol. If `trace_line` is not empty, it replaces the client's `traceparent` header.
 pub fn serialize(
     self: *State,
     input: *Input,
@@ -378,7 +405,8 @@ pub fn findDeadlineMs(
     return fetch.moved_ms + @max(rules.silent_timeout_ms, site_ms);
 }
 
-/// Return the longest timeout of this name among the origins that the peer may use.
+/// Return the largest value of the timeout `name`, such as `first_byte_ms`, among the site's
+/// origins. A peer that fetches for this node may have to wait that long for one of them.
 pub fn findSiteTimeoutMs(input: *const Input, comptime name: []const u8) u64 {
     const set: *const origin_set.OriginSet = @ptrFromInt(input.route().origin_set);
     var longest_ms: u64 = 0;
@@ -386,7 +414,8 @@ pub fn findSiteTimeoutMs(input: *const Input, comptime name: []const u8) u64 {
     return longest_ms;
 }
 
-/// Record that the peer has failed.
+/// Record that a request to another node has failed, in the metrics and in a message to Python. If
+/// that node has sent nothing at all, the failure also counts toward its circuit breaker.
 pub fn recordFailure(
     self: *State,
     input: *const Input,
@@ -402,7 +431,8 @@ pub fn recordFailure(
     control_plane.notifyPacked(input, .immediate, "peer-failed", &.{node}, &.{detail});
 }
 
-/// Call before the fetch of a miss is destroyed.
+/// End the current request to a peer, if there is one, and reset its state. A body that broke after
+/// it was accepted is counted as a failure. Call before `fetch` is destroyed.
 pub fn endAttempt(self: *State, input: *const Input, fetch: ?*const Fetch) void {
     if (self.source == null) return;
     self.attempt.cancel();

@@ -5,7 +5,8 @@
 //! the times and the tags of the original, so it expires at the same moment and matches the same
 //! purges.
 //!
-//! A range, or the body of a sliced file, is stored as a manifest and slices. It has no checksum.
+//! A range, or the body of a large file, is stored in slices (slices/slices.zig). The peer sends no
+//! checksum for it.
 //!
 //! A small body is verified before it is used, so that the next source can replace it. The end of a
 //! large body is withheld if it fails verification. A body that the peer is still fetching is
@@ -46,41 +47,48 @@ const Sha256 = @import("../../sha2.zig").Sha256;
 const Spec = @import("../../slab/fill.zig").Spec;
 
 const small_bytes_max = 256 << 10;
-/// The difference between two nodes' clocks up to which the times of a copy are not adjusted. A
-/// smaller difference may only be the time that the transfer took.
+/// If a peer's clock differs from this node's by at most this much, the age and the expiry of its
+/// cached response are not adjusted. Such a small difference may only be the time that the transfer
+/// took.
 const clock_tolerance_s = 2;
 const framing_headers =
     http_headers.staticNames(&.{ "content-length", peer_protocol.lowercase_name });
 
-/// The state of one peer response.
+/// What has been decided and verified so far about one response from another node.
 pub const Progress = struct {
-    /// Whether the response is used, so that no other source is tried.
+    /// Whether this node has committed to the peer's response, so that it tries neither another
+    /// peer nor the origin.
     is_accepted: bool = false,
     handling: Handling = .proxy,
     check: PeerCheck = .{},
-    /// If the peer has not stored the response, for reports: its reason, the causes in the request,
-    /// and the header lines.
+    /// If the peer has not cached its response, the explanation for this node's logs and reports:
+    /// the reason code, the responsible request headers and cookies, and the response headers.
     rejection: [3][]const u8 = @splat(""),
 };
 
-/// A peer's cached response, with the times of `meta` by this node's clock.
+/// A response from another node's cache, with the metadata that this node needs to store a copy.
+/// The times in `meta` have been converted to this node's clock.
 pub const Copy = struct {
     entry: peer_protocol.Entry,
     meta: metadata.Metadata,
     headers: Headers,
-    /// The position of the body in the file, if it is a 200 or a 206 of known length.
+    /// Which bytes of the file the body has, and the file's total length. It is null unless the
+    /// response is a 200 or a 206 of known length.
     content: ?Content = null,
-    /// Whether the body can only be stored in slices.
+    /// Whether the body can be cached only in slices, because it is a range or the peer stores the
+    /// file that way.
     needs_slices: bool = false,
     offer: peer_protocol.Offer = .{},
-    /// How far this node's clock is ahead of the peer's.
+    /// How many seconds this node's clock is ahead of the peer's. It is 0 if the difference is too
+    /// small to be distinguished from the transfer time.
     skew_s: i64,
 
     fn shift(self: *const Copy, time_s: u64) u32 {
         return cache_entry.clampTime(std.math.lossyCast(u32, time_s) + self.skew_s);
     }
 
-    /// Give an object the age and the lifetimes of the original.
+    /// Give this node's copy of a peer's response the same age, expiry and stale periods as the
+    /// original, converted to this node's clock.
     pub fn setTimes(self: *const Copy, spec: *Spec) void {
         spec.born = @max(1, self.shift(self.entry.born_s));
         spec.expires = self.shift(self.entry.expires_s);
@@ -101,30 +109,36 @@ pub const Copy = struct {
     }
 };
 
-/// What a peer has sent.
+/// The result of evaluating another node's response, which determines what the miss does next.
 pub const Verdict = union(enum) {
-    /// More of the body must arrive first.
+    /// The peer's response is small enough to be verified before use, and more of its body must
+    /// arrive first.
     incomplete,
-    /// The sender does not use the peer protocol.
+    /// The response lacks a valid header of the protocol between nodes, so the peer counts as
+    /// failed.
     invalid,
-    /// The next source must be tried.
+    /// The peer has declined the request, or its copy is outdated or corrupt. The next peer or the
+    /// origin must be tried.
     unusable,
     /// The peer's request to the origin has failed.
     origin_failed: Cause,
-    /// The response is only for the client that has requested it, but this is a background request,
-    /// which has no client.
+    /// The peer's response cannot be stored and is only for one client. This is a background
+    /// request, which has no client, so the response is of no use.
     without_client: struct { is_cacheable: bool },
-    /// An accepted response for this client only.
+    /// The peer's response is accepted, but is only passed to this client and not cached.
     plain: Plain,
-    /// An accepted response from the peer's cache.
+    /// The peer's response is accepted. It comes from that peer's cache, so this node may store a
+    /// copy.
     copy: Copy,
-    /// The client must be sent to the peer, at this URL.
+    /// The client is redirected to this URL, to download the object directly from the peer.
     redirect: []const u8,
 };
 
 pub const Plain = struct { headers: Headers, is_uncacheable: bool };
 
-/// Evaluate and count a response whose headers have arrived. An accepted one is counted only once.
+/// Decide what to do with another node's response once its headers have arrived, and count the
+/// result in the metrics. This may be called again as the body arrives. An accepted response is
+/// counted only once.
 pub fn evaluate(
     self: *request.State,
     input: *Input,
@@ -160,7 +174,8 @@ pub fn evaluate(
         return .{ .without_client = .{ .is_cacheable = result == .plain } };
     }
     const client_headers, const detail = try removeCacheStatus(scratch, headers);
-    // The peer has stored the file, but cannot send an entry. A range from the origin is storable.
+    // The peer has stored the file, but has sent no metadata for a copy. Discard its range, because
+    // one from the origin can be stored.
     if (self.has_range and fetch.reading.head.status == 206 and Reason.parse(detail) == null) {
         return discard(input, .sent_plain);
     }
@@ -173,18 +188,23 @@ pub fn evaluate(
 
 pub const Head = struct {
     result: peer_protocol.Result,
-    /// The rest of the peer header.
+    /// The part of the peer protocol's response header that follows the result. For a cached
+    /// response, it has the times and the metadata.
     words: []const u8,
-    /// The end-to-end headers.
+    /// The peer's response headers, without the hop-by-hop ones, Content-Length and the header of
+    /// the peer protocol.
     headers: Headers,
 
-    /// Whether the response is from the peer's cache or its origin.
+    /// Whether the peer has sent a real response, from its cache or from the origin, instead of
+    /// declining the request or reporting a failure.
     pub fn isServed(self: Head) bool {
         return self.result != .declined and self.result != .failed;
     }
 };
 
-/// Parse the headers of a response. Returns null if the sender does not use the peer protocol.
+/// Parse the headers of another node's response, and separate the header of the peer protocol from
+/// the others. Returns null if that header is missing or invalid. Otherwise, the attempt counts as
+/// a success for the peer's circuit breaker.
 pub fn readHead(
     self: *request.State,
     input: *const Input,
@@ -211,7 +231,8 @@ pub fn readHead(
     };
 }
 
-/// Count the response to a request for missing slices.
+/// Record whether a peer's response to a request for the missing slices of a file is accepted, and
+/// count it in the cluster's metrics.
 pub fn recordSlices(
     self: *request.State,
     input: *const Input,
@@ -260,7 +281,9 @@ fn recordRefusal(
     self.progress.rejection = .{ reason.code(), try memory.dupe(u8, causes.text()), lines };
 }
 
-/// Commit to this response. `peer_now_s` is 0 unless it is an entry.
+/// Commit to a peer's response, so that no other source is tried, and report it to the metrics and
+/// to Python. `peer_now_s` is the peer's Unix time if the response is from its cache, and otherwise
+/// 0.
 fn accept(self: *request.State, input: *const Input, fetch: *Fetch, peer_now_s: u32) void {
     const loop = input.loop();
     self.progress.is_accepted = true;
@@ -282,7 +305,8 @@ fn accept(self: *request.State, input: *const Input, fetch: *Fetch, peer_now_s: 
 
 // ---------------------------------------------------------------- responses for one client
 
-/// Return the headers without the peer's Cache-Status, and its reason for not storing the response.
+/// Remove the peer's own Cache-Status from its response headers, so that the cluster appears as one
+/// cache. Also return that header's `detail`, the reason why the peer has not stored the response.
 fn removeCacheStatus(scratch: *Scratch, received: Headers) Error!struct { Headers, []const u8 } {
     var headers = received;
     var detail: []const u8 = "";
@@ -303,7 +327,9 @@ fn removeCacheStatus(scratch: *Scratch, received: Headers) Error!struct { Header
 
 // ---------------------------------------------------------------- cached responses
 
-/// Returns null if the entry is malformed, or may not serve this request.
+/// Decode the metadata of a response from a peer's cache, and convert its times to this node's
+/// clock. Returns null if it is malformed, or if the response may not serve this request, for
+/// example because it is another variant.
 fn readCopy(
     self: *const request.State,
     input: *const Input,
@@ -361,8 +387,9 @@ fn readCopy(
     return null;
 }
 
-/// Set `copy.content` and `copy.needs_slices`. Returns false if they contradict the request or the
-/// metadata.
+/// Determine which bytes of a file a peer's cached response has, and whether it must be stored in
+/// slices, and record both in `copy`. Returns false if the response is inconsistent, such as a 206
+/// although no range was requested.
 fn readContent(self: *const request.State, fetch: *const Fetch, copy: *Copy) bool {
     const head = &fetch.reading.head;
     if (head.status == 206) {
@@ -388,7 +415,8 @@ fn evaluateCopy(
     copy: *const Copy,
 ) Error!Verdict {
     const loop = input.loop();
-    // A copy that is stored now would be exempt from a round that has begun since the request.
+    // Since the request, this node has begun to revalidate all objects because it may have missed a
+    // purge. A copy that is stored now would wrongly count as already revalidated.
     if (loop.slab.revalidation.began_us.load(.seq_cst) > self.round_began_us) {
         return discard(input, .sent_miss);
     }
@@ -426,10 +454,10 @@ fn evaluateCopy(
     return .{ .copy = copy.* };
 }
 
-/// Whether a peer's copy is older than a change of the site that this node knows of. A peer that
-/// was down may not know of the change yet. If the peer has marked the copy as outdated itself, and
-/// could have fetched a new one, the copy is accepted. That peer has a reason to send it, such as a
-/// failing origin.
+/// Whether a peer's cached response is older than a change of the site that this node knows of, so
+/// that it must be discarded. A peer that was down may not know of the change yet. The response is
+/// accepted if the peer has marked it as outdated itself, and could have fetched a new one. That
+/// peer has a reason to send it, such as a failing origin.
 fn isOutdated(
     self: *const request.State,
     input: *const Input,
@@ -504,7 +532,9 @@ fn chooseHandling(
     });
 }
 
-/// Whether the response is a public download that the client would also get from the peer's cache.
+/// Whether the client may be redirected to the peer that has the object, instead of getting it
+/// through this node. The site must allow that, and the response must be a fresh, public download
+/// that the client would also get from that peer's cache.
 fn canRedirect(input: *const Input, scratch: *Scratch, copy: *const Copy) Error!bool {
     const snapshot = input.snapshot;
     const sent = &snapshot.request;

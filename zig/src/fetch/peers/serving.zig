@@ -1,5 +1,5 @@
-//! The exceptions that apply to a miss whose request comes from a peer. It continues
-//! proxy/peer_requests.zig, and drivers/peer_client.zig acts on it.
+//! Decides how a miss is handled differently if its request comes from another node of the cluster.
+//! This continues proxy/peer_requests.zig, and drivers/peer_client.zig acts on the decisions.
 
 const std = @import("std");
 const sys = @import("../../sys.zig");
@@ -12,18 +12,21 @@ const Headers = @import("../../http/headers.zig").Headers;
 const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Whether the sender has other rules for the site, or has derived another cache key.
+/// Whether a request is from another node that has different rules for the site, or has computed a
+/// different cache key. Such a request must be declined, because the response might not fit it.
 pub fn disagrees(input: *const Input) bool {
     return !input.from_peer.mayHit(input.snapshot.settings, input.primaryKey());
 }
 
-/// Whether the request is from a peer, and this node must not fetch what its cache lacks.
+/// Whether a request from another node may be served only from the cache. That is so if the peer
+/// wants only a cached copy, or if this node cannot reach the origin.
 pub fn isCacheOnly(input: *const Input) bool {
     const operation = input.from_peer.operation orelse return false;
     return operation == .lookup or request.routeOf(input).is_origin_unreachable;
 }
 
-/// Return the result to state in a response from the origin or from the cache.
+/// Return the result that this node reports to a peer along with a response. It is `uncacheable` if
+/// the peer should send further requests for the key directly to the origin, and otherwise `plain`.
 pub fn findResult(input: *const Input, cache: *const CacheUse) peer_protocol.Result {
     const loop = input.loop();
     const is_uncacheable = cache.is_used and
@@ -31,7 +34,8 @@ pub fn findResult(input: *const Input, cache: *const CacheUse) peer_protocol.Res
     return if (is_uncacheable or input.from_peer.is_uncacheable) .uncacheable else .plain;
 }
 
-/// Whether the origin has addressed any of `headers` to one client.
+/// Whether a response has headers that are meant for one client only: Set-Cookie, or one that
+/// Cache-Control excludes from storage, as in `private="X-User"`.
 pub fn hasPrivateHeaders(
     input: *const Input,
     scratch: *Scratch,
@@ -42,7 +46,8 @@ pub fn hasPrivateHeaders(
     return headers.has("set-cookie") or headers.hasAny(try directives.unstorableNames(scratch));
 }
 
-/// Whether connecting to the origin takes so long that the peer should try its next source.
+/// Whether this node should decline a peer's request because it has been unable to connect to the
+/// origin for too long. The peer can then try another node, or the origin itself.
 pub fn shouldGiveUp(input: *const Input, origin_fetch: ?*const Fetch) bool {
     const fetch = origin_fetch orelse return false;
     const loop = input.loop();

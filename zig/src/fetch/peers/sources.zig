@@ -1,21 +1,24 @@
 //! Chooses the peers that a miss tries, in order, before or instead of the origin.
 //!
 //! Rendezvous hashing assigns each key to an owner, which fetches it for the other nodes. The
-//! object directory also lists holders of large and popular objects. A request is never forwarded
-//! twice: a holder serves only from its cache, and an owner queries only holders.
+//! cluster's object directory also lists the *holders* of large and popular objects, the nodes that
+//! have a copy. A request is never forwarded twice: a holder serves only from its cache, and an
+//! owner queries only holders.
 
 const std = @import("std");
 const cluster = @import("../../shared/cluster.zig");
 const NodeId = cluster.NodeId;
 const Operation = @import("../../http/peer_protocol.zig").Operation;
 
-/// Each lookup adds a round trip before the origin is contacted.
+/// The most peers that a miss queries for a cached copy. Each query adds a round trip before the
+/// origin is contacted.
 const lookups_max = 2;
 const fallbacks_max = 2;
 
 pub const Source = struct { node: NodeId, operation: Operation };
 
-/// A key's entry in the object directory, as neuro/edge/peers/service.py sends it.
+/// What the cluster's directory of cached objects knows about one key: which nodes have a copy, and
+/// its size, expiry and hash. neuro/edge/peers/service.py sends it.
 pub const Listing = struct {
     /// The peers that have a fresh copy.
     holders: []const NodeId = &.{},
@@ -29,13 +32,16 @@ pub const Input = struct {
     own: NodeId,
     route: *const cluster.Route,
     holders: []const NodeId = &.{},
-    /// The peer for which this node fetches, or 0.
+    /// The ID of the peer whose request this node is handling, or 0 if the request is not from a
+    /// peer.
     requester: NodeId = 0,
     may_fetch: bool = true,
-    /// Whether this node has joined the cluster recently. The objects that it now owns are then
-    /// still cached by their previous owners, which are next in rank, so it queries those.
+    /// Whether this node has joined the cluster recently. The keys for which it is now responsible
+    /// are then still cached by the nodes that were responsible before. Those are next in the
+    /// rendezvous hash order, so it queries them.
     is_new: bool = false,
-    /// Whether to query even the holders that are farther away than the origin.
+    /// Whether to request a cached copy even from peers that are farther away than the origin.
+    /// Cache warming does so, because no client waits.
     accepts_slow: bool = false,
 };
 
@@ -75,12 +81,13 @@ pub const Sources = struct {
         return self.items[self.taken_count];
     }
 
-    /// Make `next` return its last source again.
+    /// Step back in the list of peers to try, so that `next` returns the same peer again.
     pub fn repeat(self: *Sources) void {
         self.taken_count -= 1;
     }
 
-    /// Like `repeat`, but as a lookup.
+    /// Step back in the list of peers to try, so that `next` returns the same peer again. This
+    /// time, that peer may serve only from its cache, and must not fetch from the origin.
     pub fn repeatAsLookup(self: *Sources) void {
         self.repeat();
         self.items[self.taken_count].operation = .lookup;
@@ -91,7 +98,9 @@ pub const Sources = struct {
         self.count += 1;
     }
 
-    /// Add the highest ranked candidates, the near ones first.
+    /// Add up to `count` of the candidate nodes to the list of peers to query for a cached copy.
+    /// Nearby nodes come first, and otherwise the rendezvous hash of the key decides. This node,
+    /// the requesting peer and `excluded` are skipped.
     fn addLookups(
         self: *Sources,
         input: *const Input,
@@ -121,7 +130,8 @@ pub fn contains(nodes: []const NodeId, node: NodeId) bool {
     return std.mem.indexOfScalar(NodeId, nodes, node) != null;
 }
 
-/// Return the candidate with the highest score that is in none of the `excluded` lists.
+/// Return the candidate node with the highest rendezvous hash score for a key, skipping those in
+/// any of the `excluded` lists. Returns null if no candidate is left.
 fn findBest(key: []const u8, candidates: []const NodeId, excluded: []const []const NodeId) ?NodeId {
     var best: ?NodeId = null;
     var best_score: u64 = 0;
@@ -135,7 +145,8 @@ fn findBest(key: []const u8, candidates: []const NodeId, excluded: []const []con
     return best;
 }
 
-/// Compute the rendezvous hash score. The node with the highest one owns the key.
+/// Compute a node's rendezvous hash score for a cache key. The node with the highest score fetches
+/// that key from the origin for the others.
 pub fn scoreOf(node: NodeId, key: []const u8) u64 {
     var name: ["65535".len]u8 = undefined;
     var digest: [8]u8 = undefined;

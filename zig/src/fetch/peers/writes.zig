@@ -1,5 +1,5 @@
-//! Keeps a node from getting a response back from a peer after an unsafe request has invalidated it
-//! (RFC 9111 section 4.4).
+//! Keeps a node from getting an old response back from a peer, after a write request such as a POST
+//! has invalidated it (RFC 9111 section 4.4).
 //!
 //! For example, a client updates `/cart` with a POST through node 1, which removes its copy. The
 //! next GET must not fetch the old copy from node 2. To prevent that without an extra message, node
@@ -21,22 +21,26 @@ const Object = @import("../../arena/object_layout.zig").Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Write = write_history.Write;
 
-/// A copy counts as older than a write unless it was requested more than this much later. The
-/// margin covers rounding to seconds, and the clock difference that response.zig tolerates.
+/// A cached response counts as older than a write request to its URL, such as a POST, unless it was
+/// fetched more than this much later. The margin covers rounding to seconds, and the clock
+/// difference between nodes that response.zig tolerates.
 const margin_s = 5;
-/// Added to the monotonic clock, so that it can express a peer's write from before this host
-/// booted.
+/// An offset that is added to the monotonic clock in the times of write requests. A write that a
+/// peer reports from before this host booted then still has a positive time.
 const boot_time_s = 1 << 30;
 
 pub const State = struct {
-    /// The write that the last peer request has stated.
+    /// The latest write to the URL, such as a POST, that this miss has reported in its last request
+    /// to a peer. The peer must not send a copy from before it.
     sent: Write = .{},
     has_repeated: bool = false,
 };
 
 // ---------------------------------------------------------------- the node that has written
 
-/// Record that the request has changed a URL or a cache group. `etag` is the URL's current one.
+/// Record the time at which a write request, such as a POST, has changed the URL or cache group
+/// `name`. This node then does not accept older copies from its peers. `etag` is the URL's ETag
+/// after the write, if the origin has stated it.
 pub fn record(input: *const Input, fetch: *const Fetch, name: []const u8, etag: ?[]const u8) void {
     if (input.loop().cluster.own == 0) return;
     const write = Write{ .time_s = nowS(input), .etag_hash = hashEtag(name, etag orelse "") };
@@ -47,8 +51,9 @@ pub fn record(input: *const Input, fetch: *const Fetch, name: []const u8, etag: 
     );
 }
 
-/// State in a peer request the last write to its URL, here or at the peer for which this node
-/// fetches.
+/// State in a request to a peer how long ago a write request, such as a POST, last changed the URL,
+/// so that the peer does not send an older copy. The write may have passed through this node, or
+/// through the peer for which this node fetches.
 pub fn describe(self: *State, input: *const Input, header: *peer_protocol.Request) void {
     const own = find(input, input.primaryKey());
     const received = receivedWrite(input);
@@ -64,8 +69,9 @@ pub fn describe(self: *State, input: *const Input, header: *peer_protocol.Reques
     }
 }
 
-/// Whether the write that was sent to the peer is at most `margin_s` old. The peer cannot tell yet
-/// that a new copy is newer than that write, so it would fetch the URL again for the next request.
+/// Whether the URL was changed by a write request, such as a POST, within the last `margin_s`
+/// seconds. A peer cannot determine yet that its new copy is newer than that write, so it would
+/// fetch the URL again for each request. This node should therefore keep its own copy.
 pub fn isWithinMargin(self: *const State, input: *const Input) bool {
     return nowS(input) <= self.sent.time_s + margin_s;
 }
@@ -96,8 +102,9 @@ pub fn detectInvalidatedGroup(
 
 // ---------------------------------------------------------------- the node that has a copy
 
-/// Whether the request is from a peer that has written to the URL since this response was
-/// requested.
+/// Whether this node's cached response is too old for the peer that requests it, because that peer
+/// has seen a write request to the URL, such as a POST, since the response was fetched. A response
+/// with the ETag that resulted from the write is still current.
 pub fn isOutdated(input: *const Input, found: ?*const Object, meta: *const Metadata) bool {
     const object = found orelse return false;
     const write = receivedWrite(input);
@@ -105,16 +112,17 @@ pub fn isOutdated(input: *const Input, found: ?*const Object, meta: *const Metad
     return write.etag_hash == 0 or write.etag_hash != hashEtag(input.primaryKey(), object.etag());
 }
 
-/// Apply the peer's write to this node. Any response that the miss finds afterward is newer.
+/// Invalidate this node's copy of a URL, because a peer's request has reported a newer write to it,
+/// such as a POST. Any response that the miss finds afterward is newer than that write.
 pub fn adopt(input: *Input) void {
     recordAt(input, receivedWrite(input).time_s);
     _ = invalidation.invalidateKey(input.loop().shared, input.loop().slab, input.primaryKey());
     input.from_peer.write_age_s = null;
 }
 
-/// Return the write that the peer's request states, by this node's clock. Its time is too late by
-/// as long as the request has taken so far. That is safe, because it only makes more copies count
-/// as outdated.
+/// Return the latest write to the URL, such as a POST, that a peer has reported in its request,
+/// with its time by this node's clock. That time is too late by as long as the request has taken so
+/// far. This is safe, because it only makes more copies count as outdated.
 fn receivedWrite(input: *const Input) Write {
     const age_s = input.from_peer.write_age_s orelse return .{};
     return .{ .time_s = nowS(input) -| age_s, .etag_hash = input.from_peer.etag_hash };
@@ -159,8 +167,8 @@ fn hashEtag(key: []const u8, etag: []const u8) u32 {
     return @truncate(peer_protocol.digest(compared, normalize(key)));
 }
 
-/// Return a key without its scheme and without the suffix for implicit Vary, because a write
-/// invalidates all of these forms of a URL.
+/// Return a cache key without its scheme, and without the suffix that marks requests from scripts
+/// and prefetches. A write request such as a POST invalidates all of these forms of a URL.
 fn normalize(key: []const u8) []const u8 {
     const without_scheme = if (std.mem.cut(u8, key, "://")) |parts| parts[1] else key;
     return std.mem.trimEnd(u8, without_scheme, implicit_vary.key_suffix);
