@@ -1,4 +1,5 @@
-//! One version of a sliced file: its manifest and the slices that are cached.
+//! One version of a large file that is cached in slices. It consists of the slices that are cached
+//! so far, and of its *manifest*, the cache entry with the file's headers and slice layout.
 
 const std = @import("std");
 const object_layout = @import("../../arena/object_layout.zig");
@@ -10,19 +11,22 @@ const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
 const Object = object_layout.Object;
 const Span = @import("../../http/caching/range.zig").Span;
 
-/// Return a manifest nonce that also records which member of the origin set has this version.
+/// Return the ID (nonce) of a new version of a file that is cached in slices. The ID is part of
+/// each slice's cache key. It also encodes `member_index`, the origin server that has supplied this
+/// version, so that missing slices can be requested from the same server.
 pub fn makeNonce(counter: u64, member_index: u6) u64 {
     return (counter *% origin_set.members_max | member_index) & std.math.maxInt(u63);
 }
 
-/// Return the member of the origin set that a manifest nonce records.
+/// Return the index of the origin server that has supplied a version of a sliced file, which is
+/// encoded in that version's ID (`nonce`).
 pub fn sourceOf(nonce: u64) u6 {
     return @intCast(nonce % origin_set.members_max);
 }
 
-/// Return the origins that may have another version of the file than the one with this nonce. These
-/// are all origins except the one that has supplied it, and except those in a preferred tier, such
-/// as a shield.
+/// Return a bit mask of the origins to avoid when fetching more slices of a file, because they may
+/// have a different version than the cached one with the ID `nonce`. These are all origins except
+/// the one that has supplied it, and except those in a preferred tier, such as a shield.
 pub fn otherOrigins(set: *const origin_set.OriginSet, nonce: u64) origin_set.Mask {
     const source = sourceOf(nonce);
     if (source >= set.members.len) return 0;
@@ -37,7 +41,8 @@ pub fn otherOrigins(set: *const origin_set.OriginSet, nonce: u64) origin_set.Mas
 
 pub const File = struct {
     loop: *LoopContext,
-    /// Pinned. It may have been purged or replaced since.
+    /// The cache entry with the file's headers and slice layout. It is pinned, so it stays readable
+    /// even if it has been purged or replaced since the lookup.
     manifest: *Object,
     layout: Layout,
 
@@ -60,12 +65,14 @@ pub const File = struct {
         return slice_layout.writeKey(self.manifest.key(), self.layout.nonce, number, out);
     }
 
-    /// Return a slice that is stored or being filled. It is valid in this iteration.
+    /// Return the slice with this number if it is cached or is being written, and otherwise null.
+    /// It is not pinned, so it is valid only during the current iteration of the event loop.
     pub fn find(self: File, number: u64) ?*Object {
         const slab = self.loop.slab;
         var buffer: [object_layout.key_bytes_max]u8 = undefined;
         const key = self.writeKey(number, &buffer) orelse return null;
-        // A fill is indexed before it is unlisted, so this order cannot miss it.
+        // A finished slice enters the cache's index before it leaves the table of active fills.
+        // Looking at that table first therefore cannot miss it.
         const fill = self.loop.shared.active_fills.find(
             slab,
             &self.loop.shared.purge_history,
@@ -77,15 +84,16 @@ pub const File = struct {
         return if (slice.isDamaged()) fill else slice;
     }
 
-    /// Whether new requests still find this version.
+    /// Whether a cache lookup still finds this version of the sliced file, because it has not been
+    /// purged, evicted or replaced.
     pub fn isCurrent(self: File) bool {
         const key = self.manifest.key();
         const present = self.loop.slab.find(self.loop.slab.hashKey(key), key) orelse return false;
         return (Layout.of(present) orelse return false).nonce == self.layout.nonce;
     }
 
-    /// Delete the manifest, which makes the slices unreachable. Returns false if it was gone
-    /// already.
+    /// Remove this version of a sliced file from the cache, by deleting the entry through which its
+    /// slices are found. Returns false if it was already gone.
     pub fn remove(self: File) bool {
         if (!self.isCurrent()) return false;
         object_registration.delete(self.loop.slab, self.manifest.key()) catch return false;

@@ -1,4 +1,5 @@
-//! Finds the slices that a transfer needs and the cache lacks.
+//! Finds the gaps in a large file that is cached in slices: the slices that a client's response
+//! needs and the cache lacks.
 
 const read_ahead_bytes_max = @import("transfer.zig").read_ahead_bytes_max;
 const skip_bytes_max = @import("transfer.zig").skip_bytes_max;
@@ -7,10 +8,13 @@ const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
 const Transfer = @import("transfer.zig").Transfer;
 
-/// Slices that are looked up before the headers of a 200 are sent.
+/// Before the headers of a 200 for a sliced file are sent, at most this many of its slices are
+/// looked up to see whether any must be fetched.
 const checked_slices_max = 256;
 
-/// A missing slice, and the bytes that the client needs from it to the end of its range.
+/// A slice of a large file that the cache lacks, and the bytes that the client needs from there on.
+/// `at` is the file offset of the first needed byte in that slice, and `end` is the end of the
+/// client's range.
 pub const Gap = struct { number: u64, at: u64, end: u64 };
 
 fn gapAt(transfer: *const Transfer, number: u64, span: Span) ?Gap {
@@ -22,8 +26,9 @@ fn gapAt(transfer: *const Transfer, number: u64, span: Span) ?Gap {
     };
 }
 
-/// Return the first missing slice of the response that no request in progress will deliver. Clients
-/// often abandon a range, so only the start of a range is examined.
+/// Return the first slice of a file that the client's response needs, that is not cached, and that
+/// no origin request in progress will deliver. Returns null if none is found. Clients often abandon
+/// a download, so only the start of the requested bytes is examined.
 pub fn findFirst(transfer: *const Transfer) ?Gap {
     var left: u64 = if (transfer.head.?.response.status == 200)
         checked_slices_max
@@ -47,7 +52,8 @@ pub fn findFirst(transfer: *const Transfer) ?Gap {
     return null;
 }
 
-/// Return the gap to fill next, within the read-ahead window.
+/// Return the next missing slice of a file to fetch for this client. Returns null if all slices are
+/// cached from the client's position to the end of the read-ahead window.
 pub fn findNext(transfer: *Transfer) ?Gap {
     if (!transfer.isReading()) return null;
     if (transfer.head != null) {
@@ -83,9 +89,9 @@ pub fn findNext(transfer: *Transfer) ?Gap {
     return null;
 }
 
-/// Return the slice lock to wait for in order to get a missing slice. Another request's origin
-/// response may contain that slice, but be paused a few cached slices before it. The result is then
-/// the lock at which that response is paused.
+/// Return the lock to wait for, in order to get a missing slice of a file from another request's
+/// origin response. Normally that is the lock of the slice itself. If a response that contains the
+/// slice is paused a few cached slices before it, the result is the lock at which it is paused.
 pub fn findLock(transfer: *const Transfer, gap: Gap) SliceLock {
     for (0..@min(gap.number, transfer.file.numberAt(skip_bytes_max)) + 1) |distance| {
         const lock = transfer.lockOf(gap.number - distance);
@@ -95,13 +101,15 @@ pub fn findLock(transfer: *const Transfer, gap: Gap) SliceLock {
     return transfer.lockOf(gap.number);
 }
 
-/// Whether the transfer's open origin response will deliver the first missing byte of a gap.
+/// Whether the origin response that this download already has open will deliver the first needed
+/// byte of a missing slice, so that no new request is necessary.
 pub fn isComing(transfer: *const Transfer, gap: Gap) bool {
     const stream = transfer.stream orelse return false;
     return stream.at <= gap.at and gap.at < stream.end;
 }
 
-/// Whether the response cannot proceed without the slice at this position.
+/// Whether the client's response cannot proceed until the slice at this file offset is available.
+/// If not, fetching that slice would only be read-ahead.
 pub fn isStalledAt(transfer: *const Transfer, position: u64) bool {
     if (!transfer.isReading()) return false;
     const is_next =

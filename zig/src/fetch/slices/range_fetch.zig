@@ -1,9 +1,9 @@
-//! Requests bytes of one version of a file, checks that the response has that version, and reads
-//! it.
+//! Builds the range request for the missing slices of a cached file, checks that the response has
+//! the same version of the file, and reads its body.
 //!
 //! The servers of a site may have different validators for the same file, or be one deployment
-//! apart. The origin that supplied the manifest is tried first, and the file counts as changed only
-//! if several attempts return another version.
+//! apart. The origin that supplied the cached version is tried first, and the file counts as
+//! changed only if several attempts return another version.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -20,25 +20,31 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Upstream = @import("../forwarding/body_filter.zig").Upstream;
 const Span = range.Span;
 
-/// The attempts to get the same version of a file for a client that has already received a part of
-/// it. One origin address may lead to several servers, so another attempt can succeed.
+/// How often a range request is tried to get the cached version of a file, if the client has
+/// already received a part of that version. One origin address may lead to several servers, so
+/// another attempt can succeed.
 const attempts_max = 10;
-/// Attempts while the client can still start over. Every origin is tried in any case.
+/// How often a range request is tried to get the cached version of a file, if the client has
+/// received nothing yet and can still get a new version instead. Each of the site's origins is
+/// tried once in any case.
 const early_attempts_max = 2;
 
-/// The content of a well-formed 206 (RFC 9110 section 15.3.7.1), or of a 200.
+/// Which bytes of a file a response has, and the file's total length. A 206 states them in
+/// Content-Range (RFC 9110 section 15.3.7.1), and a 200 has the whole file.
 pub const Content = struct {
     span: Span,
     total_bytes: u64,
 
-    /// No file is longer, so sums of positions cannot overflow.
+    /// The largest file length that is accepted from an origin. It is low enough that sums of byte
+    /// offsets cannot overflow.
     pub const bytes_max = 1 << 60;
 
     pub fn ofComplete(length: u64) Content {
         return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
     }
 
-    /// Returns null for a multipart body, an unknown length, or lengths that disagree.
+    /// Parse from the Content-Range of a 206 which bytes of a file it has. Returns null for a
+    /// multipart body, for an unknown total length, or if the range disagrees with `body_length`.
     pub fn ofPartial(headers: Headers, body_length: ?u64) ?Content {
         const content_range = headers.single("content-range") orelse return null;
         const parsed = range.ContentRange.parse(content_range) orelse return null;
@@ -50,9 +56,10 @@ pub const Content = struct {
     }
 };
 
-/// What identifies the bytes of a file (RFC 9110 section 15.3.7.3).
+/// Identifies one version of a file by its validator and its length. Ranges may be combined only if
+/// they are from the same version (RFC 9110 section 15.3.7.3).
 pub const Version = struct {
-    /// The ETag, or else Last-Modified, or else empty.
+    /// The file's ETag, or its Last-Modified date if it has no ETag. It is empty if it has neither.
     validator: []const u8,
     is_strong: bool,
     total_bytes: u64,
@@ -76,20 +83,24 @@ pub const Version = struct {
 };
 
 pub const Check = union(enum) {
-    /// The response has these bytes of the right version.
+    /// The response to the range request has these bytes, from the same version of the file as the
+    /// cached slices.
     accepted: Span,
     changed,
     /// The origin does not support ranges, or returned another range.
     unsupported,
-    /// The response says nothing about the file.
+    /// The range request has failed with a status such as 503, which does not show whether the file
+    /// has changed.
     failed,
 };
 
-/// A request for missing bytes, over all of its attempts.
+/// A range request for the missing slices of a cached file, with the state of its retries.
 pub const RangeRequest = struct {
     span: Span,
     attempt_count: u8 = 0,
-    /// Origins that did not return the bytes, and those among them that returned something else.
+    /// Bit masks of origin servers. `tried` has those that did not return the requested range.
+    /// `conflicting` has those among them that returned another version or range instead of an
+    /// error.
     tried: origin_set.Mask = 0,
     conflicting: origin_set.Mask = 0,
 
@@ -136,7 +147,9 @@ pub const RangeRequest = struct {
         return if (is_useful) .{ .accepted = content.span } else .unsupported;
     }
 
-    /// Record a response that was not accepted, and return whether to try again.
+    /// Record that an origin's response to a range request was unusable, for example because it had
+    /// another version of the file, and return whether to try again. More attempts are allowed if
+    /// the client's response has already begun (`has_started`).
     pub fn mayRetry(
         self: *RangeRequest,
         attempts: *const origin_set.Attempts,
@@ -153,18 +166,18 @@ pub const RangeRequest = struct {
     }
 };
 
-/// The unread part [at, end) of an accepted response. The origin is paused while nothing is
-/// consumed.
+/// Reads the body of a response that has the missing slices of a file. The file offsets from `at`
+/// up to `end` have not been read yet. While nothing is consumed, backpressure pauses the origin.
 pub const Stream = struct {
     upstream: Upstream,
     body: *BodyFilter,
     at: u64,
     end: u64,
-    /// Bytes at the start of the body filter's output that have been consumed.
+    /// How many bytes at the start of the received data (`body.output`) have already been consumed.
     consumed: usize = 0,
 
-    /// Return the bytes that have arrived, up to position `limit`. They stay valid until the next
-    /// call.
+    /// Return the unconsumed bytes of the response that have arrived, up to the file offset
+    /// `limit`, without consuming them. They stay valid until the next call.
     pub fn peek(self: *Stream, input: *const Input, limit: u64) []const u8 {
         const body = self.body;
         if (self.consumed == body.output.items.len) {
@@ -187,7 +200,8 @@ pub const Stream = struct {
         return self.upstream.peer_check != null;
     }
 
-    /// Whether no more bytes will arrive.
+    /// Whether the response has no more bytes to read, because all of its range has been consumed
+    /// or its body has ended early.
     pub fn isExhausted(self: *const Stream) bool {
         return self.at == self.end or
             (self.body.state != .open and self.consumed == self.body.output.items.len);

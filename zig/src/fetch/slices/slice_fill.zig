@@ -1,6 +1,8 @@
-//! Writes one slice to the slab, where other requests can read it while it arrives.
+//! Writes one slice of a large file to the cache, where other requests can read it while it
+//! arrives.
 //!
-//! A purge cannot race with it: a slice is reachable only through the nonce of its manifest.
+//! A purge cannot race with this write. The slice's key contains the ID (nonce) of the file's
+//! version, so it cannot be found any more once the file's main entry, its manifest, is purged.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -21,11 +23,13 @@ pub const SliceFill = struct {
     file: File,
     number: u64,
     meta: []const u8,
-    /// Has the writer's pin. Null until the first `write`.
+    /// The cache object to which the slice is written, pinned until the write ends. It is null
+    /// until the first call of `write` has allocated it.
     object: ?*Object = null,
     slot: ?*Slot = null,
 
-    /// Returns null if the node's limits on fills are reached.
+    /// Prepare to write one slice of a file to the cache. Returns null if the node's limit on the
+    /// number or the total size of concurrent cache writes is reached.
     pub fn init(
         allocator: std.mem.Allocator,
         scratch: *Scratch,
@@ -55,7 +59,8 @@ pub const SliceFill = struct {
         return (self.object orelse return 0).filled();
     }
 
-    /// Append `bytes`, and advance them past what was written. May run in the thread pool.
+    /// Append `bytes` to the slice in the cache, and shorten `bytes` by what was written, so that
+    /// the call can be repeated after an error. This may run in the thread pool.
     pub fn write(self: *SliceFill, bytes: *[]const u8, blocking: Blocking) WriteError!void {
         const slab = self.file.loop.slab;
         if (self.object == null) {
@@ -71,7 +76,7 @@ pub const SliceFill = struct {
                 .body_length = length,
                 .traits = .{ .fetch_time = .of(first_byte_us + length / assumed_bytes_per_us) },
                 .born = self.file.manifest.born(),
-                // Only the manifest expires.
+                // A slice has no TTL of its own. It is used as long as the file's manifest is.
                 .expires = abi_types.time_never,
                 .flags = object_layout.flag_no_direct_hit |
                     (self.file.manifest.flags() & object_layout.flag_tagged),
@@ -80,7 +85,8 @@ pub const SliceFill = struct {
         try fill.write(slab, self.object.?, bytes, blocking);
     }
 
-    /// Let other requests read what has been written.
+    /// Let other requests read the part of the slice that has been written so far, and wake those
+    /// that wait for more.
     pub fn notifyReaders(self: *SliceFill) void {
         const loop = self.file.loop;
         const handle = loop.slab.handleOf(self.object.?);
@@ -91,7 +97,9 @@ pub const SliceFill = struct {
         slot.readable.store(handle, .release);
     }
 
-    /// End the fill and release everything. With `discard`, only its current readers get the slice.
+    /// End the write of a slice, and release its resources. `publish` adds the slice to the cache.
+    /// `discard` completes it only for the requests that are already reading it, and `abort` fails
+    /// those too.
     pub fn end(self: *SliceFill, result: enum { publish, discard, abort }) void {
         const loop = self.file.loop;
         if (self.object) |object| {

@@ -4,8 +4,10 @@
 //! then holds a manifest: an ordinary cached response without a body, which is stored, revalidated
 //! and purged like any other. slab/slice_layout.zig has the format.
 //!
-//! This file decides what to request and whether the response becomes a manifest. A miss that
-//! serves a manifest continues in transfer.zig. See docs/development/decisions/0097-slices.md.
+//! A manifest also records the size of the slices, and a nonce that identifies this version of the
+//! file in their keys. This file decides what to request and whether the response becomes a
+//! manifest. A miss that serves a manifest continues in transfer.zig. See
+//! docs/development/decisions/0097-slices.md.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -32,11 +34,14 @@ const Transfer = @import("transfer.zig").Transfer;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 const Version = range_fetch.Version;
 
-/// A request that has found this many versions gone is forwarded without slicing.
+/// How often a request may start over because the file that it reads from cached slices has changed
+/// at the origin. After that, it is forwarded without slicing.
 pub const restarts_max = 2;
-/// Limit on the slices of a file whose origin returns less than the configured slice size.
+/// Some origins limit the length of a range to less than the configured slice size. That length
+/// then becomes the file's slice size, but only if the file needs at most this many slices.
 const short_slices_max = 16;
-/// These describe one message, not the responses that are later built from its bytes.
+/// Headers that describe only the bytes of one response. They are not stored with a sliced file,
+/// because later responses have other ranges of it.
 const message_headers = http_headers.staticNames(&.{
     "content-range",
     "content-length",
@@ -45,32 +50,39 @@ const message_headers = http_headers.staticNames(&.{
 });
 
 pub const State = struct {
-    /// Whether the response may become a manifest.
+    /// Whether the response to this request may be cached in slices.
     is_allowed: bool = false,
-    /// The Range that the origin gets in place of the client's.
+    /// The Range header that the origin gets in place of the client's, which is usually widened to
+    /// whole slices. Null if the cache has not chosen a range.
     range: ?[]const u8 = null,
-    /// Set if the response is stored as a 200, although it is a 206 or too large for one object.
+    /// Which bytes of the file the response has. It is set only if the response is cached as the
+    /// whole file with status 200, although it is a 206 or is too large for one object.
     content: ?Content = null,
-    /// Set if it is stored as a manifest.
+    /// The file's total length, slice size and version ID, if the response is cached in slices.
+    /// Otherwise it is null.
     layout: ?Layout = null,
-    /// Whether a peer's file is so rarely requested here that only its manifest is stored.
+    /// Whether a large file from a peer is so rarely requested on this node that only its headers
+    /// and layout are cached here, and none of its slices.
     skips_slices: bool = false,
     lock: ?SliceLock = null,
     transfer: ?*Transfer = null,
 
-    /// Release everything. Idempotent.
+    /// End the download of slices that is in progress, release the slice lock, and return to the
+    /// initial state. Further calls do nothing.
     pub fn reset(self: *State) void {
         if (self.transfer) |transfer| transfer.deinit();
         self.setLock(null);
         self.* = .{};
     }
 
-    /// Forget what has been decided about a response.
+    /// Forget whether and how the current response would be cached in slices, because it is
+    /// discarded or evaluated again. The range to request stays.
     pub fn forgetResponse(self: *State) void {
         self.content, self.layout, self.skips_slices = .{ null, null, false };
     }
 
-    /// Record `layout`, if any, in the metadata of the response.
+    /// If the response is cached in slices, record the file's total length, slice size and version
+    /// ID in its metadata.
     pub fn describe(self: *const State, meta: *metadata.Metadata) void {
         const layout = self.layout orelse return;
         meta.complete_length, meta.slice_bytes, meta.slice_nonce = .{
@@ -80,7 +92,9 @@ pub const State = struct {
         };
     }
 
-    /// Release the slice lock, and try to take another one.
+    /// Release the lock that this request holds on a slice of a file, and try to take `wanted`
+    /// instead. Other requests wait for a locked slice instead of fetching it. If `wanted` is null
+    /// or another request has it, this one holds no lock afterward.
     pub fn setLock(self: *State, wanted: ?SliceLock) void {
         if (std.meta.eql(self.lock, wanted)) return;
         if (self.lock) |held| _ = held.release();
@@ -88,8 +102,9 @@ pub const State = struct {
     }
 };
 
-/// Remove a version of a file whose missing slices cannot be fetched. If the origin does not
-/// support ranges, or the file keeps changing, the node also stops slicing this URL for a while.
+/// Remove a sliced file from the cache, because the missing slices of its version can no longer be
+/// fetched. If the origin does not support ranges, or the file keeps changing, the node also stops
+/// slicing this URL for a while.
 pub fn retire(
     input: *const Input,
     cache: *const CacheUse,
@@ -109,15 +124,17 @@ pub fn retire(
 
 // ---------------------------------------------------------------- the request
 
-/// Whether a lookup may return this object. A 206 is never a complete response.
+/// Whether a cache lookup may return this object. A single slice (status 206) is never a complete
+/// response. A sliced file is skipped too if the request has already had to start over too often
+/// because the file changed.
 pub fn isUsable(input: *const Input, object: *const Object) bool {
     return object.status() != 206 and
         (input.restart_count < restarts_max or Layout.of(object) == null);
 }
 
-/// Decide whether the fetch may lead to slices, and which range it requests. Call once
-/// `cache.may_collapse` and `cache.key` are set. A range that is forwarded unchanged does not
-/// collapse.
+/// Decide whether the response to a miss may be cached in slices, and which range to request from
+/// the origin. If the client's range must be forwarded unchanged instead, this turns request
+/// collapsing off. Call once `cache.may_collapse` and `cache.key` are set.
 pub fn plan(
     self: *State,
     input: *Input,
@@ -171,7 +188,8 @@ fn alignRange(scratch: *Scratch, wanted: range.Spec, slice_bytes: u64) Scratch.E
     return scratch.print("bytes={d}-{d}", .{ first, (last / slice_bytes + 1) * slice_bytes - 1 });
 }
 
-/// Add the cache's own Range to the headers of a request to an origin or a peer.
+/// Add the Range that the cache has chosen, which covers whole slices of a file, to a request to an
+/// origin or a peer. If-Range is added too if the range is useful only for one version.
 pub fn addRange(
     self: *const State,
     input: *const Input,
@@ -197,7 +215,8 @@ pub fn addRange(
     });
 }
 
-/// Return the origins that are unlikely to have the version that the miss revalidates or sends.
+/// Return a bit mask of the origins to avoid when a sliced file is revalidated or its missing
+/// slices are fetched, because they are unlikely to have the cached version.
 pub fn avoidedOrigins(
     self: *const State,
     cache: *const CacheUse,
@@ -219,7 +238,8 @@ fn hasSentRange(origin: *const OriginRequest) bool {
 
 // ---------------------------------------------------------------- the response
 
-/// Turn a 200 that has only the part that its Content-Range describes into a 206.
+/// Change the status of an origin's response from 200 to 206 if its Content-Range shows that it has
+/// only a part of the file. Otherwise, that part would be cached as the whole file.
 pub fn correctStatus(origin: *const OriginRequest, fetch: *Fetch, received: Headers) void {
     const head = &fetch.reading.head;
     if (head.status != 200 or !std.mem.eql(u8, origin.head.method, "GET")) return;
@@ -262,8 +282,9 @@ pub fn interpret(
     response.evaluated = try ofCompleteFile(self, scratch, response.evaluated);
 }
 
-/// Like `interpret`, for `content` from a peer's cache, which stores it with `meta`. Returns
-/// whether it becomes a manifest.
+/// Decide whether a response from a peer's cache is stored in slices on this node, and set
+/// `self.content` and `self.layout` if so. `content` says which bytes of the file it has, and
+/// `meta` is the peer's metadata for it. Returns true if it is sliced.
 pub fn interpretCopy(
     self: *State,
     input: *Input,
@@ -292,7 +313,7 @@ pub fn interpretCopy(
 const NewFile = struct {
     version: Version,
     slice_bytes: u64,
-    /// The member of the origin set that has this version.
+    /// The index of the origin server that has supplied this version of the file.
     source: u6,
 };
 
@@ -342,9 +363,9 @@ fn findContent(
     return if (headers.hasMember("accept-ranges", "bytes")) .ofComplete(length) else null;
 }
 
-/// Replace the client's range with the one in the origin's 206, if the origin has responded to that
-/// very range with other bytes. The client then gets what it would get without a cache. That is
-/// valid, because a 206 states which bytes it has (RFC 9110 section 15.3.7).
+/// If the client's range was forwarded unchanged, but the origin's 206 starts at other bytes,
+/// replace the client's range with the origin's. The client then gets what it would get without a
+/// cache. That is valid, because a 206 states which bytes it has (RFC 9110 section 15.3.7).
 fn adoptOriginsRange(
     self: *const State,
     input: *Input,
@@ -410,7 +431,8 @@ fn chooseLayout(
     };
 }
 
-/// Return the headers of the response as those of the 200 that is stored.
+/// Convert the headers of a partial response to those of the 200 under which the whole file is
+/// cached, for example by removing Content-Range. Other responses keep their headers.
 pub fn ofCompleteFile(
     self: *const State,
     scratch: *Scratch,
@@ -475,12 +497,15 @@ pub fn fitToClient(
     return true;
 }
 
-/// Return the length of the body that an object has, or that it describes if it is a manifest.
+/// Return the length of a cached response's complete body. For a file that is cached in slices,
+/// that is the length of the whole file, although the object itself has no body.
 pub fn completeLength(object: *const Object) u64 {
     return if (Layout.of(object)) |layout| layout.total_bytes else object.bodyLength();
 }
 
-/// Give up slicing because the response is not stored. Returns whether the client can still use it.
+/// Give up caching a file in slices because its response is not stored, and cut the client's own
+/// range out of that response. If the request had a range for slices, the key is not sliced again
+/// for a while. Returns false if the response cannot serve the client.
 pub fn abandon(
     self: *State,
     input: *const Input,
@@ -498,8 +523,8 @@ pub fn abandon(
     return fitToClient(self, input, cache, fetch, scratch, response);
 }
 
-/// Whether the origin may have rejected a request for slices only because it is anonymous, so that
-/// the client's own request could succeed.
+/// Whether the origin may have rejected a request for slices only because it was sent without the
+/// client's cookies and credentials. If so, the client's original request could still succeed.
 pub fn mayNeedLogin(input: *const Input, status: u16) bool {
     const request = &input.snapshot.request;
     const has_login = request.has_session_cookie or request.has(.authorization);

@@ -1,4 +1,5 @@
-//! Sends a response from the slices of a file, and fetches those that are missing.
+//! A *transfer* sends one client's response from the cached slices of a large file, and fetches the
+//! slices that are missing, which are called *gaps*.
 //!
 //! A transfer alternates between two steps. `send` queues cached bytes for the client, by
 //! reference. `receive` finds the next gap within the read-ahead window and fills it. One origin
@@ -10,8 +11,9 @@
 //! requests for that slice wait for the lock, which makes the holder read on even if its own client
 //! is slow or has left.
 //!
-//! In a cluster, the file's owner takes the place of the origin for as long as it supplies the
-//! requested bytes. Its responses pass the same checks.
+//! In a cluster, the file's owner, the node that fetches it for all nearby nodes, takes the place
+//! of the origin for as long as it supplies the requested bytes. Its responses pass the same
+//! checks.
 //!
 //! drivers/slicing.zig calls the steps and acts on their results: it sends the requests, runs the
 //! disk jobs, and ends a fetch once the transfer has no `stream` for it.
@@ -47,54 +49,65 @@ const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
 const Upstream = @import("../forwarding/body_filter.zig").Upstream;
 
-/// The read-ahead is one slice plus what the client has received, up to this limit. A client that
-/// leaves has then cost the origin at most about twice what it got.
+/// The furthest that slices of a file are fetched ahead of the client. The read-ahead is one slice
+/// plus as much as the client has already received, up to this limit. A client that leaves has then
+/// cost the origin at most about twice what it got.
 pub const read_ahead_bytes_max = 16 << 20;
 /// The most bytes that are read and discarded from an open origin response to reach a missing
 /// slice. For a longer distance, a new request is faster.
 pub const skip_bytes_max = 4 << 20;
-/// Bytes queued in one event loop iteration, which bounds the delay to other clients.
+/// The most bytes of cached slices that one response queues for its client in one iteration of the
+/// event loop. The limit bounds the delay to other clients.
 const burst_bytes_max = 4 << 20;
-/// Consecutive origin responses that may break without yielding a slice.
+/// A download of a sliced file is aborted after this many consecutive origin responses have broken
+/// off without delivering a complete slice.
 const broken_responses_max = 2;
 
-/// How long a 206 whose first slice is cached waits for the origin to confirm the version.
+/// If the first slice of a requested range is cached but a later one is missing, the headers of the
+/// 206 wait this long for the origin to confirm that the file is unchanged. Then they are sent
+/// anyway.
 const head_wait_ms = 500;
-/// How long a client waits for another request to begin a slice, as nginx's
-/// `proxy_cache_lock_timeout`.
+/// How long a client waits for another request to start fetching a slice that both need, before it
+/// fetches the slice itself. This is like nginx's `proxy_cache_lock_timeout`.
 const lock_timeout_ms = 5000;
-/// The longest random pause before a retry. Behind a round-robin load balancer, two clients that
-/// need different servers could otherwise keep getting each other's server.
+/// The longest random pause before a range request is repeated because it returned another version
+/// of the file. Behind a round-robin load balancer, two clients that need different servers could
+/// otherwise keep getting each other's server.
 const retry_pause_ms_max = 20;
-/// How long an origin response stays paused for the client. Most servers time out after that.
+/// How long the origin's response for a sliced file stays open without being read, while the client
+/// is slow or has paused. Most servers time out after that.
 const pause_ms_max = 60_000;
-/// How long an origin response stays paused if the client no longer needs it, or other requests
-/// need its connection.
+/// How long the origin's response for a sliced file stays open without being read, if the client no
+/// longer needs it or other requests are queued for its connection.
 const linger_ms = 1500;
-/// How long one slice may take to arrive after the client has left.
+/// How long the node continues to fetch one slice of a file into the cache, if its client has left
+/// and no other request is reading it.
 const unread_fill_ms_max = 30_000;
 const poll_interval_ms = 500;
 
-/// The result of one step toward filling a gap.
+/// The result of one step of fetching the missing slices of a file, which determines what the
+/// caller does next.
 pub const Step = enum {
     blocked,
     progressed,
-    /// `Transfer.request` must be sent to a peer or the origin.
+    /// The caller must send the range request in `Transfer.request` to a peer or the origin.
     needs_request,
-    /// The origin's body has no more bytes, and `endStream` must be called.
+    /// The response that supplies the slices has ended or broken, and the caller must call
+    /// `endStream`.
     exhausted,
-    /// `writeBlocking` must run in the thread pool before the next step.
+    /// Writing the slice would wait for the disk, so the caller must run `writeBlocking` in the
+    /// thread pool before the next step.
     needs_job,
 };
 
 pub const Slice = struct { number: u64, slice: *Object };
 
-/// The result of queuing bytes for the client.
+/// The result of trying to queue more of a file's cached slices for the client.
 pub const Sending = union(enum) {
     blocked,
     progressed,
-    /// The next slice is from before a restart. To go on, `hold` it and run `verifyHeld` in the
-    /// thread pool.
+    /// The next slice was cached before a restart, and must be checked for corruption before it is
+    /// sent. The caller must pin it with `hold`, and run `verifyHeld` in the thread pool.
     unverified: Slice,
 };
 
@@ -102,61 +115,78 @@ pub const Transfer = struct {
     input: *Input,
     state: *slices.State,
     downstream: *const Downstream,
-    /// Receives the bytes of `stream`.
+    /// Buffers the body of the origin's or peer's response from which missing slices are read.
     body: *BodyFilter,
     file: File,
-    /// Whether `start` has run and set the next two fields.
+    /// Whether `start` has run, and has read `version` and `tags` from the file's cache entry.
     has_started: bool = false,
     version: range_fetch.Version = undefined,
     tags: []const []const u8 = &.{},
 
-    /// The response head, until the origin has confirmed that it still has the version.
+    /// The client's response headers, until they are sent. If slices are missing, they are held
+    /// back until the origin has confirmed that it still has the cached version of the file.
     head: ?*Command,
-    /// Whether a 200 from the origin replaces the file, and goes to the client. Without a strong
-    /// validator, repeating the request could not find the old version.
+    /// Whether a 200 in response to the request for missing slices replaces the cached file, and
+    /// goes to the client. This is for files without a strong validator, for which a retry could
+    /// not identify the cached version anyway.
     accepts_replacement: bool = false,
-    /// The first missing slice. The response to the request for it confirms that the origin still
-    /// has this version, after which `head` is sent.
+    /// The first slice that the client needs and the cache lacks. The response to the request for
+    /// it confirms that the origin still has this version of the file, after which the client's
+    /// response headers are sent.
     first_gap: ?Gap = null,
-    /// What has not been queued for the client yet.
+    /// The byte ranges of the file that have not been queued for the client yet, each with its
+    /// multipart framing, if any.
     parts: []Part = &.{},
     started_ms: u64,
     burst: struct { iteration_us: u64 = 0, bytes: u64 = 0 } = .{},
 
     read_ahead_bytes: u64 = 0,
-    /// The read-ahead has found all slices of the current part before this one.
+    /// The number of the slice at which the search for missing slices continues. All earlier slices
+    /// of the client's current range have been found in the cache.
     checked_number: u64 = 0,
-    /// How much more this response may store, so that one download cannot flush the cache.
+    /// How many more bytes of slices this response may add to the cache. The limit keeps one
+    /// download from evicting everything else.
     budget_bytes: u64,
-    /// Whether other requests have waited for slices from this transfer.
+    /// Whether other requests have waited for slices that this download fetches. If so, it keeps
+    /// fetching for them even if its own client is slow or has left.
     has_followers: bool = false,
-    /// Set after a failure. The next request is then sent only when the client needs its bytes.
+    /// Whether fetching slices ahead of the client has stopped, because such a request has failed.
+    /// The next request is then sent only when the client needs its bytes.
     is_read_ahead_paused: bool = false,
     broken_count: u8 = 0,
-    /// Whether requests go to the file's owner before the origin.
+    /// Whether missing slices are first requested from the peer that fetches this file for all
+    /// nearby nodes, instead of directly from the origin.
     uses_owner: bool = true,
-    /// Body bytes that have been read from peers, in all requests.
+    /// How many bytes of the file this download has read from other nodes, summed over all of its
+    /// requests.
     peer_bytes: u64 = 0,
 
-    /// The request in progress, or the one to repeat at `retry_at_ms`.
+    /// The range request for missing slices that is in progress, or that will be repeated at
+    /// `retry_at_ms`.
     request: ?range_fetch.RangeRequest = null,
     retry_at_ms: u64 = 0,
     stream: ?range_fetch.Stream = null,
-    /// When the stream last began or ended a slice, or was needed by the client.
+    /// When the open origin response was last useful: it began or completed a slice, or the client
+    /// needed its bytes. A response that stays unused for too long is closed.
     used_ms: u64,
     fill: ?slice_fill.SliceFill = null,
-    /// Another request's lock, and since when the client has been stalled by it.
+    /// The lock on a slice that another request is fetching and this one waits for, and since when
+    /// that wait has kept the client from getting data.
     awaited: ?SliceLock = null,
     stalled_since_ms: ?u64 = null,
 
-    /// The input and the result of `writeBlocking`.
+    /// The bytes of a slice that still have to be written to the cache, and the result of writing
+    /// them in the thread pool (`writeBlocking`).
     unwritten: []const u8 = "",
     write_result: ?slice_fill.WriteError!void = null,
-    /// A pinned slice that this response may send although others may not: it has just been
-    /// verified, or it has been received but not stored.
+    /// A slice that this response keeps pinned and may send, even if a cache lookup would not
+    /// return it. Either it has just been checked for corruption, or it was received but not added
+    /// to the cache.
     held: ?Slice = null,
 
-    /// Prepare the request for slices. `upstream` is the response that the miss has open, if any.
+    /// Initialize the download of a sliced file: read its version from the cache, remove the
+    /// client's own headers from the request for slices, and find the first missing slice.
+    /// `upstream` is the origin's or peer's response that the miss already has open, if any.
     pub fn start(
         self: *Transfer,
         cache: *CacheUse,
@@ -198,7 +228,8 @@ pub const Transfer = struct {
             );
         }
         try self.input.keepRequest();
-        // The open fetch has a body if the manifest was made from it.
+        // If the file's cache entry was created from the open response, its body has the first
+        // slices.
         if (std.meta.eql(self.state.layout, self.file.layout)) {
             const span = self.state.content.?.span;
             try self.openStream(scratch, upstream.?, span);
@@ -214,7 +245,8 @@ pub const Transfer = struct {
         if (self.head != null) self.first_gap = gaps.findFirst(self);
     }
 
-    /// No job may be running.
+    /// Release the cached objects that this download has pinned, and abort the slice that it is
+    /// writing. No job of it may still be running in the thread pool.
     pub fn deinit(self: *Transfer) void {
         const slab = self.file.loop.slab;
         if (self.fill) |*fill| fill.end(.abort);
@@ -223,7 +255,8 @@ pub const Transfer = struct {
         slab.unpin(self.file.manifest);
     }
 
-    /// Whether a sleeping transfer has work because of a slice lock.
+    /// Whether a waiting download of slices can continue: the slice lock that it waits for was
+    /// released, or another request now waits for the slice that it has locked.
     pub fn isWoken(self: *const Transfer) bool {
         if (self.awaited) |lock| {
             if (!lock.isAwaited()) return true;
@@ -231,7 +264,8 @@ pub const Transfer = struct {
         return self.fill == null and self.isFollowed();
     }
 
-    /// Close the origin's response if it has not been needed for too long.
+    /// Close the origin's response for missing slices if nothing has been read from it for too
+    /// long, for example because the client has paused. That frees the origin connection.
     pub fn closeIfIdle(self: *Transfer) void {
         if (self.stream == null) return;
         if (self.file.loop.now_ms - self.used_ms >= self.idleLimitMs()) self.closeStream();
@@ -241,12 +275,14 @@ pub const Transfer = struct {
         return self.stream == null and !self.isReading();
     }
 
-    /// Whether the transfer holds or awaits a slice lock.
+    /// Whether this download holds the lock for fetching a slice, or waits for another request's
+    /// lock.
     pub fn usesLock(self: *const Transfer) bool {
         return self.awaited != null or self.state.lock != null;
     }
 
-    /// Return when a blocked transfer must run again, or null if it needs no new timer.
+    /// Return in how many milliseconds a download of slices that cannot proceed must run again.
+    /// Returns null if it needs no new timer, because an event or its existing timer will wake it.
     pub fn findSleepMs(self: *const Transfer, has_timer: bool) ?u64 {
         const now_ms = self.file.loop.now_ms;
         if (self.isBurstUsed()) return 1;
@@ -258,13 +294,15 @@ pub const Transfer = struct {
         return if (self.head != null or self.isWritable()) 1 else null;
     }
 
-    /// Return how much longer the response head waits for the origin, or null if it has been sent.
+    /// Return how many more milliseconds the client's response headers may wait for the origin to
+    /// confirm that the cached file is unchanged. Returns null if they have been sent.
     pub fn findHeadWaitMs(self: *const Transfer) ?u64 {
         if (self.head == null) return null;
         return self.started_ms + head_wait_ms -| self.file.loop.now_ms;
     }
 
-    /// Whether a response is reading the slice that is being filled.
+    /// Whether any client's response is reading the slice that this download is writing to the
+    /// cache.
     pub fn hasReaders(self: *const Transfer) bool {
         const fill = &(self.fill orelse return false);
         return fill.slot != null and self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
@@ -288,7 +326,8 @@ pub const Transfer = struct {
         return self.parts.len > 0 and self.downstream.client() != null;
     }
 
-    /// Whether the client can take more. If its queue is full, a WRITABLE event follows.
+    /// Whether more of the body may be queued for the client now. If not because its send queue is
+    /// full, a WRITABLE event follows once that has drained.
     pub fn isWritable(self: *const Transfer) bool {
         if (self.head != null or !self.isReading() or self.isBurstUsed()) return false;
         const source = &self.downstream.client().?.source;
@@ -300,7 +339,8 @@ pub const Transfer = struct {
             self.burst.bytes >= burst_bytes_max;
     }
 
-    /// Queue what is cached, as far as the client takes it.
+    /// Queue the response headers and the next cached slices for the client, until its send queue
+    /// is full or a slice is missing.
     pub fn send(self: *Transfer) error{OutOfMemory}!Sending {
         var has_sent = self.sendHead();
         while (self.isWritable()) : (has_sent = true) {
@@ -338,7 +378,8 @@ pub const Transfer = struct {
         return true;
     }
 
-    /// Queue the start of `span` from its slice. It is blocked if those bytes are not cached.
+    /// Queue the first bytes of the range `span` for the client, up to the end of the slice that
+    /// contains them. Returns `blocked` if these bytes are not cached yet.
     fn sendSlice(self: *Transfer, span: Span) error{OutOfMemory}!Sending {
         const slab = self.file.loop.slab;
         const number = self.file.numberAt(span.offset);
@@ -355,8 +396,8 @@ pub const Transfer = struct {
             slab.touch(slice, self.input.clientTag());
         }
         const offset = span.offset - self.file.spanOf(number).offset;
-        // Only written bytes of the own fill are queued, so the response survives if that fill
-        // fails.
+        // Of the slice that this transfer is writing, only the bytes written so far are queued, so
+        // that the response survives if that write fails.
         const count = @min(
             span.length,
             (if (is_own) slice.filled() else slice.bodyLength()) -| offset,
@@ -384,7 +425,8 @@ pub const Transfer = struct {
         return .progressed;
     }
 
-    /// Execute a write that has the next `count` bytes of the current part.
+    /// Pass a write command with the next `count` bytes of the file to the client's connection, and
+    /// advance the client's position and the read-ahead window by that much.
     fn queue(self: *Transfer, command: *Command, count: u64) void {
         const span = &self.parts[0].span;
         span.offset += count;
@@ -417,7 +459,8 @@ pub const Transfer = struct {
 
     // ------------------------------------------------------------ the origin's side
 
-    /// Take one step toward filling the next gap.
+    /// Take one step toward fetching the next missing slice of the file, such as preparing a range
+    /// request or storing bytes that have arrived. The result says what the caller must do next.
     pub fn receive(self: *Transfer, scratch: *Scratch) Error!Step {
         self.awaited = null;
         if (self.fill != null) {
@@ -434,7 +477,9 @@ pub const Transfer = struct {
         return .blocked;
     }
 
-    /// Request the bytes of a gap, or take some from the open response.
+    /// Take one step toward getting a missing slice. If the open origin response will soon deliver
+    /// it, read from that response: skip to the slice, and store it or pass it to the client.
+    /// Otherwise, prepare a new range request.
     pub fn fillGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!Step {
         const slice = self.file.spanOf(gap.number);
         if (!gaps.isComing(self, gap) or slice.offset -| self.stream.?.at > skip_bytes_max) {
@@ -463,8 +508,9 @@ pub const Transfer = struct {
         return .progressed;
     }
 
-    /// Begin to store the next slice of the open origin response, if other requests wait for it.
-    /// Such requests are the transfer's followers. Returns whether a slice was begun.
+    /// Begin to store the next slice of the open origin response because other requests wait for
+    /// it, even if this download's own client does not need it yet. Such requests are called
+    /// followers. Returns whether a slice was begun.
     fn supplyFollowers(self: *Transfer, scratch: *Scratch) error{OutOfMemory}!bool {
         if (self.isFollowed()) {
             self.recordFollower();
@@ -477,14 +523,15 @@ pub const Transfer = struct {
         return self.fill != null;
     }
 
-    /// Keep storing slices for a waiting request, which would otherwise need its own origin
-    /// request.
+    /// Record that another request waits for the slices that this download fetches, and allow it to
+    /// store more of them. That request would otherwise need its own origin request.
     fn recordFollower(self: *Transfer) void {
         self.has_followers = true;
         self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
     }
 
-    /// Whether any other request could use a new slice.
+    /// Whether another request could use a newly stored slice: this version of the file is still in
+    /// the cache, or other requests are already following this download.
     fn isReachable(self: *const Transfer) bool {
         return self.has_followers or self.file.isCurrent();
     }
@@ -494,7 +541,8 @@ pub const Transfer = struct {
             !cache_fill.isDiskBehind(self.input, self.body.length);
     }
 
-    /// Whether the open response has all of a slice, and it may be stored.
+    /// Whether the slice with this number can be cached from the open origin response. That
+    /// response must still have all of its bytes, and this download must be allowed to store more.
     pub fn canStore(self: *const Transfer, number: u64) bool {
         const slice = self.file.spanOf(number);
         return self.stream.?.at <= slice.offset and
@@ -506,7 +554,9 @@ pub const Transfer = struct {
         return (self.state.lock orelse return false).isAwaited();
     }
 
-    /// Replace the lock that this transfer holds. Another request may have the new one.
+    /// Release the slice lock that this download holds, and try to lock the slice `number`, so that
+    /// other requests wait for it instead of fetching it. With null, or if another request has that
+    /// lock, it holds none afterward.
     fn setLock(self: *Transfer, number: ?u64) void {
         self.state.setLock(if (number) |one| self.lockOf(one) else null);
         if (self.stream) |stream| {
@@ -518,8 +568,9 @@ pub const Transfer = struct {
         return .of(self.file.loop.shared, self.file.layout.nonce, number);
     }
 
-    /// Wait for the request that has locked the slice of a gap. Returns false if there is none or
-    /// it is late.
+    /// Start waiting for another request that is about to fetch a missing slice. Returns false if
+    /// there is no such request, or if the client has already waited too long, so that the caller
+    /// must fetch the slice itself.
     fn awaitHolder(self: *Transfer, gap: Gap) bool {
         const lock = gaps.findLock(self, gap);
         const now_ms = self.file.loop.now_ms;
@@ -537,8 +588,8 @@ pub const Transfer = struct {
         return true;
     }
 
-    /// Prepare the request for everything from a missing slice to the end of the client's range. If
-    /// another request is about to fetch that slice, wait for it instead.
+    /// Prepare the range request for everything from a missing slice to the end of the client's
+    /// range. If another request is about to fetch that slice, wait for it instead.
     fn requestGap(self: *Transfer, gap: Gap) Step {
         const loop = self.file.loop;
         if (loop.now_ms < self.retry_at_ms or self.awaitHolder(gap)) return .blocked;
@@ -561,19 +612,25 @@ pub const Transfer = struct {
         return .needs_request;
     }
 
-    /// Whether a response with this status replaces the file, and goes to the client.
+    /// Whether the origin's response to a request for missing slices replaces the cached file, and
+    /// goes to the client instead. That requires a 200, a file without a strong validator, and that
+    /// nothing has been sent to the client yet.
     pub fn isReplacedBy(self: *const Transfer, status: u16) bool {
         return status == 200 and self.accepts_replacement and self.head != null;
     }
 
-    /// Check whether the response to `request` has the right bytes.
+    /// Check whether the response to a request for missing slices has the requested range, from the
+    /// same version of the file as the cached slices.
     pub fn check(self: *const Transfer, fetch: *const Fetch, headers: Headers) range_fetch.Check {
         const head = &fetch.reading.head;
         const request = &self.request.?;
         return request.check(self.file, self.version, head.status, headers, head.content_length);
     }
 
-    /// Check the origin's response to `request`, and open it if it has the right bytes.
+    /// Check the origin's response to a request for missing slices, and start reading it if it has
+    /// the right range and version. Otherwise, the result says whether to retry or to fail.
+    /// `retired` means that the file has been removed from the cache, because its version cannot be
+    /// completed.
     pub fn onResponse(
         self: *Transfer,
         cache: *const CacheUse,
@@ -603,7 +660,10 @@ pub const Transfer = struct {
         return .{ .retired = result };
     }
 
-    /// Decide how to go on after a request has failed or was rejected.
+    /// Decide how to continue after a request for missing slices has failed. If the client needs
+    /// those bytes now, it gets an error, or its response is aborted if that has begun. If they
+    /// were only read ahead, the response continues from the cache, unless that has already failed
+    /// before.
     pub fn onFailure(self: *Transfer) enum { send_error, abort, proceed } {
         const is_stalled = if (self.request) |request|
             gaps.isStalledAt(self, request.span.offset)
@@ -617,7 +677,8 @@ pub const Transfer = struct {
         return .proceed;
     }
 
-    /// Start reading a response that has `span`.
+    /// Start reading missing slices from an origin's or a peer's response, whose body has the bytes
+    /// `span` of the file.
     pub fn openStream(
         self: *Transfer,
         scratch: *Scratch,
@@ -643,7 +704,9 @@ pub const Transfer = struct {
         if (self.stream.?.isFromPeer()) self.peer_bytes += count;
     }
 
-    /// Close a response that has ended or broken. Returns false if too many have broken.
+    /// Close the response from which missing slices were read, after it has ended or broken.
+    /// Returns false if too many responses in a row have broken, so that the download must be
+    /// aborted.
     pub fn endStream(self: *Transfer) bool {
         const stream = self.stream.?;
         const is_from_peer = stream.isFromPeer();
@@ -731,8 +794,9 @@ pub const Transfer = struct {
         return .progressed;
     }
 
-    /// Let other requests read the slice that is being filled. The next slice is locked first.
-    /// Otherwise, a fast reader could reach it, find no lock, and send its own origin request.
+    /// Let other requests read the slice that is being written to the cache. The next slice is
+    /// locked first. Otherwise, a fast reader could reach it, find no lock, and send its own origin
+    /// request.
     fn admitReaders(self: *Transfer) void {
         const fill = &self.fill.?;
         const previous = self.state.lock;
@@ -751,7 +815,8 @@ pub const Transfer = struct {
         self.write_result = self.fill.?.write(&self.unwritten, .waits);
     }
 
-    /// Check the held slice against its checksum. A corrupt one becomes a gap.
+    /// Check the slice that `hold` has pinned against its checksum. A corrupt slice is removed from
+    /// the cache, and is then fetched again like any missing one. This runs in the thread pool.
     pub fn verifyHeld(self: *Transfer) void {
         verification.run(self.file.loop.slab, self.held.?.slice);
     }
