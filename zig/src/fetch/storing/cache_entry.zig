@@ -1,5 +1,6 @@
-//! Converts an evaluated response to the objects that the slab stores: the response and its Vary
-//! marker.
+//! Converts a cacheable response to the objects that the cache (the slab) stores. One is the
+//! response itself. If it has a Vary header, the other is the URL's *Vary marker*, which is stored
+//! under the URL's own key and lists its variants and the headers that select them.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -32,26 +33,33 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Slab = @import("../../slab/slab.zig").Slab;
 const Spec = @import("../../slab/fill.zig").Spec;
 
-/// The two largest times are reserved.
+/// The latest Unix time that a cached object's timestamps can have. The two larger values are
+/// reserved for special meanings, such as "never expires".
 const time_s_max = abi_types.time_never - 2;
-/// A URL can have many variants, so only a sample is examined: this many of the oldest, and as many
-/// of the newest.
+/// A URL can have many cached variants, so functions that compare them examine only a sample: this
+/// many of the oldest, and as many of the newest.
 const variant_sample_half = 16;
 
-/// What to write for one response. All of it outlives the current step.
+/// Describes the cache objects to write for one response: the response itself and, if it has
+/// variants, the entry that lists them. Its memory stays valid while the miss waits for the disk.
 pub const Objects = struct {
     response: Spec,
-    /// The Vary marker, if it is new or has changed.
+    /// The entry that lists the URL's variants and the headers that select them (its Vary marker).
+    /// It is null unless that entry must be written, because it is new or has changed.
     marker: ?Spec = null,
     marker_body: []const u8 = "",
-    /// The generation at the primary key that the marker is based on.
+    /// The generation of the cache entry from which the new list of variants (`marker`) was
+    /// derived. The list is stored only if that entry is still the same, so that concurrent writes
+    /// do not lose each other's variants.
     marker_replaces: u32 = 0,
     obsolete_keys: []const []const u8 = &.{},
-    /// The reason code if the response cannot be stored, whatever space there is.
+    /// Why the response cannot be cached however much space is free, for example because its
+    /// metadata is too large. Null if it can be.
     rejection: ?Reason = null,
 };
 
-/// Return the headers of a stored response as a hit would send them, with rebased dates.
+/// Return the headers of a cached response as a hit would send them. If a 304 has refreshed the
+/// response without rewriting its headers, Date and Expires are moved forward accordingly.
 pub fn readHeaders(scratch: *Scratch, object: *const object_layout.Object) Scratch.Error!Headers {
     const lines = try scratch.concat(&.{object.headers()});
     if (object.state() == .live and object.bodyLength() > date_rebase.moved_body_bytes) {
@@ -60,13 +68,15 @@ pub fn readHeaders(scratch: *Scratch, object: *const object_layout.Object) Scrat
     return Headers.parse(scratch, lines);
 }
 
-/// Return the metadata of an object that a lookup has found.
+/// Decode the metadata of a cached object, such as its tags and Vary values. The result has default
+/// values if that metadata is missing or unreadable.
 pub fn readMetadata(scratch: *Scratch, object: *const Object) Scratch.Error!Metadata {
     return try metadata.decode(scratch, object.meta()) orelse .{};
 }
 
-/// Describe the objects for a new response. `base` has the metadata that does not come from the
-/// response, such as the layout of a sliced file. The caller sets the body length.
+/// Build the description of the cache objects to write for a new response: its key, headers, TTL
+/// and metadata. `base` has the metadata that does not come from the response, such as the layout
+/// of a sliced file. The caller must set the body length.
 pub fn create(
     input: *Input,
     cache: *const CacheUse,
@@ -83,8 +93,9 @@ pub fn create(
     return objects;
 }
 
-/// Choose the key and the Vary marker for a response that varies by `meta.vary_names`, and record
-/// them in `meta`. The caller completes `response`, which has only its key.
+/// Choose the cache key of a response that varies by the headers in `meta.vary_names`, and update
+/// the URL's list of variants (its Vary marker) if necessary. The choice is also recorded in
+/// `meta`. In the result, `response` has only its key, and the caller must complete it.
 pub fn place(input: *Input, scratch: *Scratch, meta: *Metadata, headers: Headers) Error!Objects {
     const key = input.primaryKey();
     var objects = Objects{ .response = .{ .key = key, .owner = input.owner(), .body_length = 0 } };
@@ -169,7 +180,9 @@ fn addMarker(
     };
 }
 
-/// Describe `cache.stale` after a 304. Also returns whether more than its timestamps has changed.
+/// Build the description of a stale cached response as it is after a 304, with its new headers and
+/// TTL. The second result is true if more than its timestamps has changed, so that the object must
+/// be written again instead of being refreshed in place.
 pub fn update(
     input: *Input,
     cache: *const CacheUse,
@@ -230,7 +243,8 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
     return meta;
 }
 
-/// Complete `objects.response`, except for its body length.
+/// Fill in the status, headers, metadata and TTL of the cache object to write (`objects.response`).
+/// The caller must still set its body length.
 pub fn describe(
     input: *Input,
     cache: *const CacheUse,
@@ -266,7 +280,9 @@ pub fn describe(
     };
 }
 
-/// Like `describe`, without the times.
+/// Fill in the status, headers, flags and metadata of the cache object to write
+/// (`objects.response`), and add its URL to its cache groups. The caller must still set its age,
+/// TTL and body length.
 pub fn describeHead(
     input: *Input,
     cache: *const CacheUse,
@@ -326,7 +342,8 @@ pub fn clampTime(time_s: i64) u32 {
 
 // ---------------------------------------------------------------- stored variants
 
-/// Whether the response at a primary key, or one of its variants, has this entity tag.
+/// Whether the response that is cached under a URL's key, or one of its variants, has this ETag. Of
+/// a URL with many variants, only the oldest and the newest are examined.
 pub fn hasEntityTag(
     slab: *Slab,
     scratch: *Scratch,
@@ -343,8 +360,9 @@ pub fn hasEntityTag(
     return false;
 }
 
-/// Whether a URL's Vary marker lists a header on which the origin's responses no longer vary. The
-/// marker is then replaced, so that this header stops splitting the cache.
+/// Whether a URL's cached variants are selected by a header that the origin no longer lists in
+/// Vary. The entry that lists these headers, the Vary marker, is then replaced, so that this header
+/// stops splitting the cache.
 ///
 /// Some origins list a header in Vary only if the request has it. One response with a shorter list
 /// is therefore not enough: no fresh variant may depend on the header either. A variant is ignored
@@ -390,7 +408,8 @@ fn isTooWide(
     return true;
 }
 
-/// Return a hash that identifies a representation, or null if it has no validator.
+/// Return a hash that is equal for responses with the same content, based on their ETag or
+/// Last-Modified and their CORS origin. Returns null if the response has neither validator.
 fn identify(headers: Headers) ?u64 {
     const validator = entity_tag.of(headers) orelse headers.first("last-modified") orelse {
         return null;
@@ -431,7 +450,9 @@ fn findMarker(
     return .{ .nonce = meta.nonce, .names = meta.vary_names, .variants = meta.variants };
 }
 
-/// Return an object for reading its head in this iteration. It may be soft-purged or unverified.
+/// Return the cached object with this key for reading its headers and metadata, or null if it is
+/// missing, purged or corrupt. It may be soft-purged, and its body may not have been verified. It
+/// is valid only during the current iteration of the event loop.
 fn findHead(slab: *Slab, key: []const u8) ?*object_layout.Object {
     const object =
         slab.pages.object((slab.findMatch(slab.hashKey(key), key) orelse return null).ref);

@@ -1,4 +1,4 @@
-//! Writes a response to the slab.
+//! Writes a response to the cache (the slab). One such write is called a *fill*.
 //!
 //! A body that has arrived completely is stored before the client gets it. Any other body is
 //! streamed: the fill runs at the origin's speed, and all clients, including the first, read the
@@ -30,43 +30,53 @@ const Precondition = @import("../../slab/purge/purge_history.zig").Precondition;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Slot = @import("../../shared/active_fills.zig").Slot;
 
-/// Larger copies run in the thread pool, and larger bodies are not stored while the disk is behind.
+/// The size up to which a body counts as small when it is written to the cache. A larger one is
+/// copied within the cache only in the thread pool, and is not stored while the disk cannot keep
+/// up.
 const small_bytes_max = 256 << 10;
-/// A write that takes this long shows that the disk cannot keep up with the origins.
+/// If a cache write has been pending for this long, the disk cannot keep up with the origins. Large
+/// responses are then passed through without being stored.
 const disk_behind_ms = 2000;
 const watch_interval_ms = 1000;
-/// A fill without readers may use an origin connection for this long.
+/// A response that is being written to the cache is aborted if no client has been reading it for
+/// this long, so that it does not occupy an origin connection indefinitely.
 const unread_s_max = 30;
-/// A fill without readers is aborted after only this long if it also receives less than
-/// `slow_bytes_per_s`, because it is then probably an endless stream.
+/// A response that is being written to the cache is aborted after only this long if no client reads
+/// it, and it also arrives at less than `slow_bytes_per_s`. It is then probably an endless stream.
 const unread_slow_s_max = 2;
 const slow_bytes_per_s = 65536;
-/// How often a response is placed again because other fills have changed its Vary marker.
+/// How often storing a variant is retried because concurrent requests have changed the URL's list
+/// of variants (its Vary marker) in the meantime.
 const attempts_max = 16;
 
 const WriteError = fill.BeginError || fill.BufferError || error{Corrupt};
 
-/// A finished object. The caller takes over the writer's pin.
+/// A cache object whose body has been written completely. `is_stored` is false if only its current
+/// readers get it, for example after a purge. The object is pinned, and the caller must unpin it.
 pub const Finished = struct { object: *Object, is_stored: bool };
 
-/// The result of `CacheFill.open`.
+/// The result of starting to write a response to the cache (`CacheFill.open`).
 pub const Opening = union(enum) {
-    /// Call `writeBlocking` in the thread pool, and then `open` again.
+    /// The write would wait for the disk. The caller must run `writeBlocking` in the thread pool,
+    /// and then call `open` again.
     needs_job,
-    /// The fill cannot start, and has consumed nothing. Without a reason, the response must be
-    /// placed again under a newer Vary marker.
+    /// The response cannot be written to the cache for this reason, and none of its body has been
+    /// consumed. Null means that another request has changed the URL's list of variants, so that
+    /// the caller must choose the key again and retry.
     refused: ?Reason,
-    /// The whole body has been written.
+    /// The whole body was already available, and has been written to the cache.
     finished: Finished,
-    /// Clients can read this object while `append` writes its body.
+    /// The cache object has been created. Clients can read it while `append` writes the rest of its
+    /// body.
     readable: *Object,
 };
 
-/// The result of `CacheFill.append`.
+/// The result of writing the next part of a body to the cache (`CacheFill.append`).
 pub const Progress = enum {
-    /// Call `writeBlocking` in the thread pool, and then `append` again.
+    /// The write would wait for the disk. The caller must run `writeBlocking` in the thread pool,
+    /// and then call `append` again.
     needs_job,
-    /// No bytes have arrived.
+    /// No new body bytes have arrived from upstream, so nothing was written.
     idle,
     written,
     out_of_space,
@@ -80,8 +90,8 @@ pub fn isDiskBehind(input: *const Input, body_length: ?u64) bool {
         input.loop().now_ms > oldest_ms + disk_behind_ms;
 }
 
-/// Return the condition for storing what the miss has fetched: no purge since its lookup may match
-/// the response.
+/// Return the condition under which a fetched response may be added to the cache: no purge since
+/// the request's cache lookup matches it. Otherwise, the response could predate that purge.
 pub fn noPurgeSince(input: *const Input, cache: *const CacheUse) Precondition {
     return .{
         .history = &input.loop().shared.purge_history,
@@ -90,9 +100,9 @@ pub fn noPurgeSince(input: *const Input, cache: *const CacheUse) Precondition {
     };
 }
 
-/// Return the condition for refreshing or copying `cache.stale`. It also covers the purges that
-/// were still pending during the lookup. They would have removed the old object, but would not
-/// match its new copy.
+/// Return the condition under which a revalidated response may be refreshed or copied in the cache:
+/// no purge since the lookup matches it. This includes the purges that were still pending during
+/// the lookup. They would have removed the old object, but would not match its new copy.
 pub fn noPurgeOfStale(input: *const Input, cache: *const CacheUse) Precondition {
     var condition = noPurgeSince(input, cache);
     condition.since = cache.enforced_purge_sequence;
@@ -107,13 +117,16 @@ fn isHtml(header_lines: []const u8) bool {
 pub const CacheFill = struct {
     input: *const Input,
     cache: *const CacheUse,
-    /// The response, and its body as it is stored. Both outlive the fill.
+    /// The upstream response that is being cached, and the filter that yields its body in the form
+    /// in which it is stored, such as compressed. Both must outlive this cache write.
     fetch: *const Fetch,
     body: *BodyFilter,
     objects: Objects,
-    /// For a revalidation that has changed the headers: the object whose body is copied.
+    /// If a 304 has changed the headers of a cached response, the old object. Its body is copied
+    /// into a new object with the new headers. Null if the body comes from upstream.
     source: ?*Object,
-    /// The client's response head, until it is sent.
+    /// The command that sends the response headers to the client. It is held until the new cache
+    /// object can be read, and is null afterward.
     head: ?*Command,
     reason: Reason,
     is_check: bool,
@@ -122,24 +135,29 @@ pub const CacheFill = struct {
     // Unfinished objects, each with the writer's pin.
     marker: ?*Object = null,
     object: ?*Object = null,
-    /// A copy of a finished body of unknown length, in slots of the right size.
+    /// If the body's length was not known in advance: a copy of the finished object in memory of
+    /// the right size, which is stored instead so that no space is wasted.
     compacted: ?*Object = null,
 
-    /// The result of `writeBlocking`, until the next step has used it.
+    /// The result of a cache write that has run in the thread pool, until `open` or `append` has
+    /// picked it up.
     job_result: ?WriteError!void = null,
     job_started_us: u64 = 0,
-    /// The time spent in jobs, during which the origin may have had to wait for this node.
+    /// The total time for which this cache write has waited for the thread pool. It is subtracted
+    /// from the measured fetch time, because the origin may have been waiting for this node.
     waited_us: u64 = 0,
     slot: ?*Slot = null,
     handle: u64 = 0,
-    /// Whether the first client gets only a part of the body.
+    /// Whether the client that caused the fetch gets only a range of the body that is being cached.
     is_for_range: bool = false,
-    /// Whether the complete body goes only to the first client.
+    /// Whether the complete response was not added to the cache after all, for example because of a
+    /// purge, so that only the client that caused the fetch gets it.
     is_discarded: bool = false,
     charged_bytes: u64 = 0,
     watch: struct { next_ms: u64 = 0, filled: u64 = 0, unread_s: u32 = 0, slow_s: u32 = 0 } = .{},
 
-    /// Abort whatever has not been published. No job may be running.
+    /// Release the resources of a cache write, and abort the objects that it has not added to the
+    /// cache. No job of it may still be running in the thread pool.
     pub fn deinit(self: *CacheFill) void {
         const loop = self.input.loop();
         if (self.slot) |slot| loop.shared.active_fills.remove(slot, self.handle);
@@ -153,8 +171,10 @@ pub const CacheFill = struct {
         if (!self.input.is_background) _ = loop.shared.background_count.fetchSub(1, .seq_cst);
     }
 
-    /// Apply the eviction policy and the node's limits on fills, and reserve space. Returns why the
-    /// fill cannot start. The policy cannot refuse a response that `is_needed`.
+    /// Decide whether a response may be written to the cache, under the admission policy and the
+    /// node's limits on concurrent writes, and reserve space for it. Returns null if so, and
+    /// otherwise the reason. With `is_needed`, the admission policy cannot reject it, but the
+    /// limits still apply.
     pub fn admit(self: *CacheFill, is_needed: bool) ?Reason {
         if (self.objects.rejection) |rejection| return rejection;
         self.objects.response.traits = self.describe();
@@ -168,7 +188,9 @@ pub const CacheFill = struct {
         return null;
     }
 
-    /// Return what the eviction policy needs to know. The rest of a body's transfer is estimated.
+    /// Return the properties from which the eviction policy estimates the value of the new object,
+    /// such as how long it takes to fetch and whether it is a page. If the body is still arriving,
+    /// the remaining time is estimated from its length.
     fn describe(self: *const CacheFill) miss_cost.Traits {
         const spec = &self.objects.response;
         const left_bytes = if (self.isStreamed()) self.body.length orelse 0 else 0;
@@ -201,7 +223,8 @@ pub const CacheFill = struct {
         return true;
     }
 
-    /// Allocate the objects, and publish the response or open it for readers.
+    /// Allocate the cache objects for the response. If its body is complete, write it and add it to
+    /// the cache. Otherwise, let clients read the object while the rest arrives.
     pub fn open(self: *CacheFill) Opening {
         (self.write() orelse return .needs_job) catch |err| {
             return .{ .refused = if (err == error.TooLarge) .too_large else .slab_full };
@@ -218,7 +241,8 @@ pub const CacheFill = struct {
         return .{ .readable = self.object.? };
     }
 
-    /// Return the client's response head, which the caller then owns.
+    /// Return the command that sends the response headers to the client, which this cache write has
+    /// been holding. The caller takes ownership of it.
     pub fn takeHead(self: *CacheFill) *Command {
         defer self.head = null;
         return self.head.?;
@@ -250,7 +274,9 @@ pub const CacheFill = struct {
 
     // ------------------------------------------------------------ writing
 
-    /// Do all pending slab work, or return null if that would block.
+    /// Write the pending data to the cache without blocking, or pick up the result if the thread
+    /// pool has done so. Returns null if the write would wait for the disk, and must run in that
+    /// pool.
     fn write(self: *CacheFill) ?WriteError!void {
         if (self.job_result) |result| {
             self.job_result = null;
@@ -263,13 +289,14 @@ pub const CacheFill = struct {
         return null;
     }
 
-    /// Do the work for which a step has returned `needs_job`. Runs in the thread pool.
+    /// Do the cache write that could not be done without waiting for the disk, after `open` or
+    /// `append` has returned `needs_job`. This runs in the thread pool.
     pub fn writeBlocking(self: *CacheFill) void {
         self.job_result = self.writeToSlab(.waits);
     }
 
-    /// Allocate the objects and append the pending bytes. After an error it resumes where it
-    /// stopped.
+    /// Allocate the cache objects if that has not been done, and append the pending body bytes.
+    /// After an error such as `WouldWait`, another call resumes where this one has stopped.
     fn writeToSlab(self: *CacheFill, blocking: Blocking) WriteError!void {
         const slab = self.input.loop().slab;
         if (self.object == null) {
@@ -297,7 +324,9 @@ pub const CacheFill = struct {
 
     // ------------------------------------------------------------ starting the response
 
-    /// Make the variant reachable. Returns false if its Vary marker is out of date.
+    /// Store the URL's updated list of variants (its Vary marker), so that lookups can find the new
+    /// variant, and delete the variants that it replaces. Returns false if another request or a
+    /// purge has changed that list in the meantime.
     fn publishMarker(self: *CacheFill) bool {
         const slab = self.input.loop().slab;
         if (self.marker) |marker| {
@@ -329,7 +358,8 @@ pub const CacheFill = struct {
         return .{ .finished = .{ .object = object, .is_stored = is_stored } };
     }
 
-    /// Add the fill to the table of active fills. Returns false if that is full.
+    /// Add this cache write to the node's table of writes in progress, in which other requests find
+    /// objects that are still arriving. Returns false if that table is full.
     fn list(self: *CacheFill) bool {
         const loop = self.input.loop();
         self.handle = loop.slab.handleOf(self.object.?);
@@ -351,12 +381,15 @@ pub const CacheFill = struct {
 
     // ------------------------------------------------------------ streaming
 
-    /// Whether the body must be read before the next `append`.
+    /// Whether the caller must read more of the response body before the next `append`. It must not
+    /// if a write has just finished in the thread pool, because `append` has to process its result
+    /// first.
     pub fn needsBytes(self: *const CacheFill) bool {
         return self.job_result == null;
     }
 
-    /// Write the output of the body filter, and clear it.
+    /// Write the body bytes that have arrived since the last call to the cache object, and remove
+    /// them from the body filter's output.
     pub fn append(self: *CacheFill) Progress {
         const body = self.body;
         if (self.needsBytes()) {
@@ -377,7 +410,9 @@ pub const CacheFill = struct {
         self.input.loop().shared.notifyFill(self.handle);
     }
 
-    /// Store the object whose body has ended. Returns null if it is incomplete.
+    /// Add a streamed response to the cache after its body has ended. If it was purged meanwhile or
+    /// fails its digest check, it is only completed for its current readers. Returns null if the
+    /// body is incomplete.
     pub fn publishStreamed(self: *CacheFill) ?Finished {
         const slab = self.input.loop().slab;
         var object = self.object.?;
@@ -397,7 +432,8 @@ pub const CacheFill = struct {
         return .{ .object = object, .is_stored = is_stored };
     }
 
-    /// Leave only the bytes that have not been written in the output of the body filter.
+    /// Remove the bytes that are already in the cache object from the buffered body. Call when
+    /// caching is abandoned midway, so that the client does not get these bytes twice.
     pub fn dropWrittenOutput(self: *CacheFill) void {
         const output = &self.body.output;
         output.replaceRangeAssumeCapacity(0, output.items.len - self.unwritten.len, &.{});
@@ -409,16 +445,19 @@ pub const CacheFill = struct {
         return self.fetch.is_silent and !self.objects.response.traits.kind.is_page;
     }
 
-    /// Return the time until `checkUnread` is due.
+    /// Return the milliseconds until the next periodic check of whether any client is still reading
+    /// the response that is being cached (`checkUnread`).
     pub fn findCheckWaitMs(self: *const CacheFill) u64 {
         return self.watch.next_ms -| self.input.loop().now_ms;
     }
 
-    /// Measure the last interval, and return whether the fill has had no reader for too long.
+    /// Return whether a response that is being written to the cache should be aborted, because no
+    /// client has read it for too long. Call once a second: each call updates the counts of seconds
+    /// without a reader and with slow progress.
     pub fn checkUnread(self: *CacheFill) bool {
         const watch, const object = .{ &self.watch, self.object.? };
         const is_unread = !self.hasReaders();
-        // A revalidation has no reader, and is wanted all the same.
+        // A revalidation is wanted even if it has no reader, so it never counts as too slow.
         const is_slow = self.cache.stale == null and
             object.filled() - watch.filled < slow_bytes_per_s;
         watch.unread_s = if (is_unread) watch.unread_s + 1 else 0;

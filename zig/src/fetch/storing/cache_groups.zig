@@ -5,7 +5,8 @@ const Input = @import("../state/input.zig").Input;
 const Reference = @import("../../http/uri_reference.zig").Reference;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Add the request's URL to cache groups, before its response is stored.
+/// Add the request's URL to the cache groups that its response names (RFC 9875), so that
+/// invalidating one of them removes the response. Call before the response is stored.
 pub fn join(
     input: *const Input,
     cache: *const CacheUse,
@@ -28,7 +29,8 @@ pub fn join(
     }
 }
 
-/// Prefix a group's name with the origin, which is its scope (RFC 9875 section 2.1).
+/// Return the name of a cache group, prefixed with the scheme and host of the request. Equal names
+/// on different hosts are different groups (RFC 9875 section 2.1).
 pub fn qualify(
     input: *const Input,
     scratch: *Scratch,

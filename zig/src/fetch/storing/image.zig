@@ -28,7 +28,8 @@ const Transformed = @import("../../rules/origin/response_rules.zig").Transformed
 const Verifier = @import("../../http/caching/digest.zig").Verifier;
 
 const image_bytes_max = 32 << 20;
-/// Python has this much time in addition to its own deadline, the site's `wait`.
+/// When an image is converted, the engine waits for Python's reply for the site's `wait` setting
+/// plus this margin. Python applies `wait` itself, so the margin lets its reply arrive first.
 const reply_margin_ms = 2000;
 
 const result_header = "NeuroCache-Image";
@@ -44,7 +45,8 @@ const body_headers = http_headers.staticNames(&.{
 });
 const validators = http_headers.staticNames(&.{ "etag", "last-modified" });
 
-/// Mirrors `Result` in neuro/features/images/converter.py.
+/// Python's reply to a request to convert an image: the converted image, or the reason why the
+/// original is served instead. Mirrors `Result` in neuro/features/images/converter.py.
 const Result = union(enum) {
     converted: struct { media_type: []const u8, body: []const u8 },
     @"not-smaller",
@@ -53,7 +55,8 @@ const Result = union(enum) {
     failed,
     pending,
 
-    /// Return how long the original is cached if a later conversion may succeed.
+    /// Return for how many seconds the unconverted image is cached, if a later attempt to convert
+    /// it may succeed. Returns null if the result is final, so that the normal TTL applies.
     fn retryAfterS(self: Result) ?i64 {
         return switch (self) {
             .pending => 2,
@@ -64,26 +67,32 @@ const Result = union(enum) {
     }
 };
 
-/// What a miss must do after `Image.convert`.
+/// What the caller must do next after a call of `Image.convert`, which converts an origin's image.
 pub const Step = union(enum) {
-    /// Store or forward the response.
+    /// The image is converted or needs no conversion, so the caller can store or forward the
+    /// response.
     done,
-    /// Call again when more of the original has arrived.
+    /// The original image is incomplete. The caller must call `convert` again when more has
+    /// arrived.
     receiving,
-    /// Fail, because the original is incomplete.
+    /// The download of the original image has failed, so the caller must respond with an error.
     broken,
-    /// Pass the reply to this query to `takeReply`, and call again.
+    /// The image has been sent to Python for conversion. The caller must wait for the reply to this
+    /// query, pass it to `takeReply`, and call `convert` again.
     submitted: struct { id: u64, timeout_ms: u64 },
 };
 
-/// The conversion of one origin response.
+/// The state of resizing or re-encoding the image in one origin response.
 pub const Image = struct {
-    /// The bytes of the original that `verifier` has seen, and that count as queued.
+    /// How many bytes of the original image have been received so far. They have been added to its
+    /// digest, and count toward the node's limit on images that wait for conversion.
     charged_bytes: u64 = 0,
     verifier: ?*Verifier = null,
     result: ?Result = null,
 
-    /// Turn a response into the requested variant. `stored` is null if it will not be stored.
+    /// Convert the image in an origin's response to the format and width that the request selects,
+    /// and update the headers. This may take several calls, as the result indicates. `stored`
+    /// describes how the response will be cached, or is null if it will not be.
     pub fn convert(
         self: *Image,
         input: *Input,
@@ -115,13 +124,15 @@ pub const Image = struct {
         return .done;
     }
 
-    /// Copy Python's result into `arena`. `reply` is null after a timeout.
+    /// Decode Python's reply with the result of an image conversion, and copy it into `arena`.
+    /// `reply` is null after a timeout, which counts as the result `busy`.
     pub fn takeReply(self: *Image, arena: std.mem.Allocator, reply: ?[]const u8) Error!void {
         var reader = binary_reader.Reader{ .bytes = try arena.dupe(u8, reply orelse "") };
         self.result = reader.value(Result, arena) catch .busy;
     }
 
-    /// Forget the response, and stop counting it toward the node's limit. Idempotent.
+    /// Discard the state of an image conversion, and stop counting its bytes toward the node's
+    /// limit on images that wait for conversion. Further calls do nothing.
     pub fn reset(self: *Image, loop: *LoopContext) void {
         if (self.charged_bytes > 0) {
             _ = loop.shared.buffer_budget.image_bytes.fetchSub(self.charged_bytes, .monotonic);
@@ -129,7 +140,9 @@ pub const Image = struct {
         self.* = .{};
     }
 
-    /// Buffer the original, and submit it once it is complete.
+    /// Buffer the original image as it arrives, and send it to Python for conversion once it is
+    /// complete. The conversion is skipped if the image is too large or corrupt, or if too many
+    /// bytes of images are already waiting.
     fn receive(self: *Image, input: *Input, fetch: *Fetch, scratch: *Scratch) Error!Step {
         const budget = &input.loop().shared.buffer_budget;
         const body = fetch.reading.body.items;
@@ -186,7 +199,8 @@ pub const Image = struct {
     }
 };
 
-/// Replace Accept in `input.request` by the normal form that selects the variant.
+/// If the site converts the requested image, replace the request's Accept header with a normalized
+/// value that names the target format and width. That value selects the cached variant.
 pub fn prepareRequest(input: *Input, scratch: *Scratch) Scratch.Error!void {
     const snapshot = input.snapshot;
     var buffer: image_variant.Buffer = undefined;
@@ -207,7 +221,8 @@ pub fn prepareRequest(input: *Input, scratch: *Scratch) Scratch.Error!void {
     request.unkeyed = unkeyed.names;
 }
 
-/// Return the headers with which the origin sends the original.
+/// If the request is for an image that the node converts, return headers that make the origin send
+/// the original: `Accept: */*`, and no range if the image is resized. Other requests keep theirs.
 pub fn requestHeaders(
     input: *const Input,
     scratch: *Scratch,
@@ -220,8 +235,9 @@ pub fn requestHeaders(
     return any_format.without(scratch, .{http_headers.staticNames(&.{ "range", "if-range" })});
 }
 
-/// Make a response vary by Accept. A 304 describes the original, so adapt it to a converted
-/// `stored` response.
+/// Add `Vary: Accept` to the response for an image that the node converts. If the origin's 304
+/// revalidates a converted image (`stored`), also remove the headers that describe only the
+/// original, such as Content-Type.
 pub fn adaptResponse(
     input: *const Input,
     fetch: *const Fetch,
@@ -248,15 +264,17 @@ fn hasWidth(variant: []const u8) bool {
     return !std.mem.endsWith(u8, variant, "width=0");
 }
 
-/// Any disposition other than `inline` makes a browser save the file (RFC 6266 section 4.2).
+/// Whether a response makes a browser save the file instead of displaying it. Any
+/// Content-Disposition other than `inline` does so (RFC 6266 section 4.2).
 fn isDownload(response: Headers) bool {
     const value = response.first("content-disposition") orelse return false;
     const disposition = char_scan.trim(std.mem.sliceTo(value, ';'));
     return char_scan.isToken(disposition) and !char_scan.equalsIgnoringCase(disposition, "inline");
 }
 
-/// Whether to wait for the body. Origins mislabel images, but a body of another type and of unknown
-/// length may be an endless stream.
+/// Whether a response may be an image, so that its body is worth buffering for conversion. Origins
+/// mislabel images, so any type is accepted if the length is known. A body of another type and of
+/// unknown length may be an endless stream.
 fn mayBeImage(fetch: *const Fetch, response: Headers) bool {
     if (content_type.isLiveStream(response)) return false;
     const media_type = response.first("content-type") orelse "";
@@ -264,7 +282,9 @@ fn mayBeImage(fetch: *const Fetch, response: Headers) bool {
         std.ascii.startsWithIgnoreCase(media_type, "image/");
 }
 
-/// Whether the request selects a width, or another format of a response that could be reused.
+/// Whether an origin's image must be converted. That is so if the request selects a width. A change
+/// of format alone is worthwhile only if the result can be cached and reused. Downloads and
+/// responses with `no-transform` are never converted.
 fn needsConversion(
     input: *const Input,
     fetch: *const Fetch,
@@ -287,7 +307,9 @@ fn needsConversion(
     return entry.freshness.expiresS() > input.loop().wall_s or entry.headers.hasAny(validators);
 }
 
-/// Return the headers of the result, given those of the original.
+/// Return the response headers after an attempt to convert an image, given those of the original. A
+/// converted image gets its new Content-Type. If the conversion may succeed later, the original
+/// loses its validators and caching headers, so that no cache keeps it for long.
 fn describe(
     scratch: *Scratch,
     original: Headers,
@@ -314,7 +336,8 @@ fn describe(
     return headers.replace(scratch, .{ .name = result_header, .value = @tagName(result) });
 }
 
-/// Remove what holds only for the original bytes (RFC 9110 section 8.8.1).
+/// Remove the headers that apply only to an image's original bytes, such as Content-Type and
+/// digests, and derive a new ETag for the converted image (RFC 9110 section 8.8.1).
 fn withoutBodyHeaders(scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
     return content_coding.withDerivedTag(scratch, try headers.without(scratch, .{body_headers}));
 }

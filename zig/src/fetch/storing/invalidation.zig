@@ -1,5 +1,5 @@
-//! Removes the stored responses that an unsafe request has changed (RFC 9111 section 4.4, RFC
-//! 9875).
+//! Removes the cached responses that a write request, such as a POST, has changed (RFC 9111
+//! section 4.4, RFC 9875).
 //!
 //! Fetches in flight for those URLs are invalidated too. The client gets its response only after
 //! the removal has reached the disk, so that it reads its own write even after a crash.
@@ -18,8 +18,10 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Shared = @import("../../shared/shared_state.zig").Shared;
 const Slab = @import("../../slab/slab.zig").Slab;
 
-/// Invalidate the URLs of `found`, and the fetches of its groups. `current_etag` is that of the
-/// first URL, if the response states it. Returns the work that remains for the thread pool, if any.
+/// Remove the URLs that a write request such as a POST has changed from the cache, and keep fetches
+/// in flight from storing them or members of the changed cache groups. `current_etag` is the first
+/// URL's ETag after the write, if the response states it, and a copy with that ETag stays. Returns
+/// the blocking work that remains for the thread pool, or null if there is none.
 pub fn apply(
     input: *const Input,
     scratch: *Scratch,
@@ -33,7 +35,7 @@ pub fn apply(
     for (keys) |key| needs_flush = invalidateKey(loop.shared, loop.slab, key) or needs_flush;
     if (found.groups.len == 0) {
         if (!needs_flush or !loop.slab.arena.isFile()) return null;
-        // All threads of the pool may be waiting for the thaw.
+        // If the file system is frozen, all threads of the pool may be blocked until it resumes.
         if (loop.slab.arena.probe.check() == .frozen) {
             control_plane.notify(input, "invalidation-failed", "the file system is frozen");
             return null;
@@ -49,7 +51,9 @@ pub fn apply(
     return flush;
 }
 
-/// Return the primary keys of the URIs, under either scheme, with and without implicit Vary.
+/// Return all cache keys to remove for the URLs that a write request has changed. Each URL has keys
+/// for HTTP and HTTPS, and for each of these a separate key for requests from scripts and
+/// prefetches. A key whose cached response already has `current_etag` is omitted.
 fn listKeys(
     input: *const Input,
     scratch: *Scratch,
@@ -74,7 +78,8 @@ fn listKeys(
     return keys.items;
 }
 
-/// Invalidate a primary key and its fetches. Returns whether the slab must be flushed.
+/// Remove a URL's key from the cache, and keep the fetches in flight for it from storing their
+/// responses. Returns true if the cache must be flushed to disk to make that durable.
 ///
 /// A key that is neither stored nor being fetched stays out of the purge history and the journal,
 /// so that a flood of POST requests fills neither. The fetches are checked before the slab, because
@@ -93,14 +98,16 @@ pub fn invalidateKey(shared: *Shared, slab: *Slab, key: []const u8) bool {
     return true;
 }
 
-/// Invalidates cache groups, which can be large, and makes all removals durable.
+/// The blocking part of the invalidation after a write request. It removes the members of the
+/// changed cache groups, which can be many, and syncs all removals to disk.
 pub const Flush = struct {
     shared: *Shared,
     slab: *Slab,
     group_hashes: [tags.groups_max]u64 = undefined,
     group_count: usize,
 
-    /// This blocks, so it must run in the thread pool.
+    /// Remove the members of the invalidated cache groups, and sync the cache file to disk. This
+    /// blocks, so it must run in the thread pool.
     pub fn run(self: *Flush) error{System}!void {
         if (self.group_count > 0) self.invalidateGroups();
         if (self.slab.arena.isFile()) try self.slab.flush();

@@ -6,13 +6,15 @@ const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
 const Object = @import("../../arena/object_layout.zig").Object;
 const Slab = @import("../../slab/slab.zig").Slab;
 
-/// Whether the body must be read from the disk and verified before it is served.
+/// Whether a cached body must be read from the disk and checked for corruption before its response
+/// starts. That is so if it has not been verified since a restart, and is not in memory.
 pub fn isNeeded(slab: *Slab, object: *Object) bool {
     return object.isUnverified() and !body_disk_reads.isResident(slab, object);
 }
 
-/// Load a pinned body and compare it with its checksum. A corrupt or unreadable one is removed.
-/// This blocks, so it must run in the thread pool.
+/// Read a cached object's body from the disk and compare it with its checksum. A corrupt or
+/// unreadable object is removed from the cache. The caller must have pinned the object. This
+/// blocks, so it must run in the thread pool.
 pub fn run(slab: *Slab, object: *Object) void {
     if (body_disk_reads.load(slab, object, 0, object.filled())) {
         _ = corruption_check.verify(slab, object);
