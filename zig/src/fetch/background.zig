@@ -108,8 +108,8 @@ pub fn execute(misses: *Misses, result_event: *Blob, encoded: []const u8) void {
 const Arguments = struct {
     kind: Kind,
     scheme: request_semantics.Scheme,
-    /// The cache key to fetch. It is the key of the URL, or that of one variant if the fetch
-    /// refreshes that variant.
+    /// The cache key to fetch. It is the key of the URL, or the key of a single variant if the
+    /// fetch refreshes that variant.
     key: []const u8,
     /// The request line and headers of the background request, in HTTP/1.1 syntax.
     head: []const u8,

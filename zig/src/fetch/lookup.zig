@@ -365,7 +365,7 @@ fn findForBrowserPrefetch(input: *const Input, scratch: *Scratch) Scratch.Error!
 }
 
 /// Look up the cached response for `message`, and decide whether to serve it, revalidate it or
-/// fetch a new one. `message` may differ from the client's own request, for example in
+/// fetch a new one. `message` may differ from what the client has sent, for example in
 /// Accept-Encoding.
 pub fn findAndDecideFor(
     input: *const Input,

@@ -457,7 +457,8 @@ pub const Miss = struct {
         self.queue = null;
     }
 
-    /// Return the first miss in one of the queues of `Misses`.
+    /// Return the miss that has waited longest in a queue, such as the one for compression, or null
+    /// if the queue is empty.
     pub fn firstIn(queue: *const List) ?*Miss {
         return @alignCast(@fieldParentPtr("in_queue", queue.first orelse return null));
     }

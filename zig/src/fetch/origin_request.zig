@@ -38,7 +38,8 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 /// further effect (RFC 9110 section 9.2.2).
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
 
-/// Set `input.request` to the client's request as the cache and the origin see it.
+/// Derive the request that the cache and the origin see from the client's request, by applying the
+/// site's rules and adding the forwarding headers. The result is stored in `input.request`.
 pub fn prepare(input: *Input, scratch: *Scratch) Error!void {
     const snapshot = input.snapshot;
     const request = &snapshot.request;

@@ -279,7 +279,9 @@ fn runTimers(misses: *Misses) void {
     }
 }
 
-/// Return how long the thread may sleep before `runQueues` has work, or null for no limit.
+/// Return how long the thread may sleep before one of its misses has work, such as an expired
+/// timer, or a batch of messages to Python is due. The result is in milliseconds, or null for no
+/// limit.
 pub fn sleepMs(misses: *Misses) ?u64 {
     if (misses.compressing.first != null) return 0;
     const now_ms = misses.loop().now_ms;

@@ -57,7 +57,8 @@ pub const Stage = union(enum) {
     /// use the miss, which may have been freed.
     pub const JobWait = struct { is_active: bool = true };
 
-    /// Whether a miss may go from one stage to another. It may finish in any stage.
+    /// Whether the state machine of a cache miss allows a transition from one stage to another. The
+    /// transition to `finished` is always allowed.
     pub fn allowsTransition(from: Tag, to: Tag) bool {
         return to == .finished or std.mem.indexOfScalar(Tag, successorsOf(from), to) != null;
     }

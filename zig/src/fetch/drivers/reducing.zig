@@ -303,7 +303,8 @@ pub const Action = enum {
     /// headers could not be removed from the next such request either, so the key becomes a
     /// hit-for-miss.
     withhold_always,
-    /// Treat the response as uncacheable.
+    /// Treat the response as uncacheable, because it was never declared public and could otherwise
+    /// reach other clients after a later 304 or during an outage.
     reject,
     /// Discard the response, and send the request again with the client headers that the origin
     /// needs; see `repeat`.

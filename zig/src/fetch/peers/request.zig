@@ -1,7 +1,7 @@
 //! Decides which peer a miss tries next, what it sends there, and how long it waits.
 //! drivers/peering.zig acts on the decisions.
 //!
-//! A peer gets the client's own request and applies the site's rules itself. Requests whose
+//! A peer gets the client's original request and applies the site's rules itself. Requests whose
 //! response cannot be shared go to a peer only if this node cannot reach the origin.
 //!
 //! Each key has an *owner*, the node that fetches it from the origin for all nearby nodes. For a
@@ -64,7 +64,7 @@ pub const State = struct {
     /// peer's response is stored here. It is computed once, so that a request that tries several
     /// peers counts only once.
     rating: ?Rating = null,
-    /// How this node's own request to the origin has failed, if that is why it now tries peers. The
+    /// How this node's request to the origin has failed, if that is why it now tries peers. The
     /// client gets this error if no peer succeeds.
     origin_failure: ?Cause = null,
 
@@ -219,7 +219,8 @@ pub fn chooseSources(
     }
 }
 
-/// Choose the peers to try for the missing slices of a file.
+/// Choose the peers to try for the missing slices of a file. With `uses_owner`, these start with
+/// the node that fetches the file for all nearby nodes.
 pub fn chooseSliceSources(
     self: *State,
     input: *const Input,

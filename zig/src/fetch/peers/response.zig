@@ -261,7 +261,8 @@ fn discard(input: *const Input, counter: Counter) Verdict {
     return .unusable;
 }
 
-/// Record why the peer has not stored its response. `detail` is from its Cache-Status.
+/// Record why another node has not cached the response that it has sent, for this node's logs and
+/// reports. `detail` is the reason code from that node's Cache-Status header.
 fn recordRefusal(
     self: *request.State,
     input: *Input,

@@ -5,7 +5,7 @@
 //! and purged like any other. slab/slice_layout.zig has the format.
 //!
 //! A manifest also records the size of the slices, and a nonce that identifies this version of the
-//! file in their keys. This file decides what to request and whether the response becomes a
+//! file in their keys. This source file decides what to request and whether the response becomes a
 //! manifest. A miss that serves a manifest continues in transfer.zig. See
 //! docs/development/decisions/0097-slices.md.
 

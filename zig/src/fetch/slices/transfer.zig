@@ -49,9 +49,9 @@ const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
 const Upstream = @import("../forwarding/body_filter.zig").Upstream;
 
-/// The furthest that slices of a file are fetched ahead of the client. The read-ahead is one slice
-/// plus as much as the client has already received, up to this limit. A client that leaves has then
-/// cost the origin at most about twice what it got.
+/// How far beyond the client's position the slices of a file may be fetched. The read-ahead is one
+/// slice plus as much as the client has already received, up to this limit. A client that leaves
+/// has then cost the origin at most about twice what it got.
 pub const read_ahead_bytes_max = 16 << 20;
 /// The most bytes that are read and discarded from an open origin response to reach a missing
 /// slice. For a longer distance, a new request is faster.

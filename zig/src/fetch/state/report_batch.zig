@@ -17,7 +17,7 @@ pub const ReportBatch = struct {
 
     /// Add a message to the batch that waits to be sent to Python. The batch takes ownership of it,
     /// so it may outlive its request. A new batch is due at the next multiple of `interval_ms`, and
-    /// a full one is sent at once.
+    /// a full one is sent early.
     pub fn add(
         self: *ReportBatch,
         loop: *LoopContext,

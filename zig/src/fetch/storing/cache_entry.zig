@@ -451,8 +451,8 @@ fn findMarker(
 }
 
 /// Return the cached object with this key for reading its headers and metadata, or null if it is
-/// missing, purged or corrupt. It may be soft-purged, and its body may not have been verified. It
-/// is valid only during the current iteration of the event loop.
+/// missing, hard-purged or corrupt. It may be soft-purged, and its body may not have been verified.
+/// It is valid only during the current iteration of the event loop.
 fn findHead(slab: *Slab, key: []const u8) ?*object_layout.Object {
     const object =
         slab.pages.object((slab.findMatch(slab.hashKey(key), key) orelse return null).ref);

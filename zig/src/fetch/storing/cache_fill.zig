@@ -83,7 +83,8 @@ pub const Progress = enum {
     corrupt,
 };
 
-/// Whether storing a large body now would slow its readers down to the speed of the disk.
+/// Whether a body is too large to be cached now, because earlier writes show that the disk cannot
+/// keep up. Storing it would slow its readers down to the speed of the disk.
 pub fn isDiskBehind(input: *const Input, body_length: ?u64) bool {
     const oldest_ms = input.context.oldest_write_ms orelse return false;
     return (body_length orelse 0) > small_bytes_max and
