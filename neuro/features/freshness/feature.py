@@ -1,4 +1,6 @@
-"""Connects the watchers and the path of background requests to a node."""
+"""Connects the background checks, which keep a site's cached pages current, to the rest of a node.
+It also provides the queues through which other features send background requests.
+"""
 
 from __future__ import annotations
 
@@ -58,17 +60,25 @@ READ_PAGE_VIEWS: Final[Procedure[str, NodePageViews]] = Procedure(
 
 
 class StalenessBudget(Protocol):
-    """The policy for the expired objects that the checks leave to it."""
+    """The interface of the policy that serves expired objects while the share of outdated responses
+    stays below a limit. It decides about the objects that background checks do not keep current.
+    """
 
     def covers(self, key: bytes, at_s: float) -> bool:
-        """Whether it would pay for serving an object that has expired at this Unix time."""
+        """Whether the limit on outdated responses would allow serving this object stale at the Unix
+        time `at_s`.
+        """
 
     def record_fetch(self, key: bytes, report: FetchReport) -> None:
-        """Learn from a fetch of a primary key."""
+        """Update the policy for serving stale objects with the result of a fetch, such as whether
+        the object had changed. `key` is the cache key of the URL, without a variant.
+        """
 
 
 class FreshnessFeature(Feature):
-    """The watchers of a node's sites, and the queues of all of its background requests."""
+    """The feature that keeps sites' pages cached and current by checking their origins for changes.
+    It also queues and limits all other background requests of the node, such as prefetches.
+    """
 
     routes = ("neuro.features.freshness.routes",)
 
@@ -135,7 +145,12 @@ class FreshnessFeature(Feature):
         self.sender.retain_sites(sites)
 
     def _learn(self, fetched: FetchedObject) -> None:
-        """Update the budgets and the change rates. The policies must see the rates before that."""
+        """Update the budgets and the estimates of how often objects change with the result of a
+        fetch.
+
+        The policy for serving stale objects gets the result first, because it must see those
+        estimates as they were before this fetch.
+        """
         report = fetched.report
         if self._budget is not None:
             self._budget.record_fetch(fetched.key, report)
@@ -147,16 +162,19 @@ class FreshnessFeature(Feature):
             kind = classify(report.content_type)
             previous = CachedCopy.from_key(fetched.key, kind, report.born_s, report.expires_s)
             is_changed = fetched.finding == Finding.CHANGED
-            # On a site with checks, the engine reports every change, but only a sample of the rest.
+            # On a site with checks, the engine reports every fetch that found a change, but only a
+            # sample of the others.
             omitted_count = report.weight - 1 if fetched.site.has_checks else 0
             now_s = self._edge.clock.wall_s()
             self.rates.record(previous, now_s, is_changed=is_changed, omitted_count=omitted_count)
 
     def _record_client_time(self, fetched: FetchedObject) -> None:
-        """Add income to a site's budget for the origin requests that clients have caused.
+        """Credit a site's budget for background requests with a share of the origin time that its
+        clients have caused.
 
-        A report does not show whether a background fetch was a prefetch or a revalidation for a
-        client. The engine's counts include everything but prefetches, so those are used.
+        The engine's report of a background fetch does not show whether that was a prefetch, which
+        gives no credit, or a revalidation for a client. The credit is therefore capped by the
+        engine's count of all fetches except prefetches.
         """
         report = fetched.report
         count = min(report.weight, self._learned.count_demand_fetches() - self._counted_fetches)
@@ -168,26 +186,37 @@ class FreshnessFeature(Feature):
 
     @property
     def watches_all_sites(self) -> bool:
-        """Whether every site has checks."""
+        """Whether background checks for changed pages are enabled for every site of this node."""
         return len(self.watchers.sites) == len(self._edge.sites.titles)
 
     def use_staleness_budget(self, budget: StalenessBudget) -> None:
-        """Let a budget decide about the expired objects that the watchers leave to it."""
+        """Register the policy that decides whether to serve an expired object that the background
+        checks do not keep current.
+        """
         self._budget = budget
 
     def covers(self, key: bytes, at_s: float) -> bool:
-        """Whether the object with this key would be served after its TTL, at this Unix time."""
+        """Whether the cached object with this key would be served stale at the Unix time `at_s`, so
+        that a client would not wait for its revalidation.
+        """
         decision = self._checked.decide(key, at_s)
         if decision == Decision.BUDGET:
             return self._budget is not None and self._budget.covers(key, at_s)
         return decision == Decision.SERVE
 
     def covers_now(self, key: bytes) -> bool:
-        """Whether this expired object would be served now."""
+        """Whether the expired object with this key would be served stale now, so that a client
+        would not wait for its revalidation.
+        """
         return self.covers(key, self._edge.clock.wall_s())
 
     def find_partial_listing(self, key: bytes) -> Container[bytes] | None:
-        """Return the sitemap's keys if this node watches a key's site, and cannot warm them all."""
+        """Return the cache keys in the sitemap of this key's site, if the background checks cannot
+        fetch all of those pages or have not done so yet.
+
+        Prefetching can then fetch the ones that visitors are likely to open. Returns None
+        otherwise, and if another node schedules the site's checks.
+        """
         title = self._edge.sites.find_title(split_key(key).authority)
         watcher = self.watchers.by_site.get(title)
         if watcher is None:
@@ -197,33 +226,45 @@ class FreshnessFeature(Feature):
         return plan.pages.entries if is_partial else None
 
     async def forget_urls(self, prefixes: tuple[bytes, ...]) -> None:
-        """Erase what clients' requests have shown about the keys with these prefixes."""
+        """Erase what the background checks have learned from clients' requests about the URLs with
+        these prefixes, such as their view counts.
+        """
         await self.watchers.forget(prefixes)
 
     def list_ignored_regions(self, key: bytes) -> list[str]:
-        """Return the regions of a page whose last differences did not count as a change."""
+        """Return the names of the parts of a page's HTML, such as a form token, that differed at
+        its last comparison but did not count as an edit.
+        """
         return self.comparer.list_ignored(key)
 
     async def describe_check(self, key: bytes) -> PageCheck | None:
-        """Return when a page was checked and is due, or None if no watcher reports that."""
+        """Return when a page was last checked for changes and when it is due next. Returns None if
+        its site has no background checks, or if the node that schedules them does not respond.
+        """
         title = self._edge.sites.find_title(split_key(key).authority)
         if title not in self.watchers.sites:
             return None
         return await self.watchers.relay.describe_check(title, key)
 
     def record_accesses(self, block: bytes) -> None:
-        """Count page views that have no access record, such as those of prefetched pages."""
+        """Count page views for which the node got no request at that time, such as those of pages
+        that a browser had prefetched. `block` has them in the format of access log records.
+        """
         self._page_views.record_prefetched_views(block)
         self.watchers.observer.record_accesses(block)
 
     def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
-        """Start copying a public object from a peer, to warm a new node. None if not allowed."""
+        """Start copying a public object from a peer's cache, to warm a new node. Returns None if
+        the URL may not be fetched in the background.
+        """
         return self.fetcher.copy_from_peer(key)
 
     # ---------------------------------------------------------------- reports
 
     def describe_page_views(self, site: str = "") -> list[SitePageViews]:
-        """Return the page views and checks of one site, or of the most viewed ones."""
+        """Return the page view statistics and the status of the background checks of one site, or
+        of the most viewed sites if `site` is empty.
+        """
         wall_s = self._edge.clock.wall_ms() / 1_000
         watchers = [each for title, each in self.watchers.by_site.items() if site in ("", title)]
         rows = self._page_views.describe(
@@ -232,7 +273,7 @@ class FreshnessFeature(Feature):
         return sum_by_site(row for row in rows if site in ("", row["site"]))
 
     def has_copy(self, key: bytes) -> bool:
-        """Whether this node has cached the page with a primary key."""
+        """Whether this node has cached the page with this cache key, in any `Vary` variant."""
         return has_copy(self._edge.store.slab, key)
 
     def read_metrics(self) -> Iterator[Stats]:

@@ -1,14 +1,17 @@
-"""Reports what visitors experience on each site: page views without a wait, and outdated ones.
+"""Reports what visitors experience on each site: how many page views did not wait for the origin,
+and how many got outdated content.
 
 The engine counts the views and their waits exactly (zig/src/shared/page_views.zig). The outdated
-views are estimated from a weighted sample of the access records, so that their cost does not grow
-with the traffic.
+views are estimated from a weighted sample of the access records, so that the cost of the estimate
+does not grow with the traffic.
 
-A node cannot see when a page changes at the origin. It keeps the views of each copy until a later
-fetch shows whether the content has changed. If it has, the change is taken to be equally likely at
-any time between the two fetches. Each view counts with the probability that it came later.
+A node cannot see when a page changes at the origin. It keeps the views of each cached copy until a
+later fetch shows whether the content has changed. If it has, the change is assumed to be equally
+likely at any time between the two fetches. Each view counts with the probability that it came after
+the change.
 
-The first view of a page that a check has stored is valued at that check's time to first byte.
+If a page was fetched in the background before its first view, that view is assumed to have saved
+the time to first byte of that fetch.
 """
 
 from __future__ import annotations
@@ -41,7 +44,9 @@ if TYPE_CHECKING:
     from neuro.native import Slab
 
 COPIES_MAX: Final = 3
-"""Variants and versions of one page whose views are kept."""
+"""The most cached variants and versions of one page whose views are remembered, until a later fetch
+shows whether those views were outdated.
+"""
 _CLOCK_ERROR_S: Final = 0.5
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 
@@ -50,41 +55,57 @@ _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 class _SiteCounts:
     title: str
     is_compared: bool = False
-    """Whether the site's fetches report changes."""
+    """Whether the site's fetched pages are compared with their cached copies. Without that, the
+    number of outdated page views cannot be estimated.
+    """
     outdated: float = 0.0
 
 
 @dataclass(slots=True)
 class AvoidedMisses:
-    """The views that would have waited for the origin without one mechanism."""
+    """The page views that would have been misses without one feature, such as fetching the
+    sitemap's pages in advance, and the waiting time that it has saved.
+    """
 
     count: int = 0
     saved_us: int = 0
 
     @property
     def saved_ms(self) -> int:
-        """The time that they would have waited."""
+        """The total time that these page views would have waited for the origin if they had been
+        misses.
+        """
         return self.saved_us // 1_000
 
     def add(self, first_byte_us: int) -> None:
-        """Count one view."""
+        """Count one avoided miss, which would have waited `first_byte_us` for the origin."""
         self.count += 1
         self.saved_us += first_byte_us
 
 
 class _Interval(NamedTuple):
-    """The time between two fetches of a page, in Unix seconds."""
+    """The period between two consecutive fetches of a page, in Unix seconds, and whether the page
+    changed within it.
+    """
 
     start_s: float
     end_s: float
     is_changed: bool
 
     def has_replaced(self, at_s: float, born_s: int) -> bool:
-        """Whether a view was of the older copy, which may stay readable after its replacement."""
+        """Whether a page view at `at_s` got the old cached copy that the fetch at the end of this
+        interval has replaced.
+
+        `born_s` is the time at which the origin generated the viewed copy. That can still be
+        readable after its replacement.
+        """
         return born_s <= self.start_s and at_s <= self.end_s + _CLOCK_ERROR_S
 
     def estimate_outdated(self, at_s: float) -> float:
-        """Return the probability that a view of the older copy came after a change."""
+        """Return the probability that the page had already changed at the origin when its old
+        cached copy was viewed at `at_s`. The change is assumed to be equally likely at any time
+        between the two fetches.
+        """
         if not self.is_changed or at_s <= self.start_s:
             return 0
         if at_s >= self.end_s:
@@ -94,24 +115,31 @@ class _Interval(NamedTuple):
 
 @dataclass(slots=True)
 class _Page:
-    """The views of one page for which it is not known yet whether they were outdated.
+    """The views of one cached page for which it is not known yet whether they got outdated content.
 
-    The page's next fetch shows that.
+    The page's next fetch from the origin shows that.
     """
 
     site: _SiteCounts
     views: dict[int, tuple[int, float]] = field(default_factory=dict)
-    """The number of views and their mean time, by the birth time of their copy."""
+    """The number of views of each cached copy of the page and their mean Unix time, keyed by the
+    time at which the origin generated that copy.
+    """
     last: _Interval | None = None
-    """The time between the page's last two fetches. It is kept because the access records of
-    earlier views can arrive after the report of the last fetch.
+    """The period between the page's last two fetches, and whether the page changed within it. It is
+    kept because the access records of earlier views can arrive after the report of the last fetch.
     """
     first_byte_us: int = 0
     awaits_first_view: bool = False
-    """Whether it is cached only because a check has fetched it."""
+    """Whether the page is cached only because a background request has fetched it in advance, and
+    no client has viewed it yet. Its first view then counts as an avoided miss.
+    """
 
     def record_view(self, at_s: float, born_s: int, weight: int) -> None:
-        """Record views without a wait. `born_s` is 0 if their copy has left the cache."""
+        """Record `weight` cache hits of this page, to estimate later whether they were outdated.
+        `born_s` is the time at which the origin generated the served copy, or 0 if that copy has
+        left the cache.
+        """
         last = self.last
         if last is not None and last.has_replaced(at_s, born_s):
             self.site.outdated += weight * last.estimate_outdated(at_s)
@@ -124,8 +152,8 @@ class _Page:
             del self.views[min(self.views)]
 
     def record_fetch(self, interval: _Interval, born_s: float) -> None:
-        """Record a fetch of a copy that was generated at `born_s`, and estimate how many views of
-        the earlier copies were outdated.
+        """Record a fetch of the page, whose new copy the origin generated at `born_s`. If the page
+        has changed, add the estimated outdated views of the earlier copies to the site's count.
         """
         self.last = interval
         for copy_born_s in [each for each in self.views if each < born_s]:
@@ -134,7 +162,9 @@ class _Page:
 
 
 class PageViewCounter:
-    """The page views that one node has served since it started."""
+    """Statistics of the page views that one node has served since it started, by site: how many
+    waited for the origin, and how many got outdated content.
+    """
 
     def __init__(
         self,
@@ -149,19 +179,32 @@ class PageViewCounter:
         self._work = feed.add_budget(WorkBudget("page_views"))
         self._sites: dict[str, _SiteCounts] = {}
         self._pages: OrderedDict[int, _Page] = OrderedDict()
-        """By the hashes of their primary keys and their variants' keys, least recent first."""
+        """The pages whose views are being tracked, the least recently used first. Each is stored
+        under the hash of its URL's cache key, and under those of its variants' keys.
+        """
         self.warmed_count = 0
-        """The checks that have stored a page of which there was no copy."""
+        """The number of background checks that have cached a page of which the cache had no copy
+        before.
+        """
         self.first_views = AvoidedMisses()
-        """The first views of those pages."""
+        """The first views of pages that background checks had cached in advance. Each would
+        otherwise have been a miss.
+        """
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
-        """Drop the counts of all other sites."""
+        """Drop the counts of outdated page views of all sites other than `sites`, as after a
+        reload.
+        """
         titles = {site.rules.title for site in sites}
         self._sites = {title: each for title, each in self._sites.items() if title in titles}
 
     def record_accesses(self, block: bytes) -> bytes:
-        """Track a sample of a block of access records. Returns no records, for `AccessFeed`."""
+        """Track the anonymous page views in a sample of these access log records, to estimate how
+        many were outdated.
+
+        `AccessFeed` calls this as a filter, and queues the records that it returns, so it always
+        returns none.
+        """
         sample = self._work.sample(len(block) // RECORD_BYTES)
         for index in sample:
             record = RECORD.unpack_from(block, index * RECORD_BYTES)
@@ -172,7 +215,9 @@ class PageViewCounter:
         return b""
 
     def record_prefetched_views(self, block: bytes) -> None:
-        """Count the views of prefetched pages, given as access records."""
+        """Count the views of pages that browsers had prefetched and have now displayed. `block` has
+        them in the format of access log records.
+        """
         for record in RECORD.iter_unpack(block):
             page = self._record_view(record, 1)
             self._displayed.record("" if page is None else page.site.title)
@@ -190,13 +235,16 @@ class PageViewCounter:
         return page
 
     def record_fetch(self, fetched: FetchedObject) -> None:
-        """Record a page's fetch time, and the outdated views of the copy that it has replaced."""
+        """Record how long the origin took for a fetched page. If the page has changed, also
+        estimate how many views of its previous cached copy were outdated.
+        """
         if fetched.site.has_checks:
             self._record_fetch_time(fetched)
         if fetched.finding == Finding.UNKNOWN:
             return
         key_hash = self._slab.hash(fetched.key)[0]
-        # The access record of a stale view may follow, when its handle is no longer valid.
+        # A background revalidation is tracked even for an unknown page. The access record of the
+        # stale hit that has caused it may arrive later, when the old copy is gone.
         if key_hash not in self._pages and not fetched.report.is_background:
             return
         page, born_s = self._track_page(fetched.report.handle, key_hash)
@@ -217,7 +265,9 @@ class PageViewCounter:
             self.warmed_count += 1
 
     def describe(self, checks: Iterable[SiteChecks]) -> list[SitePageViews]:
-        """Return the counts of the sites that have page views or checks."""
+        """Return the admin API's page view statistics for each site that has had views or has
+        background checks. The status in `checks` is attached to its site's row.
+        """
         checks_by_site = {each["site"]: each for each in checks}
         sites = self._get_sites()
         engine_counts = self._displayed.read_site_counts(sites)
@@ -242,11 +292,12 @@ class PageViewCounter:
         return rows
 
     def _track_page(self, handle: int, key_hash: int) -> tuple[_Page | None, int]:
-        """Start or continue to track the page of a response.
+        """Return the view statistics of the page that a cached response belongs to, and create them
+        if necessary.
 
         Returns:
-            The page, or None if the response is not one, and the response's birth time, or 0 if it
-            has left the cache.
+            The statistics, or None if the response is not an HTML page. Also the Unix time at which
+            the origin generated the response, or 0 if it has left the cache.
         """
         pinned = self._slab.pin(handle) if handle else None
         if pinned is None:
@@ -264,7 +315,10 @@ class PageViewCounter:
         return self._open_page(site, key), born_s
 
     def _open_page(self, site: Site, key: bytes) -> _Page:
-        """Return the page of a cache key, which is added if necessary and becomes the newest."""
+        """Return the view statistics of the page with this cache key, and create them if necessary.
+        They become the most recently used entry, and the oldest entries are dropped if the table is
+        full.
+        """
         counts = self._sites.setdefault(site.rules.title, _SiteCounts(site.rules.title))
         counts.is_compared = site.has_staleness_budget or site.has_checks
         primary_hash = self._slab.hash(primary_of(key))[0]

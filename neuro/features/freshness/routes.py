@@ -1,4 +1,4 @@
-"""Admin endpoints for page views, background checks and warming."""
+"""Admin API endpoints that report page views and background checks, and that warm the cache."""
 
 from functools import partial
 from itertools import chain, islice
@@ -47,7 +47,9 @@ class WarmRequest(RequestModel):
     url: str = Field(description="Absolute URL of one of the node's sites")
 
     def to_query(self) -> ExplainQuery:
-        """Return an anonymous request for the URL, or raise `ApiError`."""
+        """Convert the URL to be warmed into a request without cookies or credentials. Raises
+        `ApiError` with status 400 if the URL is invalid.
+        """
         try:
             return parse_explain_query(self.url, client=ANONYMOUS_ADDRESS)
         except ExplainInvalid as error:
@@ -75,7 +77,7 @@ async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[Site
     download = partial(download_file, feature.fetcher, feature.sender)
     reader = SitemapReader(site, base, feature.parser, download)
     sitemap = await reader.read(is_complete=True, time_s_max=inf)
-    # Both schemes may share a cache key.
+    # HTTP and HTTPS may share a cache key, so the keys get the scheme of the operator's URL.
     pages = [with_scheme(key, query.scheme) for key in islice(sitemap.pages, LISTED_MAX)]
     distinct_urls = dict.fromkeys([base + b"/", *pages])
     detail = sitemap.detail

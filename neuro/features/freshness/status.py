@@ -1,4 +1,6 @@
-"""Schemas for the page views and checks of each site, and their sums over a cluster."""
+"""The admin API's schemas for each site's page views and background checks, and the functions that
+add up the reports of several nodes.
+"""
 
 from __future__ import annotations
 
@@ -164,7 +166,9 @@ class WarmResult(TypedDict):
 
 
 def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
-    """Combine the checks of two regions. Costs add up, and otherwise the worse value counts."""
+    """Combine two regions' status reports of a site's background checks into one. Request counts
+    and origin time are added up, and for states and delays, the worse value is shown.
+    """
     both = first, second
     total = min(both, key=lambda each: each["cached"]).copy()
     worse = max(both, key=lambda each: get_args(SitemapState).index(each["sitemap"]))
@@ -188,7 +192,9 @@ def add_checks(first: SiteChecks, second: SiteChecks) -> SiteChecks:
 
 
 def sum_by_site(rows: Iterable[SitePageViews]) -> list[SitePageViews]:
-    """Add up the rows of each site, and return the `SITES_MAX` most viewed sites."""
+    """Add up the nodes' page view statistics for each site, and return those of the `SITES_MAX`
+    most viewed sites.
+    """
     sites: dict[str, SitePageViews] = {}
     for row in rows:
         if (total := sites.get(row["site"])) is None:

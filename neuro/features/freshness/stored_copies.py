@@ -1,4 +1,4 @@
-"""Reads and changes the cached copies of a page, in all of its variants."""
+"""Looks up, describes and removes the cached copies of a page, in all of its `Vary` variants."""
 
 from __future__ import annotations
 
@@ -24,23 +24,29 @@ _TEXT_TYPES: Final = (b"json", b"xml", b"text/")
 
 
 class Copy(NamedTuple):
-    """A cached page, feed or other text document that has a TTL and has not been purged."""
+    """The metadata of a cached page, feed or other text document that has a TTL and has not been
+    purged.
+    """
 
     key: bytes
-    """The primary key."""
+    """The cache key of the page's URL, without the part that selects a `Vary` variant."""
     variant: int
-    """The `hash_variant` of its own key."""
+    """A checksum (`hash_variant`) that identifies which `Vary` variant of the page this cached copy
+    is.
+    """
     born_s: int
     ttl_s: int
     kind: int
     meta: EntryMeta
     validators: int
-    """A checksum of `ETag` and `Last-Modified`."""
+    """A checksum of the cached response's `ETag` and `Last-Modified` headers."""
     is_validated_by_date: bool
 
 
 def read_copy(slab: Slab, handle: int) -> Copy | None:
-    """Describe a cached response, or return None if it is not a `Copy`."""
+    """Return the metadata of the cached response that `handle` refers to. Returns None if it has
+    left the cache, is purged, has no TTL, or is not a text document with status 200.
+    """
     if not handle or (pinned := slab.pin(handle)) is None:
         return None
     try:
@@ -50,18 +56,24 @@ def read_copy(slab: Slab, handle: int) -> Copy | None:
 
 
 def find_copy(slab: Slab, key: bytes) -> Copy | None:
-    """Like `read_copy`, for the response at a primary or variant key."""
+    """Return the metadata of the response that is cached under a key, which may be that of a `Vary`
+    variant. Returns None unless it is an unpurged text document with status 200 and a TTL.
+    """
     with _acquire(slab, key) as pinned:
         return None if pinned is None else _describe(pinned)
 
 
 def has_copy(slab: Slab, primary: bytes) -> bool:
-    """Whether a URL has a `Copy` in any variant."""
+    """Whether the cache has an unpurged page or other text document for this URL, in any `Vary`
+    variant.
+    """
     return any(find_copy(slab, key) for key in [primary, *_list_variants(slab, primary)])
 
 
 def read_digest(slab: Slab, handle: int) -> int:
-    """Return a checksum of a cached body, or 0 if that cannot be read at once."""
+    """Return a checksum of a cached response's body. Returns 0 if the response is gone or
+    incomplete, is too large, or would have to be read from the disk.
+    """
     if (pinned := slab.pin(handle)) is None:
         return 0
     try:
@@ -71,18 +83,24 @@ def read_digest(slab: Slab, handle: int) -> int:
 
 
 def is_document(content_type: bytes) -> bool:
-    """Whether a response is a page, a feed or other text, but not a stylesheet or a script."""
+    """Whether a content type is that of an HTML page, a feed or another text document, and not of a
+    stylesheet, a script or media.
+    """
     kind = classify(content_type)
     return kind == PAGE or (kind == DATA and any(part in content_type for part in _TEXT_TYPES))
 
 
 def hash_tags(tags: Iterable[bytes]) -> list[bytes]:
-    """Return 4 bytes for each cache tag. A collision only causes a lookup."""
+    """Return a 4-byte hash of each cache tag (surrogate key), with which the pages that a purge by
+    tag has removed are found. A collision only causes an unnecessary cache lookup.
+    """
     return [crc32(tag).to_bytes(4) for tag in tags]
 
 
 def remove_other_variants(slab: Slab, handle: int) -> None:
-    """Remove all responses for the URL of a cached response, except that one."""
+    """Remove all other cached variants of the URL of the response that `handle` refers to, and keep
+    only that response.
+    """
     if not handle or (kept := slab.pin(handle)) is None:
         return
     kept_key = kept.key
@@ -96,7 +114,9 @@ def remove_other_variants(slab: Slab, handle: int) -> None:
 
 
 def remove_other_copies(slab: Slab, primary: bytes, digest: int) -> None:
-    """Remove all responses for a URL, except those whose body has a checksum."""
+    """Remove all cached variants of a URL, except those whose body has the checksum `digest` and is
+    therefore already current. With a `digest` of 0, all are removed.
+    """
     for key in [with_implicit_vary(primary), *_list_variants(slab, primary), primary]:
         with _acquire(slab, key) as pinned:
             is_response = pinned is not None and not pinned.flags & VARIANTS

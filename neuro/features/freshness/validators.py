@@ -1,27 +1,34 @@
-"""Recognizes the rebuild of a static site by the validators of a file. No I/O and no clock."""
+"""Detects that a static site has been rebuilt, from a new `ETag` or `Last-Modified` of its front
+page or sitemap. This module does no I/O and has no clock.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
 REBUILDS_MAX: Final = 2
-"""The most probes in a row at which new validators count as a rebuild of the site. If they keep
-changing, the origin probably derives them from the present time.
+"""The most consecutive fetches of a URL at which a new `ETag` or `Last-Modified` is taken to mean
+that the site was rebuilt. If the values keep changing, the origin probably derives them from the
+current time.
 """
 
 
 class ValidatorHistory:
-    """The `ETag` and `Last-Modified` that the probes have got for one URL."""
+    """Tracks the `ETag` and `Last-Modified` of one URL over periodic fetches, to detect that a
+    static site has been rebuilt.
+    """
 
     def __init__(self) -> None:
         self._last: int | None = None
         self._change_count = 0
 
     def record(self, validators: int) -> bool:
-        """Record a hash of the validators, and return whether it shows a rebuild.
+        """Record a hash of a response's `ETag` and `Last-Modified`, and return whether it shows
+        that the site has been rebuilt.
 
-        If the validators change at more than `REBUILDS_MAX` probes in a row, the later changes do
-        not count. The end of such a series counts once, because it may have been a long rebuild.
+        A new hash normally does. If the hash changes at more than `REBUILDS_MAX` fetches in a row,
+        the further changes are ignored, because the origin may just be sending the current time.
+        The end of such a series returns True once, because it may have been a long rebuild.
         """
         previous, self._last = self._last, validators
         if previous is not None and previous != validators:

@@ -1,4 +1,6 @@
-"""Passes the engine's reports of fetches through the page comparer, to all that learn from them."""
+"""Receives the proxy engine's report of each fetch, has the page compared with its previous cached
+copy, and passes the result to the components that learn from fetches.
+"""
 
 from __future__ import annotations
 
@@ -23,24 +25,30 @@ US_PER_S: Final = 1_000_000
 
 
 class FetchedObject(NamedTuple):
-    """A fetch, after any comparison of the content."""
+    """The result of one fetch from an origin or a peer, including whether the content differs from
+    the previous cached copy.
+    """
 
     site: Site
     key: bytes
-    """The primary cache key."""
+    """The cache key of the fetched URL, without the part that selects a `Vary` variant."""
     report: FetchReport
     traits: PageTraits
     ended_s: float
-    """The end of the fetch in Unix seconds."""
+    """The Unix time at which the fetch ended."""
 
     @property
     def finding(self) -> Finding:
-        """Whether the content had changed."""
+        """Whether the fetched content differs from the previous cached copy. It is `UNKNOWN` if
+        they could not be compared.
+        """
         return Finding(self.report.finding)
 
 
 class FetchResults:
-    """The handler of the engine's notification `staleness`."""
+    """Handles the proxy engine's reports of finished fetches (the notification `staleness`). It has
+    each page compared with its previous version, and then calls all `listeners` with the result.
+    """
 
     def __init__(self, edge: EdgeService, comparer: PageComparer) -> None:
         self.listeners: list[Callable[[FetchedObject], None]] = []

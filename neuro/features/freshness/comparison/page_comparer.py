@@ -1,10 +1,12 @@
-"""Decides whether the content of a page has changed when its bytes have.
+"""Decides whether a page whose bytes differ from its cached copy has really been edited.
 
-The sandboxed worker finds the regions that differ, and `volatile_regions` says which of them are no
-change. A page that cannot be compared, for any reason, counts as changed. The result affects only
-what the node learns: the cache always has the newer response.
+A sandboxed worker process finds the *regions* that differ, each of which is the markup at one path
+of HTML elements. `volatile_regions` knows which of them differ without an edit, as a nonce does. To
+learn that, the origin is made to render a page twice in quick succession.
 
-Nothing is saved, because one or two comparisons learn a region again.
+A page that cannot be compared, for any reason, counts as changed. The result affects only what the
+node learns: the cache always has the newer response. Nothing is saved to disk, because one or two
+comparisons learn a region again.
 """
 
 from __future__ import annotations
@@ -45,41 +47,61 @@ if TYPE_CHECKING:
     from neuro.util.clock import Clock
 
 PAGES_MAX: Final = 8_192
-"""Entries of a table that keeps something about pages until their next fetch (500 bytes each)."""
+"""The most entries in each table that remembers something about pages until their next fetch, such
+as the result of the last comparison. An entry takes about 500 bytes.
+"""
 NAMES_MAX: Final = 8
-"""Ignored regions of one page that `ctl explain` shows."""
+"""For a page whose HTML differs in parts that do not count as an edit, such as a form token, `ctl
+explain` names at most this many of those parts.
+"""
 PAIR_GAP_S_MIN: Final = 1.0
 PAIR_GAP_S_MAX: Final = 5.0
-"""The range of the time from the end of one rendering to the request for the second. Two that are
-closer can agree on a time in seconds.
+"""A page is fetched twice to learn which of its parts differ at each request. The second request
+must start at most this long after the first has ended, so that an edit in between is unlikely.
+
+It should also wait for `PAIR_GAP_S_MIN`, because a timestamp in seconds could otherwise be the same
+in both.
 """
 _NAME: Final = re.compile(rf"[!-~]{{0,{NAME_LENGTH_MAX}}}")
 _US_PER_S: Final = 1_000_000
 
 
 class PageTraits(NamedTuple):
-    """What a comparison has shown about a page, apart from whether it has changed."""
+    """Details from the comparison of a fetched page with its previous version, beyond whether it
+    has changed, such as whether it uses new scripts.
+    """
 
     needs_second_rendering: bool = False
     has_new_assets: bool = False
-    """Whether its scripts or stylesheets have other URLs, apart from those that always differ."""
+    """Whether the page refers to scripts or stylesheets under new URLs, which suggests a
+    deployment. URLs that differ at each request do not count.
+    """
     has_varying_urls: bool | None = None
-    """Whether a URL differs at each rendering, and may thus expire. None without a comparison."""
+    """Whether the page contains a URL that differs at each request, such as a signed link, which
+    may expire. None if the page was not compared with a previous version.
+    """
     is_recurring: bool = False
-    """Whether the difference looks like noise: only hidden regions have changed, or only numbers
-    that have also changed before, as in a counter.
+    """Whether the page's difference from its previous version is probably not an edit. Only
+    comments and hidden form fields have changed, or numbers that have also changed before, as in a
+    counter.
     """
     has_ignored_difference: bool = False
     is_edited: bool = False
-    """Whether more has changed than hidden regions and a few numbers."""
+    """Whether the page differs from its previous version in more than comments, hidden form fields
+    and a few numbers.
+    """
 
 
 OnCompared = Callable[[FetchReport, PageTraits], None]
-"""Gets the report with the final finding."""
+"""A callback for the result of comparing a fetched page with its previous version. The `finding` of
+its report then says whether the content, and not just the bytes, has changed.
+"""
 
 
 class Fetch(NamedTuple):
-    """A fetch of the page with the primary key `key`."""
+    """A fetched page that is to be compared with its previous cached copy, and the callback for the
+    result. `key` is the cache key of its URL, without a variant.
+    """
 
     site_title: str
     has_checks: bool
@@ -100,7 +122,9 @@ class _LastComparison(NamedTuple):
     url_regions: tuple[int, ...] = ()
     ignored_names: tuple[str, ...] = ()
     numeric_regions: tuple[int, ...] = ()
-    """The regions in which only numbers have differed, at this or an earlier comparison."""
+    """The parts of the page's HTML in which only numbers have differed, at this or an earlier
+    comparison of its versions. If they differ again, they are probably counters.
+    """
 
 
 class _FirstRendering(NamedTuple):
@@ -110,7 +134,9 @@ class _FirstRendering(NamedTuple):
 
 
 class PageComparer(Service):
-    """The queue of a node's comparisons, and what they have learned."""
+    """Compares fetched pages with their previous cached copies, one at a time in a sandboxed
+    process. It learns which parts of each site's HTML differ without an edit, and ignores those.
+    """
 
     def __init__(self, slab: Slab, parser: Parser, cpu: CpuBudget, clock: Clock) -> None:
         self._slab = slab
@@ -129,7 +155,12 @@ class PageComparer(Service):
             yield
 
     def submit(self, fetch: Fetch) -> None:
-        """Call `fetch.on_compared`, which happens at once unless the worker is needed."""
+        """Compare a fetched page with its previous version, and pass the result to
+        `fetch.on_compared`.
+
+        The callback runs at once, unless the two bodies must be sent to the sandboxed worker
+        process.
+        """
         job = self._make_job(fetch) if fetch.report.body else None
         if job is None:
             is_same = fetch.report.finding == Finding.UNCHANGED
@@ -139,26 +170,34 @@ class PageComparer(Service):
             self._jobs.put_nowait(job)
 
     def retain_sites(self, titles: Container[str]) -> None:
-        """Drop the regions of all other sites."""
+        """Forget which parts of pages differ without an edit, for all sites except those named in
+        `titles`.
+        """
         self._sites = {title: each for title, each in self._sites.items() if title in titles}
 
     def record_purge(self) -> None:
-        """Record a purge or a hint, which suggests an edit.
+        """Record a purge or an editor's save, either of which suggests that pages have been edited.
 
-        A difference between a rendering before it and one after it then does not prove that a
-        region varies by itself.
+        If a page is fetched once before this and once after it, a difference between the two then
+        does not prove that this part of the page varies by itself.
         """
         self._purged_s = monotonic()
 
     def list_ignored(self, key: bytes) -> list[str]:
-        """Return the regions that were ignored when the bytes at a primary key last changed."""
+        """Return the names of the parts of a page's HTML, such as a form token, that differed when
+        its bytes last changed but did not count as an edit.
+        """
         last = self._pages.get(hash(key))
         return [] if last is None else list(last.ignored_names)
 
     def _make_job(self, fetch: Fetch) -> _Job | None:
-        """Copy both versions for the worker, or return None if they cannot be compared now."""
+        """Copy a page's old and new bodies into a job for the process that compares them.
+
+        Returns None if they cannot be compared now, for example because the queue is full, or the
+        new body is too large or not in memory.
+        """
         report = fetch.report
-        # Clients cause the other fetches, and must not fill the queue for the checks.
+        # Checks may use twice the queue size, so that clients' fetches cannot crowd them out.
         if self._queued_bytes > (2 * QUEUE_BYTES_MAX if report.is_check else QUEUE_BYTES_MAX):
             return None
         if not (pinned := self._slab.pin(report.handle)):
@@ -200,13 +239,19 @@ class PageComparer(Service):
             return None
 
     def _conclude(self, fetch: Fetch, comparison: Comparison | None) -> None:
-        """Learn from a comparison, if there is one, and pass on the fetch's final finding."""
+        """Decide from the differences between two versions of a page whether it has been edited,
+        and call `fetch.on_compared` with the result.
+
+        This also learns which parts of the site's pages differ without an edit. `comparison` is
+        None if the versions could not be compared.
+        """
         report = fetch.report
         first = self._first_renderings.pop(report.previous_handle, None)
         if first is not None and not _is_second_rendering(first.report, report):
             first = None
         if first is not None and _find_gap_s(first.report, report) < PAIR_GAP_S_MIN:
-            # This rendering can show that a region varies, but only the next that it does not.
+            # This rendering came too soon, so a timestamp in seconds may be the same. It can show
+            # that a region varies, but only the next one can show that it does not.
             put_newest(self._first_renderings, report.handle, first, PAGES_MAX)
             first = first._replace(ignored_regions=set())
         if comparison is None:
@@ -262,7 +307,11 @@ class PageComparer(Service):
         fetch.on_compared(report, traits)
 
     def _conclude_without_comparison(self, fetch: Fetch) -> None:
-        """Request a second rendering of a site's first page, so that its regions are known."""
+        """Call `fetch.on_compared` for a page that could not be compared with a previous version.
+
+        For the first page of a site, the result requests an immediate second fetch. The two
+        responses then show which parts of the site's pages differ at each request.
+        """
         report = fetch.report
         if report.finding != Finding.UNKNOWN:
             self._pages.pop(hash(fetch.key), None)
@@ -284,9 +333,12 @@ class PageComparer(Service):
     def _exclude_edits(
         self, comparison: Comparison, first: _FirstRendering, second: FetchReport
     ) -> Comparison:
-        """After a purge or a hint, keep only the regions that have differed twice in a row.
+        """Remove the differences that could be edits from the comparison of two fetches of a page
+        in quick succession, whose other differences will be learned as random.
 
-        Discarding the pair instead would let a stream of hints prevent all learning.
+        If a purge or an editor's save fell between the fetches, only the parts that also differed
+        at the comparison before are kept. Discarding the whole comparison instead would let a
+        stream of saves prevent all learning.
         """
         if not second.is_purged and self._purged_s < _find_start_s(first.report):
             return comparison
@@ -314,7 +366,9 @@ class PageComparer(Service):
 
 
 def decode_comparison(value: Any) -> Comparison:
-    """Validate the worker's result. Raises ValueError."""
+    """Validate and convert the list of differences between two versions of a page, which comes from
+    an untrusted worker process. Raises ValueError if it is malformed.
+    """
     match value:
         case [list(rows), int(page_bytes), bool(is_restructured)] if len(rows) <= DIFFERENCES_MAX:
             differences = [_decode_difference(row) for row in rows]
@@ -340,7 +394,8 @@ def _is_numeric(changes: list[Difference], comparison: Comparison) -> bool:
 def _has_new_asset(change: Difference, site: VolatileRegions, last: _LastComparison) -> bool:
     if change.has_other_asset_name:
         return True
-    # A version can follow a clock that ticks more slowly than two renderings.
+    # A version in a URL can come from a clock that is too coarse to differ between two immediate
+    # renderings, so the page's last comparison counts too.
     always_differs = change.region in site.url_regions or change.region in last.url_regions
     return change.has_other_asset_url and not always_differs
 

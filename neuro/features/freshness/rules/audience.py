@@ -1,8 +1,11 @@
-"""Chooses the base URL and the variant for which a site's pages are checked.
+"""Chooses the base URL (scheme, host and port) and the `Vary` variant with which a site's pages are
+fetched in the background, so that they are the ones that visitors request.
 
-The configuration and the sitemap name the host. Visitors show the scheme, the port and the values
-of the headers on which pages vary. They count by client, so one client cannot choose for the
-others. A site with only wildcard hosts is first read under its visitors' host, or under a guess
+The configuration and the sitemap name the host. Visitors' requests show the scheme, the port and
+the values of the headers on which pages vary. Each client is counted once, so one client cannot
+choose for the others.
+
+A site with only wildcard hosts is first fetched under its visitors' host, or under a guessed one
 until it has had a visitor. If its sitemap names another host, visitors no longer affect the host.
 The same holds for a port that is not the node's. This module does no I/O and has no clock.
 """
@@ -21,11 +24,17 @@ if TYPE_CHECKING:
 CLIENTS_MAX: Final = 64
 HOLD_S_MIN: Final = 15.0
 HOLD_S_MAX: Final = 600.0
-"""The range of the time for which a new value is kept. It doubles with each change."""
+"""The upper limit on how long a newly chosen base URL or variant for background requests is kept
+before visitors can change it again. That time starts at `HOLD_S_MIN`, and doubles with each change.
+"""
 
 
 class Majority:
-    """The value that most recent clients use. It changes rarely, because pages are then fetched."""
+    """Tracks the value that most recent clients use, such as their `Accept-Language`.
+
+    The choice changes only rarely, because each change can make the node fetch all pages of the
+    site again.
+    """
 
     def __init__(self, value: bytes = b"") -> None:
         self.value = value
@@ -34,9 +43,11 @@ class Majority:
         self._delay_s = HOLD_S_MIN
 
     def record(self, value: bytes, client: int, now_s: float, *, is_usual: bool = True) -> None:
-        """Count a client's use of a value, which wins with over twice the current one's clients.
+        """Record that a client uses a value, and choose that value if it now has more than twice as
+        many recent clients as the current choice.
 
-        One client is enough only for the first value, and only if that is a usual one.
+        A single client can decide only if nothing has been chosen yet and `is_usual` is true. That
+        flag is false for a suspicious value, such as a port on which the node does not listen.
         """
         self._by_client.pop(client, None)
         self._by_client[client] = value
@@ -55,16 +66,21 @@ class Majority:
 
 
 class BaseUrl:
-    """The scheme and authority of the pages to check."""
+    """Chooses the scheme, host and port under which a site's pages are fetched in the background,
+    from the configuration, the sitemap and the visitors' requests.
+    """
 
     def __init__(
         self, configured: bytes, saved: bytes, own_ports: Collection[int], guess: bytes = b""
     ) -> None:
-        """Create the choice.
+        """Start choosing the base URL for a site's background requests.
 
         Args:
-            configured: Empty if the site has only wildcard hosts.
-            guess: The base URL of such a site until a visitor shows the real one.
+            configured: The base URL from the site's settings. Empty if it has only wildcard hosts.
+            saved: The base URL that was in use before a restart or a failover, or empty.
+            own_ports: The ports on which this node serves clients.
+            guess: The base URL to use for a site with only wildcard hosts, until a visitor's
+                request shows the real one.
         """
         self._named = configured
         self._guess = guess
@@ -75,7 +91,9 @@ class BaseUrl:
 
     @property
     def value(self) -> bytes:
-        """The base URL. It is empty if it is unknown and there is no guess."""
+        """The scheme, host and port for the site's background requests, such as
+        `https://example.org`. Empty if the host is unknown and cannot be guessed.
+        """
         if not self.is_known:
             return self._guess
         visited = self._majority.value
@@ -83,11 +101,15 @@ class BaseUrl:
 
     @property
     def is_known(self) -> bool:
-        """Whether the configuration or a visitor has named a host."""
+        """Whether the site's host name is known from the configuration or from a visitor's request,
+        and not just guessed.
+        """
         return self._is_host_fixed or bool(self._majority.value)
 
     def record_listed(self, base: bytes) -> None:
-        """Record the base URL of the sitemap's pages, which the site must serve."""
+        """Record the scheme, host and port of the URLs in the site's sitemap, which background
+        requests may then adopt. The caller must have verified that this site serves that host.
+        """
         # Some applications list whatever host a request names, which proves nothing.
         has_other_host = _split_authority(base)[0] != _split_authority(self.value)[0]
         if not self.is_known:
@@ -97,17 +119,21 @@ class BaseUrl:
             return
         if has_other_host:
             self._is_host_fixed = True
-        if not self._is_usual(self.value) and self.value != base:  # A client may have chosen it.
+        # A hostile client may have chosen the unusual port, so the sitemap overrides it.
+        if not self._is_usual(self.value) and self.value != base:
             self._has_usual_visitors = True
             self._majority = Majority()
         self._named = base
 
     def record_visit(self, base: bytes, client: int, now_s: float) -> None:
-        """Count a person's view of a cached page."""
+        """Count the scheme, host and port under which a visitor has received a cached page.
+        Background requests use the ones that most visitors use.
+        """
         host, _ = _split_authority(base)
         if not host or not self._has_named_host(base):
             return
-        # Another port is right only behind a port mapping, and then no visitor has a usual one.
+        # A port that is not the node's is correct only behind a port mapping. In that case, no
+        # visitor uses the node's own port or the default one.
         is_usual = self._is_usual(base)
         if is_usual:
             self._has_usual_visitors = True

@@ -1,8 +1,10 @@
-"""The pages of a site that may be requested in the background, and when each one is due.
+"""The table of a site's pages that may be requested in the background, and when each one is due to
+be checked for changes.
 
-These are the pages that the site lists, and cached ones that several clients have received. A link
-never permits a request, because it may be an action such as `/unsubscribe/`. Feeds and other text
-documents count as pages. This module does no I/O and has no clock.
+It has the *listed* pages, which are the front page and those in the sitemap, and cached pages that
+several clients have received. A link never permits a request, because it may be an action such as
+`/unsubscribe/`. Feeds and other text documents count as pages. This module does no I/O and has no
+clock.
 """
 
 from __future__ import annotations
@@ -28,54 +30,68 @@ if TYPE_CHECKING:
     from neuro.engine.cache.change_rates import ChangeRates
 
 NODE_PAGES_MAX: Final = 100_000
-"""The most pages in the tables of all sites that one node watches."""
+"""The most pages, over all sites, for which one node schedules background checks for changes."""
 LISTED_MAX: Final = 20_000
-"""The most sitemap entries of one site that are all kept in its table. With a larger sitemap, the
-table is *partial*: it has only the pages that visitors view or whose entries change.
+"""The largest sitemap, in entries, whose pages are all checked for changes in the background. With
+a larger one, the site's table of checked pages is *partial*: it has only the pages that visitors
+view or whose sitemap entries change.
 """
 UNLISTED_MAX: Final = 2_000
-"""The most pages of a site that are checked although its sitemap does not list them. Such a page
-qualifies once two different clients have requested it.
+"""The most pages of a site that are checked for changes in the background although its sitemap does
+not list them. Such a page qualifies once two different clients have requested it.
 """
 SURPLUS_MAX: Final = 2_000
-"""The number of pages by which a partial table may be larger than what the caches can hold. Checks
-of further pages would be useless, because they have been evicted.
+"""On a site that is too large for all pages to be checked for changes, the node tracks at most this
+many more pages than the caches can hold. Checking further pages would be useless, because they have
+been evicted.
 """
 FIRST_CLIENTS_MAX: Final = 2_000
-"""The most unlisted pages of a site for which the first client is remembered. A request of another
-client then adds the page to the table.
+"""The most pages outside a site's sitemap for which the node remembers the first client that
+requested them. Once a different client requests such a page, it is checked for changes in the
+background.
 """
 CHECK_INTERVAL_S_MIN: Final = 600.0
-"""The least time between routine checks of a page."""
+"""The least time between two routine background checks of a page, which are those that are sent
+although nothing suggests an edit.
+"""
 CHECK_INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
 DEMAND_PERIOD_S: Final = 600.0
-"""A page's view rate is its views divided by a whole number of these periods, and at least one.
+"""The step to which the elapsed time is rounded down when a page's views per second are computed.
+At least one such period is assumed.
 
 A single view just after the start then does not look like a high rate. The rate also stays constant
-within a period, so a page's due time does not move a little each time that it is reached.
+within a period, so the time of the page's next background check, which depends on it, does not move
+a little each time that it is reached.
 """
 MEAN_CHECKS: Final = 32
-"""The number of recent checks over which the origin time of a check is averaged."""
+"""The number of recent background fetches of a site's pages over which the origin's response time
+is averaged.
+"""
 CHECK_PRICE: Final = 0.005
-"""The cost of one routine check, in outdated page views. With 0.005, 200 checks are worth as much
-as avoiding one outdated view. A higher value makes routine checks rarer.
+"""The cost of one routine background check of a page, relative to one visitor getting an outdated
+page. With 0.005, avoiding one outdated view is worth 200 checks. A higher value makes routine
+checks rarer.
 """
 CRAWLER_DEMAND: Final = 0.1
-"""The demand that a crawler's request adds. A person's view adds 1."""
+"""The weight of a crawler's request in a page's view count, which determines how soon the page is
+checked for changes. A person's view has the weight 1.
+"""
 HALF_LIFE_S: Final = 7 * 86_400
 UNCHECKED_RISK_MAX: Final = 0.02
-"""A site with a partial table has too many pages to keep them all checked. Such a page is served
-after its TTL, without the staleness budget, only while the probability that it has changed is below
-this value. If pages change once a day, that is the first 29 minutes.
+"""On a site with too many pages to keep them all checked for changes, the checks allow serving a
+page after its TTL only while the probability that it has changed is below this value.
+
+If pages change once a day, that is the first 29 minutes after the fetch. For an older copy, the
+site's limit on the share of outdated responses (its staleness budget) decides.
 """
 UNSTABLE_CHANGES: Final = 3
-"""If a page differs at this many checks in a row, it is taken to change by itself, as with a random
-teaser. Its differences then no longer count as edits.
+"""If a page differs at this many background fetches in a row, it is assumed to change by itself, as
+with a random teaser. Its differences then no longer count as edits.
 """
 
 
 class State(Enum):
-    """What is known about a page's copy."""
+    """Whether a page was in the cache when it was last fetched or looked up."""
 
     UNKNOWN = auto()
     CACHED = auto()
@@ -84,35 +100,54 @@ class State(Enum):
 
 @dataclass(slots=True, eq=False)
 class Page:
-    """One page of a site."""
+    """The state of one page that is checked for changes in the background: its popularity, the
+    results of its last fetches, and the time of its next check.
+    """
 
     key: bytes
     added_s: float = -inf
     demand: float = 0.0
-    """The page's number of views, which is halved every `HALF_LIFE_S`."""
+    """The page's number of views, which is halved every `HALF_LIFE_S` so that old views count less.
+    Popular pages are checked for changes first, and more often.
+    """
     state: State = State.UNKNOWN
     checked_s: float = -inf
-    """The start time of the page's last successful check."""
+    """The start time of the last successful background request that checked the page for
+    changes.
+    """
     fetched_s: float = -inf
-    """The start time of the page's last fetch from the origin, by a check or for a client."""
+    """The start time of the page's last fetch from the origin, either in the background or for a
+    client.
+    """
     digest: int = 0
-    """The checksum of its body at the last check, or 0."""
+    """The checksum of the page's body at its last background check, or 0 if it is unknown."""
     variant: int | None = None
-    """The checksum of the variant that is checked, or None if that is not known yet."""
+    """A checksum that identifies the one `Vary` variant of the page that background requests fetch,
+    or None if that is not known yet.
+    """
     has_lost_copy: bool = False
-    """Whether a client's fetch has stored a body with another checksum since the last check. The
-    old copy had left the cache, so the two were not compared.
+    """Whether a client's miss has stored a different body for the page since its last background
+    check. The old copy had left the cache, so only the checksums could be compared, and not the
+    contents.
     """
     differed_s: float = -inf
     changed_s: float = -inf
-    """The last time that the page has differed by more than noise, such as a counter."""
+    """The last time at which a fetch found the page changed. Differences that occur without an
+    edit, as in a visitor counter, do not count.
+    """
     outdated_s: float = -inf
-    """When something has shown that this page in particular has changed, such as its `lastmod`."""
+    """The last time at which something showed that this particular page has changed, such as a new
+    `lastmod` in the sitemap. Copies that were cached earlier are outdated.
+    """
     retry_s: float = -inf
-    """The earliest time of a check, if it has no copy or its last check has failed."""
+    """The earliest time at which the page is fetched again in the background, if it is not cached
+    or its last fetch has failed.
+    """
     due_s: float = inf
     retry_delay_s: float = 0.0
-    """The present delay between retries, or 0 if the last check has stored the page."""
+    """The current backoff between background attempts to fetch and cache the page, or 0 if the last
+    attempt has succeeded.
+    """
     changes_in_a_row: int = 0
     is_failing: bool = False
     has_obstacle: bool = False
@@ -125,52 +160,64 @@ class Page:
     tags: bytes = b""
     problem: str = ""
     may_be_stale: bool = True
-    """Whether the site's rules allow serving it after its TTL."""
+    """Whether the site's rules allow serving this page from the cache after its TTL."""
     record: bytes = b""
-    """The page's encoded entry in the list that the watcher sends to the engines. It starts with
-    the hash of the page's key.
+    """The page's binary entry in the list of background-checked pages that is sent to the proxy
+    engine of each node. It starts with the hash of the page's cache key.
     """
 
     @property
     def is_stable(self) -> bool:
-        """Whether a difference suggests an edit, because the page does not change by itself."""
+        """Whether the page stays the same between edits, so that a difference suggests an edit.
+        False for a page that changes by itself, as with a random teaser.
+        """
         return self.changes_in_a_row < UNSTABLE_CHANGES
 
     @property
     def lacks_known_copy(self) -> bool:
-        """Whether the watcher knows no copy of the page, and no retry is pending.
+        """Whether the page is not known to be cached, and no earlier attempt to fetch it has
+        failed.
 
-        A check for a missing page then needs no origin request if it finds a copy in the cache.
+        It may be cached nevertheless, as after a restart. The background fetch of such a page
+        therefore looks in the cache first, and skips the origin request if it finds a copy.
         """
         return self.state != State.CACHED and not self.retry_delay_s
 
     @property
     def rank(self) -> float:
-        """The page's position in the queue, where lower values go first.
+        """The page's priority in the queue of background requests, where lower values go first.
 
-        More visited pages have lower ranks. Among pages without views, short URLs such as `/` go
+        More visited pages have lower values. Among pages without views, short URLs such as `/` go
         first.
         """
         return len(self.key) / URL_LENGTH_MAX * CRAWLER_DEMAND - self.demand
 
     def delay_retry(self, delay_s: float, now_s: float) -> None:
-        """Set the time of the next check, after one that has stored nothing."""
+        """Schedule the next background attempt to fetch the page, after one that has not cached it.
+        The delay is capped at `CHECK_INTERVAL_S_MAX`.
+        """
         self.retry_delay_s = min(CHECK_INTERVAL_S_MAX, delay_s)
         self.retry_s = now_s + self.retry_delay_s
 
 
 @dataclass(slots=True)
 class PageAllowance:
-    """The number of pages that the sites of a node can still add."""
+    """The remaining capacity, shared by all sites of a node, for pages that are checked for changes
+    in the background. It bounds the memory that their tables use.
+    """
 
     free_count: int = NODE_PAGES_MAX
     free_first_clients: int = NODE_PAGES_MAX
     count_cached: Callable[[], float] = lambda: inf
-    """Returns the number of pages that fit into the caches, or infinity until they are full."""
+    """A function that estimates how many pages fit into the caches of all nodes. It returns
+    infinity until this node's cache has been full.
+    """
 
 
 class Pages:
-    """The table of one site's pages."""
+    """The table of one site's pages that are checked for changes in the background, with the
+    schedule of those checks.
+    """
 
     def __init__(
         self,
@@ -181,33 +228,43 @@ class Pages:
         now_s: float,
         allows_stale: Callable[[bytes], bool] = lambda _: True,
     ) -> None:
-        """Create an empty table.
+        """Create an empty table of the pages that are checked for changes in the background.
 
         Args:
-            gap_s: The least time between two checks.
-            allows_stale: Whether the site's rules allow serving a key after its TTL.
+            front_key: The cache key of the site's front page.
+            gap_s: The least time between two background requests to the site's origin.
+            allows_stale: Returns whether the site's rules allow serving a key after its TTL.
         """
         self.by_key: dict[bytes, Page] = {}
         self.entries: Collection[bytes] = ()
-        """The keys in the sitemap."""
+        """The cache keys of all pages that the site's sitemap lists."""
         self.is_partial = False
-        """Whether the sitemap has more pages than the table can hold."""
+        """Whether the site's sitemap has too many pages to check them all for changes. The table
+        then has only those that visitors view or whose sitemap entries change.
+        """
         self.has_removed_many = False
-        """Whether the queue may have many requests for removed pages. The plan resets this."""
+        """Whether many pages have just been dropped from this table, so that their queued
+        background requests should be discarded. `SitePlan` does that, and resets this flag.
+        """
         self.is_unpublished = True
-        """Whether this table has changed since the watcher last sent its list to the engines. The
-        watcher resets this.
+        """Whether the list of background-checked pages has changed since it was last sent to the
+        proxy engines of the region's nodes. `SiteWatcher` sends it, and resets this flag.
         """
         self.is_list_urgent = False
-        """Whether such an unsent change makes a copy outdated, so that the list should be sent at
-        once. The watcher resets this.
+        """Whether the list of background-checked pages should be sent to the nodes at once, because
+        a change that they do not know yet makes cached copies outdated. `SiteWatcher` resets this
+        flag.
         """
         self.front_key = front_key
         self.have_varying_bytes = False
-        """Whether a page has differed only in a region that comparisons ignore."""
+        """Whether any page of the site has had different bytes without an edit, as with a nonce. A
+        different checksum alone then does not prove that a page has changed.
+        """
         self.cutoffs = Cutoffs()
         self.cost_s = COST_S_MIN
-        """The average origin time for a page that sweeps check."""
+        """The origin's average response time for the pages that are fetched again after an edit of
+        the site.
+        """
         self._cost_count = 0
         self._query_count = 0  # The pages whose URLs have a query.
         self._gap_s = gap_s
@@ -217,7 +274,8 @@ class Pages:
         self._redirects: dict[bytes, bytes] = {}
         self._redirect_targets = Counter[bytes]()
         self._count_max = UNLISTED_MAX
-        self._first_clients: dict[int, int] = {}  # By hash of the key.
+        # The first client of each unlisted page, by the hash of the page's key.
+        self._first_clients: dict[int, int] = {}
         self._varying_counts = Counter[bool | None]()
         self._schedule: list[tuple[float, bytes]] = []
         self._counted_since_s = now_s
@@ -225,14 +283,16 @@ class Pages:
     # ------------------------------------------------------------ membership
 
     def is_listed(self, key: bytes) -> bool:
-        """Whether the site itself has published a URL, so that no client has invented it."""
+        """Whether a URL is the front page, is in the sitemap, or is the target of a redirect from
+        one of those. The site itself has then published it, so no client can have invented it.
+        """
         return key == self.front_key or key in self.entries or key in self._redirect_targets
 
     def open(self, key: bytes, now_s: float) -> Page | None:
-        """Return the table's entry for a key, and add it if necessary.
+        """Return a page's entry in the table of background-checked pages, and add it if necessary.
 
-        Returns None if the key is too long or the node's limit is reached. The caller must know
-        that the URL is safe to request.
+        Returns None if the key is too long or the node tracks too many pages. An added page will be
+        fetched, so the caller must know that its URL is safe to request.
         """
         if (page := self.by_key.get(key)) is not None:
             return page
@@ -254,13 +314,17 @@ class Pages:
         return page
 
     def restore(self, demand: Mapping[bytes, float], now_s: float) -> None:
-        """Add the pages that the previous watcher has checked, with their demand."""
+        """Add the pages that were checked for changes before a restart or a reload. `demand` has
+        their saved view counts, by cache key.
+        """
         for key, each in demand.items():
             if (page := self.open(key, now_s)) is not None:
                 page.demand = each
 
     def remove(self, page: Page) -> None:
-        """Stop checking a page."""
+        """Remove a page from the table, so that it is no longer checked for changes in the
+        background.
+        """
         if self.by_key.get(page.key) is page:
             del self.by_key[page.key]
             self.is_unpublished = True
@@ -270,23 +334,27 @@ class Pages:
             self.set_varying_urls(page, has_varying_urls=None)
 
     def close(self) -> None:
-        """Remove all pages."""
+        """Remove all pages from the site's table of background-checked pages, and return their
+        capacity to the node's other sites.
+        """
         self._allowance.free_count += len(self.by_key)
         self.by_key.clear()
         self._query_count = 0
         self._forget_first_clients()
 
     def set_entries(self, entries: Collection[bytes], now_s: float) -> Iterator[None]:
-        """Replace the sitemap's keys, and add their pages unless there are too many.
+        """Record the cache keys that the sitemap now lists, and start checking those pages for
+        changes, unless there are too many.
 
         This is a generator that yields after each page, so that the event loop is not blocked.
         """
         self.entries = entries
-        # One site leaves half of the free space to the others.
+        # A site takes at most half of the node's free capacity, so that other sites get some.
         count_max = min(LISTED_MAX, len(self.by_key) + self._allowance.free_count // 2)
         self.is_partial = len(entries) > count_max
         self._count_max = min(count_max, len(entries)) + UNLISTED_MAX
-        for page in [*self.by_key.values()]:  # Its cutoff depends on whether it is listed.
+        # A page's cutoff depends on whether the sitemap lists it.
+        for page in [*self.by_key.values()]:
             self.update_record(page)
             yield
         if not self.is_partial:
@@ -295,7 +363,8 @@ class Pages:
                 yield
 
     def set_redirect(self, key: bytes, target: bytes) -> None:
-        """Record the key to which a listed page redirects, so that the target counts as listed too.
+        """Record the URL to which a page of the sitemap redirects, so that the target is treated as
+        if the sitemap listed it too.
 
         An empty `target` means that the page does not redirect.
         """
@@ -306,14 +375,16 @@ class Pages:
             self._redirect_targets[target] += 1
 
     def follow_redirect(self, key: bytes) -> bytes:
-        """Return the key to which a listed page redirects, or else the same key."""
+        """Return the cache key to which a page of the sitemap redirects, or the given key if no
+        redirect is known.
+        """
         return self._redirects.get(key, key)
 
     def _remove_least_demanded(self, count: int | None = None) -> None:
-        """Make room in the table by removing the least visited pages: `count` of them, or else
-        half.
+        """Free space in the table of background-checked pages by dropping the least visited ones.
 
-        Only unlisted pages are removed, unless the table is partial.
+        Pages of the sitemap can be dropped only if the sitemap is too large for the table. Of the
+        pages that can be dropped, `count` are, or half if it is None.
         """
         optional = [
             page
@@ -332,10 +403,11 @@ class Pages:
     def record_view(
         self, key: bytes, client: int, weight: int, now_s: float, *, is_crawler: bool
     ) -> Page | None:
-        """Count views of a cached page, and return its entry.
+        """Add `weight` views to a cached page's view count, and return its entry in the table of
+        background-checked pages.
 
-        Returns None for a page that must not be requested in the background. That is an unlisted
-        page until two different clients that are not crawlers have viewed it.
+        Returns None for a page that must not be requested in the background. That applies to a page
+        outside the sitemap, until two different clients that are not crawlers have viewed it.
         """
         if now_s - self._counted_since_s > 2 * HALF_LIFE_S:
             self._halve_demand()
@@ -351,7 +423,9 @@ class Pages:
         return page
 
     def _has_other_client(self, key: bytes, client: int) -> bool:
-        """Whether another client has viewed an unlisted page. If none has, remember this one."""
+        """Whether a different client has already viewed this page, which the sitemap does not list.
+        If none has, this client is remembered as the page's first.
+        """
         if (first := self._first_clients.get(hash(key))) is not None:
             return first != client
         if client:
@@ -367,7 +441,9 @@ class Pages:
         self._first_clients.clear()
 
     def forget(self, prefixes: tuple[bytes, ...]) -> None:
-        """Erase what clients' requests have shown about the keys with these prefixes."""
+        """Erase what was learned from clients' requests about the URLs with these prefixes. Their
+        view counts are reset, and those outside the sitemap are no longer checked for changes.
+        """
         self._forget_first_clients()
         for page in [page for page in self.by_key.values() if page.key.startswith(prefixes)]:
             page.demand = 0
@@ -375,24 +451,28 @@ class Pages:
                 self.remove(page)
 
     def list_swept(self) -> list[Page]:
-        """Return the pages that sweeps check, the most visited first.
+        """Return the pages that are fetched again after an edit of the site (a *sweep*), the most
+        visited first.
 
-        This includes pages that have no copy on the node that owns their key, because another node
-        may still have an old one.
+        This includes pages that are not cached on the node that is responsible for their key,
+        because another node may still have an old copy.
         """
         pages = (page for page in self.by_key.values() if self.is_evidence(page))
         return sorted((page for page in pages if not page.has_obstacle), key=lambda p: p.rank)
 
     def list_unswept(self) -> list[Page]:
-        """Return the pages of the table that sweeps skip, the most visited first.
+        """Return the tracked pages that are left out when the site's pages are fetched again after
+        an edit, the most visited first.
 
-        The site does not list them, so clients may have made up their URLs.
+        The site does not list them, so clients may have invented their URLs.
         """
         pages = (page for page in self.by_key.values() if not self.is_evidence(page))
         return sorted(pages, key=lambda page: page.rank)
 
     def list_by_last_check(self) -> list[Page]:
-        """Return the pages that may have a copy and count as evidence, the last checked first."""
+        """Return the site's own pages that may be cached, the most recently checked first. URLs
+        that a client may have invented, such as searches, are left out.
+        """
         pages = [page for page in self.list_swept() if page.state != State.MISSING]
         return sorted(pages, key=lambda page: page.checked_s, reverse=True)
 
@@ -407,7 +487,9 @@ class Pages:
     # --------------------------------------------------------------- cutoffs
 
     def advance(self, other: Cutoffs) -> None:
-        """Move each of the site's cutoffs forward to the one in `other`, if that is later."""
+        """Update the site's cutoffs, the times before which its cached copies count as outdated.
+        Each one moves forward to the corresponding time in `other`, if that is later.
+        """
         previous, self.cutoffs = self.cutoffs, self.cutoffs.merge(other)
         self.is_unpublished |= self.cutoffs != previous
         if self.cutoffs._replace(changed_s=previous.changed_s) == previous:
@@ -419,44 +501,52 @@ class Pages:
                 self.update_record(page)
 
     def mark_outdated(self, page: Page, now_s: float) -> None:
-        """Record that the present copies of one page are outdated."""
+        """Record that one page has changed at the origin, so that its copies that were cached until
+        now are revalidated before they are served.
+        """
         page.outdated_s = now_s
         self.is_list_urgent = True
         self.update_record(page)
 
     def find_cutoff_s(self, page: Page) -> float:
-        """Return a page's cutoff: a copy of its checked variant is outdated if it was fetched
-        before this time.
+        """Return the time before which a cached copy of this page counts as outdated. It applies to
+        the `Vary` variant that background requests fetch.
         """
-        if self.is_evidence(page):  # A sweep replaces it, so visitors need not wait.
+        # A sweep will replace this page, so visitors need not wait for it after a mere save.
+        if self.is_evidence(page):
             return max(page.outdated_s, self.cutoffs.site_wide_s)
         return max(page.outdated_s, self.cutoffs.pages_s, self.cutoffs.files_s)
 
     def is_outdated(self, page: Page) -> bool:
-        """Whether no check has confirmed a page since its cutoff."""
+        """Whether a page may have changed at the origin since its last background check, so that
+        its cached copies must be revalidated before they are served.
+        """
         return page.checked_s < self.find_cutoff_s(page)
 
     # ------------------------------------------------------------ properties
 
     @property
     def front(self) -> Page | None:
-        """The front page, or the target of its redirect, unless it has no copy."""
+        """The site's front page, or the page to which that redirects. None if that page is not
+        tracked, or is known not to be cached.
+        """
         page = self.by_key.get(self.follow_redirect(self.front_key))
         return None if page is None or page.state == State.MISSING else page
 
     def is_evidence(self, page: Page) -> bool:
-        """Whether a difference in this page counts as a change of the site.
+        """Whether a difference in this page is accepted as evidence that the site has been edited.
 
-        That holds for listed pages. Any client can add another URL, such as a search, so those do
-        not count. On a site without a sitemap, every URL without a query counts.
+        That holds for the front page and the pages of the sitemap. Any client can invent another
+        URL, such as a search, so those do not count. On a site without a sitemap, every URL without
+        a query counts.
         """
         return self.is_listed(page.key) or (not self.entries and b"?" not in page.key)
 
     def choose_probed(self) -> Page | None:
-        """Return the page that probes compare.
+        """Return the page that is fetched every 10 to 50 s to see whether the site has changed.
 
-        That is the front page, unless it has no copy, fails or changes by itself. The most visited
-        page without those problems then takes its place.
+        That is the front page, unless it is not cached, fails, or changes by itself, as with a
+        random teaser. The most visited page without those problems then takes its place.
         """
         if (front := self.front) is not None and front.is_stable and not front.retry_delay_s:
             return front
@@ -468,18 +558,22 @@ class Pages:
         return min(usable, key=lambda page: page.rank, default=front)
 
     def choose_obstructed(self) -> Page | None:
-        """Return one page that the origin's headers keep out of the cache, to try it again.
+        """Return one page that the origin's headers have made uncacheable, so that it can be
+        fetched again to see whether that has been corrected.
 
-        Among the pages with the most common reason, it is the one that was checked longest ago.
+        Among the pages with the most common reason, such as a certain cookie, it is the one that
+        was tried longest ago. Returns None if there is no such page.
         """
         pages = [page for page in self.by_key.values() if page.has_obstacle]
         counts = Counter(page.problem for page in pages)
         return min(pages, key=lambda page: (-counts[page.problem], page.checked_s), default=None)
 
     def retry_obstacle(self, problem: str, now_s: float) -> None:
-        """Fetch all pages again that were uncacheable for this reason.
+        """Schedule another fetch of all pages that were uncacheable for the reason `problem`, such
+        as a certain `Set-Cookie` header.
 
-        One of them has become cacheable, so the owner has probably corrected the headers.
+        Call this when one of them has become cacheable, because the site's owner has then probably
+        corrected the headers of all.
         """
         for page in self.by_key.values():
             if page.has_obstacle and page.problem == problem:
@@ -489,50 +583,67 @@ class Pages:
 
     @property
     def swept_count(self) -> int:
-        """About the number of pages that sweeps check."""
+        """The approximate number of pages that must be fetched to check the whole site for
+        changes.
+        """
         if self.entries:
             return min(len(self.by_key), len(self.entries))
         return len(self.by_key) - self._query_count
 
     @property
     def turn_s(self) -> float:
-        """The usual time from one check of a sweep to the next."""
+        """The usual time per page when a site's pages are fetched one after another. It is the
+        origin's average response time, or the gap that the rate limit requires if that is longer.
+        """
         return max(self.cost_s, self._gap_s)
 
     @property
     def sweep_s(self) -> float:
-        """The time that a complete sweep takes."""
+        """The estimated time that it takes to fetch all of the site's pages, one after another, to
+        check them for changes.
+        """
         return self.swept_count * self.turn_s
 
     def record_cost(self, page: Page, cost_s: float) -> None:
-        """Record the origin time of a successful check."""
+        """Add the duration of a successful background fetch to the origin's average response time
+        for this site's pages.
+        """
         if self.is_evidence(page):
             self._cost_count = min(MEAN_CHECKS, self._cost_count + 1)
             self.cost_s += (max(COST_S_MIN, cost_s) - self.cost_s) / self._cost_count
 
     def set_varying_urls(self, page: Page, *, has_varying_urls: bool | None) -> None:
-        """Record whether a page has a URL that differs at each rendering, and so may expire."""
+        """Record whether a page's HTML contains a URL that differs at each request, such as a
+        signed link. Such a link may expire, so the page must not be served after its TTL.
+        """
         self._varying_counts[page.has_varying_urls] -= 1
         self._varying_counts[has_varying_urls] += 1
         page.has_varying_urls = has_varying_urls
 
     def find_age_s_max(self) -> float:
-        """Return the greatest age at which the checks allow serving a page after its TTL."""
+        """Return the greatest age at which a page that is checked for changes in the background may
+        still be served after its TTL.
+        """
         if not self.is_partial:
             return PAGE_AGE_S_MAX
-        # No budget could keep such a site checked, so only a copy's age limits its risk.
+        # Such a site is too large to keep checked, so only a limit on a copy's age bounds the risk
+        # that it is outdated.
         any_page = CachedCopy.from_key(self.front_key, PAGE, 0, CHECK_INTERVAL_S_MIN)
         all_pages, *_ = self._rates.list_levels(any_page)
         return min(PAGE_AGE_S_MAX, UNCHECKED_RISK_MAX / all_pages.rate)
 
     def update_record(self, page: Page) -> None:
-        """Encode a page for the engines' list, after its state has changed."""
+        """Encode a page's entry in the list that tells each node's proxy engine which cached pages
+        are outdated, and which may be served after their TTL. Call this after the page's state has
+        changed.
+        """
         is_swept = self.is_evidence(page)
         cutoff_s = self.find_cutoff_s(page)
-        # A page that was added after the change is in none of its sweeps.
+        # No sweep for a change will check a page that was added to the table after that change.
         is_queued = is_swept and page.checked_s < cutoff_s and page.added_s <= cutoff_s
         if page.fetched_s >= cutoff_s:
-            # The engine knows only the second of a fetch, and takes the cutoff's own as too early.
+            # The engine stores fetch times in whole seconds, and treats a fetch in the same second
+            # as the cutoff as too early. This copy is known to be current, so move its cutoff back.
             cutoff_s -= 1
         record = encode_page(
             (page.record or hash_key(page.key))[:HASH_BYTES],
@@ -549,22 +660,30 @@ class Pages:
 
     @property
     def have_mostly_varying_urls(self) -> bool:
-        """Whether most of the compared pages have a URL that differs at each rendering."""
+        """Whether most of the site's pages that were compared contain a URL that differs at each
+        request, such as a signed link.
+        """
         return self._varying_counts[True] > self._varying_counts[False]
 
     # -------------------------------------------------------------- schedule
 
     @property
     def due_s(self) -> float:
-        """The time at which `pop_due` has work."""
+        """The earliest time at which a page may be due for its own scheduled background fetch,
+        which `pop_due` then returns. Infinity if none is scheduled.
+        """
         return self._schedule[0][0] if self._schedule else inf
 
     def schedule(self, page: Page, now_s: float) -> None:
-        """Compute when a page is due, after its state has changed."""
+        """Schedule a page's next background fetch. Call this after the page's state has changed."""
         self._schedule_at(page, self.find_due_s(page, now_s))
 
     def pop_due(self, now_s: float) -> tuple[Page, Reason] | None:
-        """Return a page that needs a check apart from sweeps, if there is one."""
+        """Return a page whose own scheduled background fetch is due, with the reason for the fetch,
+        or None if there is none.
+
+        The fetches of all pages after an edit of the site (sweeps) are scheduled elsewhere.
+        """
         while self.due_s <= now_s:
             due_s, key = heapq.heappop(self._schedule)
             page = self.by_key.get(key)
@@ -574,22 +693,26 @@ class Pages:
             if (due_s := self.find_due_s(page, now_s)) > now_s:
                 self._schedule_at(page, due_s)
             elif page.is_failing and self.is_evidence(page):
-                return page, Reason.NAMED  # Sweeps have skipped it.
+                return page, Reason.NAMED  # Sweeps skip a failing page, so it may be outdated.
             elif self._needs_copy(page) or now_s >= page.fetched_s + CHECK_INTERVAL_S_MAX:
                 return page, Reason.REQUIRED
-            else:  # The budget may never allow a routine check.
+            else:  # The budget may never allow a routine check, so also schedule the required one.
                 self._schedule_at(page, page.fetched_s + CHECK_INTERVAL_S_MAX)
                 return page, Reason.ROUTINE
         return None
 
     def _schedule_at(self, page: Page, due_s: float) -> None:
-        # A later time is found when the earlier one is due, so fetches do not fill the heap.
+        # Only an earlier time is pushed, so that frequent fetches do not fill the heap. If the page
+        # is due later, `pop_due` notices that when the old time arrives.
         if due_s < page.due_s:
             page.due_s = due_s
             heapq.heappush(self._schedule, (due_s, page.key))
 
     def find_due_s(self, page: Page, now_s: float) -> float:
-        """Return the time of a page's next check apart from probes and sweeps."""
+        """Return the time of a page's next background fetch according to its own schedule: a retry
+        if it is not cached or has failed, and otherwise a routine check for changes. An edit of the
+        site can cause an earlier fetch.
+        """
         if self._needs_copy(page):
             return max(page.retry_s, now_s)
         return page.fetched_s + self._find_interval_s(page, now_s)
@@ -599,12 +722,12 @@ class Pages:
         return page.state != State.CACHED or page.retry_delay_s > 0
 
     def _find_interval_s(self, page: Page, now_s: float) -> float:
-        """Return the time between routine checks of a page.
+        """Return the time between the routine background fetches that check a page for changes.
 
-        A shorter interval means fewer outdated views, but more checks at `CHECK_PRICE` each. The
-        result minimizes the sum of both, so pages that change often or have many views are checked
-        more often. It is never shorter than the page's TTL, unless that exceeds
-        `CHECK_INTERVAL_S_MAX`.
+        A shorter interval means that fewer visitors get an outdated page, but needs more fetches,
+        which cost `CHECK_PRICE` each. The result minimizes the sum of both, so pages that change
+        often or have many views are checked more often. It is never shorter than the page's TTL,
+        unless that exceeds `CHECK_INTERVAL_S_MAX`.
         """
         if not page.demand:
             return CHECK_INTERVAL_S_MAX

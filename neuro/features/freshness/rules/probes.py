@@ -1,4 +1,5 @@
-"""Rule 1: the schedule of a site's probes. This module does no I/O and has no clock.
+"""The schedule of a site's probes, which is rule 1 of the package. This module does no I/O and has
+no clock.
 
 A *probe* fetches the sitemap and the front page to see whether the site has changed. It normally
 runs every 10 to 50 s: as often as the budget of origin time allows, and early enough for a change
@@ -23,42 +24,57 @@ if TYPE_CHECKING:
 
 PROBE_INTERVAL_S_MIN: Final = 10.0
 PROBE_INTERVAL_S_MAX: Final = 50.0
-"""This leaves 10 s of the promised minute for replacing the pages, and for a slow response."""
+"""The longest normal interval at which a site's sitemap and front page are polled for changes. A
+change must reach visitors within 60 s, so this leaves 10 s for replacing the pages and for a slow
+response.
+"""
 IDLE_INTERVAL_S: Final = 600.0
-"""The time between probes while none of the site's pages is cached. There is then nothing to keep
-current, and such an application may start a session for each request.
+"""The interval at which a site's sitemap and front page are polled for changes while none of its
+pages is cached. It is long, because there is nothing to keep current, and such an application may
+start a session for each request.
 """
 USUAL_SHARE: Final = 0.25
-"""The share of the budget's income that probes normally spend. They spend more only if a change
-could otherwise not appear within a minute.
+"""The share of a site's steady allowance of origin time for background requests that is normally
+spent on polling its sitemap and front page. Polling takes more only if a change could otherwise not
+appear within a minute.
 """
 INCOME_SHARE_MAX: Final = 0.5
-"""The largest share of the budget's income that probes may spend in the long run."""
+"""The largest share of a site's steady allowance of origin time for background requests that
+polling its sitemap and front page may use in the long run.
+"""
 SAVINGS_SHARE: Final = 0.1
-"""The share of the budget's capacity that probes may spend in addition to `INCOME_SHARE_MAX`. This
-lets a slow origin be probed often enough for a while. Once it is spent, the interval grows, and a
-change can take more than a minute.
+"""The share of a site's full budget of origin time that polling its sitemap and front page may
+spend, in addition to the long-run limit `INCOME_SHARE_MAX`.
+
+This lets a slow origin be polled often enough for a while. Once it is spent, the interval grows,
+and a change can take more than a minute to appear.
 """
 AFTER_HINT_S: Final = (0, 5, 15, 60)
-"""The delays of the probes after a hint, because an edit can take effect late."""
+"""The seconds after an editor's save at which the site's sitemap and front page are polled for
+changes. There are several, because an edit can take effect late.
+"""
 TIME_SHARE_MAX: Final = 1 / 3
-"""The largest share of the elapsed time that probes may occupy. Checks run one at a time, so a
-sweep takes 50% longer at this limit.
+"""The largest share of the elapsed time that polling a site's sitemap and front page may occupy.
+Background checks run one at a time, so fetching all other pages takes 50% longer at this limit.
 """
 HINT_TIME_SHARE: Final = 0.1
-"""The largest share of the elapsed time that the additional probes after hints may occupy. They
-would otherwise delay the sweep that the same hints have started.
+"""The largest share of the elapsed time that the additional polls of the sitemap and the front page
+after editors' saves may occupy. More would delay the checks of the other pages, which the same
+saves have started.
 """
 MISSED_MAX: Final = 3
-"""Consecutive probes that must be missed before the last one is no longer recent."""
+"""If this many consecutive polls of a site's sitemap and front page fail or do not happen, the node
+no longer assumes that it would notice a change of the site.
+"""
 COSTS_MAX: Final = 3
-"""The number of recent probes whose lowest cost determines the interval. A single slow probe, as at
-an origin with cold caches, therefore does not make probes rarer.
+"""The number of recent polls of the sitemap and the front page whose shortest duration determines
+the polling interval. A single slow poll, as at an origin with cold caches, therefore does not make
+polling rarer.
 """
 
 
 class Probes:
-    """The schedule of one site's probes."""
+    """The schedule of one site's probes, which poll its sitemap and front page for changes."""
 
     def __init__(self, pages: Pages, budget: OriginBudget) -> None:
         self._pages = pages
@@ -66,10 +82,12 @@ class Probes:
         self.started_s = -inf
         self.succeeded_s = -inf
         self.failure_count = 0
-        """The last probes in a row that have got no usable response."""
+        """The number of consecutive polls of the sitemap and the front page that have got no usable
+        response. A success resets it.
+        """
         self.has_savings = True
         self.duration_s = 0.0
-        """The time that the last regular probe took."""
+        """The elapsed time of the last regular poll of the site's sitemap and front page."""
         self._is_running = False
         self._is_idle = False
         self._costs_s = deque([0.0], maxlen=COSTS_MAX)
@@ -77,31 +95,36 @@ class Probes:
 
     @property
     def time_s_max(self) -> float:
-        """The origin time that one regular probe may take, if probes are to stay within their usual
-        share of the income at the longest interval.
+        """The origin time that one regular poll of the sitemap and the front page may take. At the
+        longest polling interval, that keeps the polls within `USUAL_SHARE` of the site's allowance
+        for background requests.
         """
         return USUAL_SHARE * self._budget.share * PROBE_INTERVAL_S_MAX
 
     @property
     def is_first_running(self) -> bool:
-        """Whether a probe is in progress, and none has succeeded yet."""
+        """Whether the site's sitemap and front page are being polled now, and no such poll has
+        succeeded yet.
+        """
         return self._is_running and self.succeeded_s == -inf
 
     @property
     def recent_until_s(self) -> float:
-        """The time until which the last successful probe counts as recent.
+        """The time until which the last successful poll of the sitemap and the front page allows
+        serving the site's pages after their TTL.
 
-        After that, the site is no longer considered watched, and only the staleness budget can
-        allow serving its expired pages.
+        After that, the node could have missed a change. An expired page is then served only within
+        the site's limit on the share of outdated responses (its staleness budget).
         """
         return self.succeeded_s + MISSED_MAX * max(PROBE_INTERVAL_S_MAX, self.interval_s)
 
     def find_due_s(self, hint_s: float, gap_s: float) -> float:
-        """Return the time of the next probe.
+        """Return the time at which the site's sitemap and front page are next polled for changes.
 
         Args:
-            hint_s: The time of the last hint.
-            gap_s: The least time from the last probe to one for a hint.
+            hint_s: The time of the last request that suggests an edit, such as an editor's save. It
+                causes additional polls.
+            gap_s: The least time between the previous poll and such an additional one.
         """
         if self._is_running:
             return inf
@@ -115,19 +138,24 @@ class Probes:
         return due_s
 
     def record_copy(self) -> None:
-        """Record that a page is cached, which ends the long interval of an uncached site."""
+        """Record that a page of the site is cached, so that its sitemap and front page are polled
+        at the normal interval again. A site without cached pages is polled only rarely.
+        """
         self._is_idle = False
 
     def begin(self, now_s: float) -> None:
-        """Record that a probe is queued."""
+        """Record that a poll of the sitemap and the front page has been queued. No other one is due
+        until `end` is called.
+        """
         self.started_s = now_s
         self._is_running = True
 
     def end(self, now_s: float, cost_s: float | None, *, has_succeeded: bool) -> None:
-        """Record a probe's result.
+        """Record the result of a poll of the site's sitemap and front page.
 
-        `cost_s` is its origin time. It is None if the probe has read the whole sitemap, because
-        that unusual cost must not lengthen the interval.
+        `cost_s` is the time that the origin has spent on it, which determines the polling interval.
+        It is None if the poll has read the whole sitemap, because that unusual cost must not
+        lengthen the interval.
         """
         self._is_running = False
         self.failure_count = 0 if has_succeeded else self.failure_count + 1
@@ -145,14 +173,20 @@ class Probes:
 
     @property
     def interval_s(self) -> float:
-        """The time between regular probes."""
-        paying_s = min(self._costs_s) / self._budget.share  # The whole income pays for one in this.
+        """The current time between regular polls of the site's sitemap and front page. It is longer
+        if the origin is slow, so that they stay within the site's budget of origin time.
+        """
+        # The time in which the budget gains the cost of one probe.
+        paying_s = min(self._costs_s) / self._budget.share
         # After the longest useful interval, a probe and a short sweep still end within the minute.
         useful_s = PROBE_INTERVAL_S_MAX - self.duration_s
         sweep_s = self._pages.sweep_s
-        if sweep_s >= useful_s:  # Only the checks that show a change of all pages can end in time.
+        # No sweep can end within the minute. Leave time only for the sample that detects a change
+        # of all pages.
+        if sweep_s >= useful_s:
             sweep_s = SAMPLE_CHECKS * self._pages.turn_s
-        useful_s -= min(sweep_s, SHORT_SWEEP_S)  # More probes would delay a longer one.
+        # Subtract at most a short sweep, because more frequent probes would delay a longer one.
+        useful_s -= min(sweep_s, SHORT_SWEEP_S)
         least_s = max(PROBE_INTERVAL_S_MIN, min(self._costs_s) / TIME_SHARE_MAX)
         interval_s = max(least_s, min(useful_s, paying_s / USUAL_SHARE))
         return interval_s if self.has_savings else max(interval_s, paying_s / INCOME_SHARE_MAX)

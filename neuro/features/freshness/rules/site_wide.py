@@ -1,15 +1,17 @@
-"""Finds out whether an edit has changed all pages, as a new menu does. No I/O and no clock.
+"""Detects that an edit has changed all pages of a site, as a new menu does.
 
-A sweep of a large site takes minutes or hours, and starts with the most visited pages. Those are a
-poor sample, because a new article changes the front page and the sections too. After an edit, the
-checks therefore sample the pages that were fetched longest ago. If nearly all of them are edited,
-the others very probably are too, so visitors should wait for them instead of getting old ones.
+Fetching all pages of a large site again (a *sweep*) takes minutes or hours, and starts with the
+most visited pages. Those are a poor sample, because a new article changes the front page and the
+sections too. After an edit, the node therefore samples the pages that were fetched longest ago. If
+nearly all of them have changed, the others very probably have too, so visitors should wait for the
+origin instead of getting old copies.
 
-After an ordinary edit, the sample ends with its second page. It is therefore cheap enough to need
-none of the accounts, and works even if those are spent.
+After an ordinary edit, the sample ends with its second unchanged page. It is therefore cheap enough
+to be exempt from the spending limits of sweeps, and works even if those are reached.
 
 In a full cache, the pages that were fetched longest ago have often been evicted. The sample skips
-any number of these, because a lookup shows that without a request to the origin.
+any number of these, because a cache lookup shows that without a request to the origin. This module
+does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -27,27 +29,33 @@ if TYPE_CHECKING:
     from neuro.features.freshness.rules.pages import Page, Pages
 
 EDITED_MIN: Final = 10
-"""The number of edited pages in a sample from which all pages are taken to have changed."""
+"""After an edit, the node fetches a sample of a site's pages again. If this many of them have
+changed, it assumes that all pages have, as with a new menu.
+"""
 UNEDITED_MAX: Final = 1
-"""The number of unedited pages that a sample tolerates, because a site may have one page without
-the menu.
+"""The most unchanged pages that a sample of a site's pages may contain, if it is to show that all
+pages have changed. It is not 0, because a site may have one page without the menu.
 """
 SAMPLE_CHECKS: Final = EDITED_MIN + UNEDITED_MAX + 1
-"""The number of checks that a successful sample can need. The first edited page is checked twice,
-to rule out that it differs at each rendering.
+"""The most origin requests that it takes to show, from a sample of pages, that all pages of a site
+have changed. The first changed page is fetched twice, to rule out that it differs at each request.
 """
 UNCOMPARED_MAX: Final = 2 * EDITED_MIN
-"""The number of checks without a comparison, such as failed ones, after which a sample is
-abandoned.
+"""The test of whether all pages of a site have changed is abandoned if more than this many of its
+sampled pages could not be compared with a cached copy, for example because the request failed.
 """
 GAP_S: Final = 20.0
-"""The least time between two samples."""
+"""The least time between the starts of two tests of whether all pages of a site have changed. Each
+test fetches a sample of the pages.
+"""
 
 
 @dataclass(slots=True)
 class _Sample:
     pages: deque[Page]
-    """Those that are still to be checked. The first one is next."""
+    """The sampled pages that have yet to be fetched and compared with their cached copies. The
+    first one is next.
+    """
     is_requested: bool = False
     edited_count: int = 0
     unedited_count: int = 0
@@ -56,7 +64,9 @@ class _Sample:
 
 
 class SiteWideTest:
-    """The test of whether all pages of a site have changed. It takes one sample at a time."""
+    """Tests whether all pages of a site have changed, as with a new menu, by fetching a sample of
+    them and comparing each with its cached copy. Only one sample is taken at a time.
+    """
 
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
@@ -66,23 +76,30 @@ class SiteWideTest:
 
     @property
     def due_s(self) -> float:
-        """The time at which the next sample starts."""
+        """The time at which the next test of whether all pages have changed starts. Infinity if
+        none has been requested, or if one is in progress.
+        """
         return self._due_s if self.current is None else inf
 
     @property
     def current(self) -> Page | None:
-        """The page whose check the sample needs."""
+        """The sampled page that must be fetched next to test whether all pages have changed, or
+        None if no test is in progress.
+        """
         return self._sample.pages[0] if self._sample and self._sample.pages else None
 
     def record_edit(self, page: Page) -> None:
-        """Request a sample, because a page has changed unexpectedly."""
+        """Schedule a test of whether all pages of the site have changed, because this page has.
+        Does nothing if the page was fetched for such a test.
+        """
         if page is not self.current:
             self._due_s = self._started_s + GAP_S
 
     def pop_page(self, now_s: float) -> Page | None:
-        """Return the next page of the sample, and start a sample if one is due.
+        """Return the next page to fetch for the test of whether all pages of the site have changed,
+        and start such a test if one is due.
 
-        Returns None if there is no sample, or if the check of its previous page has not ended.
+        Returns None if no test is in progress, or if the fetch of its previous page has not ended.
         """
         self._skip_removed()
         if self.due_s <= now_s:
@@ -105,23 +122,30 @@ class SiteWideTest:
         self._sample = _Sample(deque(oldest)) if len(oldest) >= EDITED_MIN else None
 
     def _is_comparable(self, page: Page) -> bool:
-        """Whether a difference in this page would show a new edit.
+        """Whether a page is suitable for the sample that tests whether all pages have changed.
 
-        The page must have a copy that is not already known to be outdated, and must not change by
-        itself. A new watcher does not know yet which pages have copies, and assumes that they do.
+        A difference in it must indicate a new edit. It therefore needs a cached copy that is not
+        already known to be outdated, and must not change by itself, as with a random teaser. Just
+        after a restart or a failover, it is unknown which pages are cached, and all are assumed to
+        be.
         """
         is_outdated = -inf < page.fetched_s < self._pages.find_cutoff_s(page)
         is_usable = page.state != State.MISSING and page.is_stable and not page.is_failing
         return is_usable and not is_outdated and self._pages.is_evidence(page)
 
     def record_check(self, page: Page, fetched: Fetched) -> bool:
-        """Count the result of any check, and return whether all pages have changed."""
+        """Count a page's background fetch toward the test of whether all pages of the site have
+        changed, and return True if the test has now shown that. Pages outside its sample are
+        ignored.
+        """
         if (sample := self._sample) is None or page is not self.current:
             return False
         sample.pages.popleft()
         sample.is_requested = False
         if page is sample.first_edited:
-            if fetched.is_edited:  # It differs at each rendering, and so may all the others.
+            # The page has differed again at once, so it differs at each request. All other pages
+            # may do so too, and the sample would prove nothing.
+            if fetched.is_edited:
                 self._sample = None
         elif fetched.is_edited:
             sample.edited_count += 1

@@ -1,4 +1,5 @@
-"""Rule 4: sweeps, which check a site's pages from the most to the least visited.
+"""Sweeps, which fetch a site's pages from the most to the least visited, to find the ones that have
+changed. This is rule 4 of the package.
 
 A *sign* is anything that suggests a change, such as a save, a new sitemap or a page that differs.
 Each sign causes two sweeps: one at once, and a repeat 30 s later, because an edit can take effect
@@ -25,42 +26,61 @@ if TYPE_CHECKING:
     from neuro.features.freshness.sending.accounts import Accounts
 
 SETTLE_S: Final = 30.0
-"""How long after a sign the origin may still be changing, as with a job queue or an upload."""
+"""How long the origin's pages may still be changing after a save or another sign of an edit, as
+with a job queue or files that are being copied. The pages are checked a second time after this
+delay.
+"""
 SHORT_SWEEP_S: Final = 20.0
-"""The duration up to which a sweep always checks all pages, and is not interrupted by a later one.
-A change must appear within 60 s. The repeat starts after 30 s, and 10 s are kept in reserve, which
-leaves 20 s.
+"""If fetching all pages of a site takes at most this long, they are all fetched after each edit,
+and a later edit does not interrupt that.
+
+A change must reach visitors within 60 s. The pages are fetched a second time after 30 s, in case
+the edit took effect late, and 10 s are kept in reserve. That leaves 20 s.
 """
 UNCHANGED_MAX: Final = 30
-"""If the budget cannot pay for all pages, a sweep ends after this many unchanged pages in a row."""
+"""If a site's budget of origin time cannot pay for fetching all pages after an edit, the node
+starts with the most visited ones, and stops after this many unchanged pages in a row.
+"""
 SAMPLED_MAX: Final = 4
-"""The lower limit on unchanged pages in a row, for a sweep that only tests whether all pages have
-changed. That applies after a recurring difference, to the repeat of an incomplete sweep, and while
-the sweep's account is low.
+"""A pass over a site's pages that only tests whether all of them have changed stops after this many
+unchanged pages in a row.
+
+Such a short pass follows a difference that looks like a counter. On a site whose pages cannot all
+be fetched, the second pass after an edit is short too. So is the first one, once 25% of the origin
+time for such passes is spent.
 """
 SPENT_SHARE: Final = 0.15
-"""The share of its account's balance that a sweep of more than `SHORT_SWEEP_S` may spend. If that
-pays for all pages, the sweep checks them all. The remaining balance is kept, so that the most
-visited pages can still be checked after the next changes.
+"""The share of the remaining origin time for checks after edits that one long pass over a site's
+pages may spend. A pass is long if it takes more than `SHORT_SWEEP_S`.
+
+If this share pays for all pages, they are all fetched. The rest is kept, so that the most visited
+pages can still be checked after the next edits.
 """
 UNCOUNTED_MAX: Final = 64
-"""The most checks whose results a sweep still expects. Usually there is one, because checks overlap
-only if one of them hangs.
+"""The most requested pages whose results one pass over a site's pages (a sweep) can still be
+waiting for. Usually there is one, because these requests overlap only if one of them hangs.
 """
 GAP_S_MIN: Final = 15.0
-"""The least time between two sweeps for one cause."""
+"""The least time between two passes that check a site's pages for changes, if the same kind of
+event, such as an editor's save, has caused both.
+"""
 SERIES_PAUSE_S: Final = 120.0
-"""The time without a sign that ends a series of signs."""
+"""Saves, or other signs that a site has changed, belong to one series until none has arrived for
+this long. During a long series, the site's pages are checked less often.
+"""
 CONSTANT_S: Final = 300.0
-"""If signs keep arriving for this long, they are taken for routine traffic, such as a form that is
-submitted all day. The time between sweeps then doubles with each sweep, until one finds a change.
+"""If saves or other signs of a change keep arriving for this long, they are assumed to be routine
+traffic, such as a form that is submitted all day. The time between two passes over the site's pages
+then doubles with each pass, until one finds a change.
 """
 GAP_S_MAX: Final = 600.0
 RECURRING_GAP_S_MAX: Final = 3_600.0
 
 
 class _Phase(Enum):
-    """The sweep that the last sign still needs."""
+    """The pass over a site's pages that is still to be started after a sign of an edit: the first
+    one, its repeat 30 s later, or none.
+    """
 
     FIRST = auto()
     REPEAT = auto()
@@ -69,20 +89,30 @@ class _Phase(Enum):
 
 @dataclass(slots=True)
 class _Signs:
-    """The recent signs of a change that have one cause, such as saves."""
+    """The recent events of one kind that suggest that a site has changed, such as editors' saves,
+    and the timing of the page checks that they cause.
+    """
 
     phase: _Phase = _Phase.NONE
     first_s: float = -inf
-    """The time of the first sign since the last pause of `SERIES_PAUSE_S`."""
+    """The time of the first event in the current series of events that suggest an edit. A series
+    ends after a pause of `SERIES_PAUSE_S`.
+    """
     last_s: float = -inf
     key: bytes = b""
-    """The key of the page whose difference was the last sign, or empty."""
+    """The cache key of the changed page that most recently suggested an edit of the site. Empty if
+    the last such event was not a changed page.
+    """
     is_site_wide: bool = False
     awaits_pause: bool = False
-    """Whether the next sweep waits until no sign has arrived for `SERIES_PAUSE_S`."""
+    """Whether the next pass over the site's pages waits until no save has arrived for
+    `SERIES_PAUSE_S`. That applies to a large site that gets write requests all the time.
+    """
     swept_s: float = -inf
     swept_sign_s: float = -inf
-    """The time of the last sign before the last sweep started."""
+    """The time of the last event that suggested an edit before the latest pass over the site's
+    pages started. That pass covers all events up to this time.
+    """
     gap_s: float = GAP_S_MIN
 
     @property
@@ -97,7 +127,9 @@ class _Signs:
 
 @dataclass(slots=True, eq=False)
 class Sweep:
-    """One pass over the pages that have not been checked since `since_s`."""
+    """One pass that fetches a site's pages to find the changed ones. It skips pages that have been
+    checked since its start, `since_s`.
+    """
 
     cause: Cause
     since_s: float
@@ -105,8 +137,8 @@ class Sweep:
     unchanged_max: float
     is_repeat: bool
     deferred: list[Page] = field(default_factory=list)
-    """Pages that are added to the sweep only if another page turns out to differ. A page with a
-    counter always differs, so it says nothing about the others.
+    """Pages that this pass over the site fetches only if another page turns out to differ. A page
+    with a counter is put here, because it always differs, and so says nothing about the others.
     """
     has_found: bool = False
     _unchanged_count: int = 0
@@ -114,14 +146,17 @@ class Sweep:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the sweep checks all of its pages, however many of them are unchanged."""
+        """Whether this pass fetches all of its pages, instead of stopping early after several
+        unchanged ones in a row.
+        """
         return self.unchanged_max == inf
 
     def pop_page(self) -> Page | None:
-        """Return the next page to check, or None if the sweep has ended.
+        """Return the next page to fetch in this pass over the site's pages, or None if the pass has
+        ended.
 
-        The sweep ends when it has no pages left, or after `unchanged_max` unchanged pages in a row.
-        If a page has been checked since the sweep started, for example by another sweep, that
+        It ends when it has no pages left, or after `unchanged_max` unchanged pages in a row. If a
+        page has already been checked since the pass started, for example by another pass, that
         result is counted and the page is skipped.
         """
         for page in [page for page in self._requested if page.checked_s >= self.since_s]:
@@ -131,7 +166,7 @@ class Sweep:
             page = self.pages.popleft()
             if page.checked_s >= self.since_s:
                 self._count(page)
-            elif not page.is_failing:  # Such a page has its own retries.
+            elif not page.is_failing:  # A failing page is retried on its own schedule.
                 self._requested.append(page)
                 return page
         return None
@@ -150,11 +185,15 @@ class Sweep:
 
 
 class Sweeps:
-    """The sweeps of one site: those in progress, and the time of the next one."""
+    """Schedules and runs one site's sweeps: the passes that fetch its pages again after a sign of
+    an edit, to find the changed ones.
+    """
 
     def __init__(self, pages: Pages, accounts: Accounts) -> None:
         self.due_s = inf
-        """The time at which the next sweep starts."""
+        """The time at which the next pass that checks the site's pages for changes starts, or
+        infinity if none is needed.
+        """
         self._pages = pages
         self._accounts = accounts
         self._signs = {cause: _Signs() for cause in Cause}
@@ -164,9 +203,10 @@ class Sweeps:
 
     @property
     def remaining_count(self) -> int:
-        """An upper bound on the pages that must still be checked for the signs so far.
+        """An upper bound on the number of pages that must still be fetched to follow up the site's
+        recent edits.
 
-        It does not include the repeat of a sweep.
+        It does not include the second pass over the pages, which follows 30 s after an edit.
         """
         if any(signs.phase == _Phase.FIRST for signs in self._signs.values()):
             return self._pages.swept_count
@@ -174,13 +214,16 @@ class Sweeps:
 
     @property
     def change_sign_s(self) -> float:
-        """The time of the last sign, apart from recurring differences."""
+        """The time of the last event that suggests an edit of the site, such as a save or a changed
+        page. Differences that look like a counter do not count.
+        """
         return max(each.last_s for cause, each in self._signs.items() if cause != Cause.RECURRING)
 
     def estimate_wait_s(self, page: Page) -> float | None:
-        """Estimate the time until a sweep in progress checks a page.
+        """Estimate the time until a running pass over the site's pages reaches this page and checks
+        it for changes.
 
-        Returns None if the page is not waiting in any sweep.
+        Returns None if no running pass has yet to fetch the page.
         """
         positions = [
             sweep.pages.index(page)
@@ -193,11 +236,15 @@ class Sweeps:
         return (1 + min(positions)) * turns_per_page * self._pages.turn_s
 
     def get_sign_s(self, cause: Cause) -> float:
-        """Return the time of a cause's last sign."""
+        """Return the time of the last event of one kind that suggests an edit of the site, such as
+        the last save.
+        """
         return self._signs[cause].last_s
 
     def get_gap_s(self, cause: Cause) -> float:
-        """Return the present time between two sweeps for a cause."""
+        """Return the current least time between two passes over the site's pages that one kind of
+        event, such as a save, causes. It grows while such events keep arriving without a change.
+        """
         signs = self._signs[cause]
         return GAP_S_MAX if signs.awaits_pause else signs.gap_s
 
@@ -206,15 +253,20 @@ class Sweeps:
     def record_sign(
         self, cause: Cause, now_s: float, *, key: bytes = b"", is_site_wide: bool = False
     ) -> None:
-        """Request the sweeps for a possible change."""
+        """Record an event that suggests an edit of the site, such as a save. This schedules two
+        passes that check its pages for changes: one as soon as possible, and one 30 s later.
+        """
         if cause != Cause.RECURRING:
             self._changed_s = now_s
-            # With whole seconds, a flood of hints does not cause a flood of lists.
+            # The time is rounded to whole seconds, so that a flood of hints does not send a new
+            # list of checked pages to all nodes for each hint.
             self._pages.advance(Cutoffs(changed_s=floor(now_s)))
         self._request(cause, now_s, key=key, is_site_wide=is_site_wide)
 
     def record_gap(self, now_s: float) -> None:
-        """Schedule sweeps after a period in which a change may have been missed."""
+        """Schedule checks of the site's pages after a period in which an edit may have gone
+        unnoticed, such as a restart.
+        """
         self._request(Cause.PAGE, now_s)
 
     def _request(
@@ -227,7 +279,8 @@ class Sweeps:
         if is_site_wide:
             signs.is_site_wide = True
             signs.gap_s = GAP_S_MIN
-        # Sweeps for constant writes would spend what the real changes of a large site need.
+        # On a large site, sweeps for constant writes would spend the origin time that real changes
+        # need, so the next sweep waits until the writes pause.
         is_constant = cause == Cause.SAVE and now_s - signs.first_s > CONSTANT_S
         signs.awaits_pause = is_constant and self._is_site_large
         signs.phase = _Phase.FIRST
@@ -236,26 +289,29 @@ class Sweeps:
         self._schedule()
 
     def record_difference(self, page: Page, cause: Cause, now_s: float) -> None:
-        """Record that a page differs from its last check.
+        """Record that a page has changed since its last background check, and schedule checks of
+        the site's other pages.
 
-        That starts new sweeps, unless a recent sign already accounts for it. For example, a page
-        that differs just after a save is covered by the sweeps for that save.
+        Nothing is scheduled if a recent event has already caused such checks. For example, a page
+        that differs just after a save is covered by the checks for that save.
         """
         if cause != Cause.RECURRING:
             for each in (Cause.SAVE, Cause.SITEMAP, Cause.PAGE):
                 self._signs[each].gap_s = GAP_S_MIN
             self._schedule()
         causes = [cause] if cause == Cause.RECURRING else [Cause.SAVE, Cause.SITEMAP, Cause.PAGE]
-        # A gap explains nothing, because its sweeps leave the site's files alone.
+        # The sweeps after a restart (`record_gap`) do not cover a difference, because they do not
+        # mark the site's files as outdated.
         has_sign = cause == Cause.RECURRING or self._changed_s > page.checked_s
         if not (has_sign and any(self._explains(each, page, now_s) for each in causes)):
             self.record_sign(cause, now_s, key=page.key)
 
     def _explains(self, cause: Cause, page: Page, now_s: float) -> bool:
-        """Whether the sweeps for a cause already cover a difference in this page.
+        """Whether a change of this page is explained by a recent event of the kind `cause`, such as
+        a save, so that it needs no additional pass over the site's pages.
 
-        They do if the cause has had a sign since the page's last check, its account is not spent,
-        and a sweep for that sign has started or will start soon.
+        That is so if such an event has occurred since the page's last check, origin time is left
+        for the checks of this kind, and the pass for that event has started or will start soon.
         """
         signs = self._signs[cause]
         if signs.last_s <= page.checked_s or self._accounts.find_level_s(cause) <= 0:
@@ -268,7 +324,9 @@ class Sweeps:
     # ---------------------------------------------------------------- sweeps
 
     def start(self, now_s: float) -> Sweep:
-        """Start the sweep that is due."""
+        """Start and return the next pass that checks the site's pages for changes. Call this when
+        `due_s` has been reached.
+        """
         cause = min(self._signs, key=lambda each: self._signs[each].due_s)
         signs = self._signs[cause]
         sweep = self._plan(cause, now_s)
@@ -285,15 +343,16 @@ class Sweeps:
         return sweep
 
     def is_affordable(self, cause: Cause) -> bool:
-        """Whether a sweep for this cause would check all pages, because it is short or its account
-        can pay for it.
+        """Whether all pages of the site would be fetched again after an event of this kind, such as
+        a save. That is so if it takes little time, or if enough of the budget of origin time is
+        left.
         """
         return self._is_complete(self._accounts.find_level_s(cause))
 
     @property
     def _is_site_large(self) -> bool:
-        """Whether the site has so many pages that not even a full account could pay for a sweep of
-        them all.
+        """Whether the site has so many pages that they cannot all be fetched again after an edit,
+        even if none of the budget of origin time has been spent.
         """
         return not self._is_complete(self._accounts.get_size_s(Cause.PAGE))
 
@@ -313,20 +372,23 @@ class Sweeps:
                 unchanged_max = SAMPLED_MAX if is_sample else UNCHANGED_MAX
         deferred = []
         if cause == Cause.RECURRING:
-            # The page of the sign may have a counter, which says nothing about the others.
+            # The page that has differed may have a counter, which says nothing about the others.
             deferred = [page for page in pages if page.key == signs.key]
             pages = [page for page in pages if page.state == State.CACHED and page.key != signs.key]
-            # Pages that were checked since the change would end the sweep before the others.
+            # Start with the pages that were checked longest ago. The others may already have the
+            # change, and would end the sweep early by being unchanged.
             pages.sort(key=lambda page: page.checked_s)
             unchanged_max = SAMPLED_MAX
         is_repeat = signs.phase == _Phase.REPEAT
         return Sweep(cause, now_s, deque(pages), unchanged_max, is_repeat, deferred)
 
     def _add(self, sweep: Sweep) -> None:
-        """Add a sweep, and drop the earlier ones of its cause except the oldest.
+        """Add a running pass over the site's pages. Earlier passes that the same kind of event has
+        caused are dropped, except the oldest.
 
-        The oldest one continues, so that the last pages are eventually reached. If a dropped sweep
-        was complete or had found a change, the new one continues however many pages are unchanged.
+        The oldest one continues, so that the least visited pages are eventually reached. If a
+        dropped pass was meant to fetch all pages or had found a change, the new one does not stop
+        early after unchanged pages.
         """
         for replaced in [each for each in self._running if each.cause == sweep.cause][1:]:
             self._running.remove(replaced)
@@ -335,10 +397,11 @@ class Sweeps:
         self._running.append(sweep)
 
     def pop_page(self) -> tuple[Page, Sweep] | None:
-        """Return the next page to check, unless the accounts of all sweeps are spent.
+        """Return the next page to check for changes, and the running pass over the site that it
+        belongs to. Returns None if no pass has both pages and origin time left.
 
-        The newest sweep has the most visited pages. The oldest one gets every second turn, so that
-        a series of changes cannot keep the last pages from being checked.
+        The newest pass is at the most visited pages. The oldest one gets every second request, so
+        that a series of edits cannot keep the least visited pages from being checked.
         """
         while paid := [s for s in self._running if self._accounts.find_level_s(s.cause) > 0]:
             is_nearly_done = len(paid[0].pages) * self._pages.turn_s <= SHORT_SWEEP_S

@@ -12,22 +12,27 @@ from neuro.engine.cache.change_rates import RECENT
 
 PARALLEL_S: Final = 2.0
 PARALLEL_MAX: Final = 48
-"""The upper limit. A site's background requests are limited too, and most of that limit must remain
-for the revalidations that clients cause.
+"""The most prefetches that may be in flight to one origin, however fast it is. A site also has a
+limit on all of its concurrent background requests, and most of that must remain for the
+revalidations that clients cause.
 """
 
 
 class OriginLoad:
-    """The recent latency of an origin, for all of its sites together."""
+    """Derives the limit on concurrent prefetches to one origin from its recent latency. All sites
+    with that origin share it.
+    """
 
     def __init__(self) -> None:
         self._latency_s = PARALLEL_S / 2  # The limit starts low, and rises with each fast response.
 
     @property
     def parallel_max(self) -> int:
-        """The number of prefetches that may be in flight."""
+        """The number of prefetches that may be in flight to this origin now. It falls as the origin
+        gets slower.
+        """
         return max(1, int(PARALLEL_S / max(self._latency_s, PARALLEL_S / PARALLEL_MAX)))
 
     def record_latency(self, latency_s: float) -> None:
-        """Record a prefetch's time to first byte."""
+        """Add a prefetch's time to first byte to the moving average of the origin's latency."""
         self._latency_s += (latency_s - self._latency_s) / RECENT

@@ -1,12 +1,13 @@
-"""Decides when the background requests of a node's sites may be sent.
+"""Decides when the background requests of a node's sites may be sent to their origins.
 
-There are two kinds. A *check* is sent by the site's watcher, which first waits in `take_turn`. A
-*job* is a prefetch or a URL that the operator warms, and the sender starts it by itself. Both wait
-while their site is paused, and obey the node's limits on requests and bytes.
+There are two kinds. A *check* tests whether a page has changed. The site's `SiteWatcher` sends it,
+after waiting in `take_turn`. A *job* is a prefetch or a URL that the operator warms, and the sender
+starts it by itself. Neither is sent while its site is paused because the origin fails, and both
+obey the node's limits on requests and bytes.
 
-Both also obey the origin's `pace`, which spaces requests evenly. The prefetches of a site without
-checks are exempt, because its clients' misses already limit their number. While checks are waiting,
-warming gets every second turn at the origin, and prefetches get none.
+Both also obey the origin's rate limit (`pace`), which spaces requests evenly. The prefetches of a
+site without checks are exempt, because its clients' misses already limit their number. While checks
+are waiting, warming gets every second request to the origin, and prefetches get none.
 """
 
 from __future__ import annotations
@@ -48,25 +49,36 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 WAITING_MAX: Final = 1_024
-"""The jobs that one site may queue for each reason."""
+"""The most prefetches that one site may have queued. The same limit applies separately to its cache
+warming requests.
+"""
 RETRY_S: Final = 0.25
-"""The interval at which a request that must wait is tried again."""
+"""The interval at which a background request that cannot start yet, for example because of a rate
+limit, tries again.
+"""
 PAUSED_RETRY_S: Final = 1.0
-"""The interval at which a check of a paused site tests whether the pause has ended. It cannot
-simply sleep until the end, because a hint may shorten the pause.
+"""While a site's background requests are paused because its origin fails, a waiting one tests at
+this interval whether the pause has ended. It cannot simply sleep until the end, because an editor's
+save may shorten the pause.
 """
 OVERDUE_S: Final = 5.0
-"""The time after which a check that hangs lets the next one start."""
+"""An origin normally gets one background check at a time. If one has not ended after this long, the
+next one starts anyway.
+"""
 PROBE_TURNS: Final = 4
-"""The number of requests to one origin from the start of one probe to the start of the next. A
-probe usually needs 2 requests, so half of the turns remain for sweeps even if many sites share the
-origin.
+"""The least spacing between two polls of a sitemap and front page at one origin, counted in the
+requests that its rate limit allows.
+
+A poll usually needs 2 requests, so half of the rate remains for checking other pages, even if many
+sites share the origin.
 """
 
 
 @dataclass(slots=True)
 class VirtualHost:
-    """The state of one site at one of its origins."""
+    """One site at one of its origins. It records whether the site's background requests to that
+    origin are paused because of failures, and logs the start of each pause.
+    """
 
     site_title: str
     origin_name: str
@@ -74,18 +86,24 @@ class VirtualHost:
 
     @property
     def paused_for_s(self) -> float:
-        """The rest of its pause, or 0."""
+        """The seconds until this site's background requests to this origin may resume, or 0 if they
+        are not paused.
+        """
         return self.pause.find_remaining_s(monotonic())
 
     def record_response(self, key: bytes, status: int, retry_after_s: int) -> None:
-        """Record a response, which may start a pause."""
+        """Record the origin's response to a background request. Status 429 or repeated failures
+        pause the site's background requests, which is logged.
+        """
         was_paused = self.paused_for_s > 0
         self.pause.record_response(key, status, retry_after_s, monotonic())
         if self.paused_for_s and not was_paused:
             self._log_pause()
 
     def record_ban(self, status: int, retry_after_s: int) -> None:
-        """Start a pause, because the origin has refused several pages in a row."""
+        """Pause the site's background requests and log that, because the origin has rejected
+        several pages in a row with a status such as 403.
+        """
         self.pause.record_ban(status, retry_after_s, monotonic())
         self._log_pause()
 
@@ -104,35 +122,54 @@ class VirtualHost:
 
 @dataclass(slots=True)
 class Origin:
-    """The state that all sites with one origin share."""
+    """The rate and concurrency limits on the background requests to one origin, which all sites
+    with that origin share.
+    """
 
     hosts: dict[str, VirtualHost] = field(default_factory=dict)
-    """By the title of the site."""
+    """Whether each site's background requests to this origin are paused, by the name of the
+    site.
+    """
     load: OriginLoad = field(default_factory=OriginLoad)
     checks: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(get_time_scale()))
-    """Allows one check at a time, unless a benchmark replays a log faster."""
+    """Lets this origin get only one background check for changed pages at a time. It allows more
+    only if a benchmark replays a log faster than real time.
+    """
     pace: Pace = field(default_factory=Pace)
     probes: TokenBucket = field(default_factory=lambda: TokenBucket(1))
-    """A bucket of seconds, from which each probe reserves `PROBE_TURNS` turns at this origin."""
+    """Spaces out the polls of the sitemaps and front pages of all sites with this origin. Its
+    tokens are seconds, and each poll takes the time of `PROBE_TURNS` requests at the origin's rate
+    limit.
+    """
     job_count: int = 0
-    """The jobs in flight."""
+    """The number of prefetches and cache warming requests that are in flight to this origin."""
     waiting_check_count: int = 0
-    """The checks that wait for the pace."""
+    """The number of background checks for changed pages that are waiting for this origin's rate
+    limit.
+    """
     was_check_last: bool = False
-    """Whether the last turn of the pace went to a check."""
+    """Whether the last rate-limited background request to this origin was a check for a changed
+    page. If so, a cache warming request may go next, so that the two kinds alternate.
+    """
 
     @property
     def paused_for_s(self) -> float:
-        """The rest of the longest pause of its sites, or 0."""
+        """The seconds until all sites with this origin may send background requests again, or 0 if
+        none of them is paused.
+        """
         return max((host.paused_for_s for host in self.hosts.values()), default=0.0)
 
     @property
     def is_full(self) -> bool:
-        """Whether another job must wait for one to end."""
+        """Whether this origin has reached its limit on concurrent prefetches and cache warming
+        requests.
+        """
         return self.job_count >= self.load.parallel_max
 
     def find_job_wait_s(self, reason: Reason) -> float:
-        """Return the time for which the pace holds back a job, or 0."""
+        """Return how long a prefetch or cache warming request must wait for this origin's rate
+        limit and for checks that go first, or 0 if it may start now.
+        """
         wait_s = max(0.0, self.pace.next_s - monotonic())
         may_overtake = reason == Reason.WARM and self.was_check_last
         if self.waiting_check_count and not may_overtake:
@@ -141,7 +178,9 @@ class Origin:
 
 
 class _RateLimit:
-    """A limit on an amount per period, which the last request may exceed."""
+    """A limit on the background requests or bytes per period. A request may start while anything is
+    left, so the last one may exceed the limit. An amount of 0 allows nothing.
+    """
 
     def __init__(self, amount: float, period_s: float) -> None:
         self._amount = amount
@@ -161,24 +200,32 @@ class _RateLimit:
 
 
 class Sender(Service):
-    """The queue of each site, and the state of each origin."""
+    """Decides when this node's background requests are sent. It keeps a queue for each site, and
+    the rate limits and pauses of each origin.
+    """
 
     def __init__(
         self, get_sites: Callable[[], SiteTable], cpu: CpuBudget, limits: BackgroundLimits
     ) -> None:
         self.dropped = dict.fromkeys(("twice", "full", "budget", "paused", "late"), 0)
-        """The jobs that were not sent, by cause."""
+        """The number of prefetches and cache warming requests that were dropped without being sent,
+        by reason.
+        """
         self._get_sites = get_sites
         self._cpu = cpu
         self._queues: dict[str, RequestQueue] = {}
         self._origins: dict[str, Origin] = {}
         self._waiting: dict[RequestQueue, set[str]] = {}
-        """The queues with jobs, in the order of their turns, and the origins of those jobs."""
+        """The site queues that have prefetches or cache warming requests waiting, in the order in
+        which they are served, each with the origins of those requests.
+        """
         self._timer: asyncio.Handle | None = None
         self._timer_due_s = 0.0  # For a delay below 1 ms, uvloop returns a handle without `when`.
         self._is_stopped = False
         self._jobs_yield_until_s = -inf
-        """A check that waits for the node's limits goes before all jobs."""
+        """No prefetch or cache warming request starts until this time, so that a check for a
+        changed page that is waiting for the node's rate limits goes first.
+        """
         self._limits: BackgroundLimits | None = None
         self.set_limits(limits)
 
@@ -192,7 +239,9 @@ class Sender(Service):
         self._waiting.clear()
 
     def set_limits(self, limits: BackgroundLimits) -> None:
-        """Apply the node's limits on all background requests."""
+        """Apply the configured limits on this node's background requests per second and their bytes
+        per minute, over all sites.
+        """
         if limits != self._limits:
             self._limits = limits
             self._request_limit = _RateLimit(limits.requests_per_s_max, period_s=1)
@@ -200,24 +249,31 @@ class Sender(Service):
 
     @property
     def is_limited(self) -> bool:
-        """Whether the node's limits forbid another request now."""
+        """Whether this node has reached its limit on background requests per second or on their
+        bytes per minute, so that no other may start now.
+        """
         return self._request_limit.is_reached or self._byte_limit.is_reached
 
     # ----------------------------------------------------- sites and origins
 
     def open_queue(self, site: Site) -> RequestQueue:
-        """Return a site's queue, which is created if necessary."""
+        """Return a site's queue of background requests, and create it if necessary."""
         title = site.rules.title
         if title not in self._queues:
             self._queues[title] = RequestQueue(OriginBudget(0, monotonic()))
         return self._queues[title]
 
     def open_host(self, site: Site, key: bytes = b"") -> VirtualHost:
-        """Return a site's state at its origin, or at the one to which it routes a key."""
+        """Return the object that records whether a site's background requests to an origin are
+        paused, and create it if necessary. The origin is the one to which the site routes `key`, or
+        its default one.
+        """
         return self._open_named_host(site.rules.title, _name_origin(site, key))
 
     def open_budget(self, key: bytes) -> OriginBudget | None:
-        """Return the refilled budget of a key's site, or None if there is no such site."""
+        """Return the up-to-date budget of origin time for the background requests of the site to
+        which a cache key belongs, or None if there is no such site.
+        """
         if (site := self._find_site(key)) is None:
             return None
         budget = self.open_queue(site).budget
@@ -225,7 +281,9 @@ class Sender(Service):
         return budget
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
-        """Drop the state of all other sites and origins."""
+        """Drop the background request queues, rate limits and pauses of all sites and origins other
+        than those of `sites`, as after a reload.
+        """
         titles = {site.rules.title for site in sites}
         names = {each.url or site.rules.title for site in sites for each in site.origins.sets}
         self._queues = {title: each for title, each in self._queues.items() if title in titles}
@@ -254,9 +312,10 @@ class Sender(Service):
 
     @contextlib.asynccontextmanager
     async def take_turn(self, site: Site, key: bytes = b"") -> AsyncIterator[None]:
-        """Wait until the origin may get one request of a check, and keep other checks waiting.
+        """Wait until one request that checks for a changed page may be sent to the origin, and keep
+        the origin's other checks waiting during the `async with` block.
 
-        The caller ends its turn with `record_exchange`.
+        Within the block, the caller sends the request and reports it with `record_exchange`.
         """
         origin = self._open_origin(site, key)
         with await self._wait_for_turn(origin, site, key) as turn:
@@ -267,9 +326,11 @@ class Sender(Service):
             yield
 
     async def _wait_for_turn(self, origin: Origin, site: Site, key: bytes) -> contextlib.ExitStack:
-        """Return the origin's next turn, which ends when it is closed.
+        """Wait for the exclusive right to send the origin's next background check, and return a
+        context manager that releases it.
 
-        A paused site waits without the turn, because the origin's other sites need it.
+        A site whose background requests are paused waits without holding that right, because the
+        origin's other sites need it.
         """
         host = self.open_host(site, key)
         while True:
@@ -293,7 +354,9 @@ class Sender(Service):
             origin.waiting_check_count -= 1
 
     def _find_check_wait_s(self, site: Site, key: bytes) -> float:
-        """Return the time after which a check should try again, or 0 if it may start."""
+        """Return how long a background check of a page must wait for the rate limits of the origin
+        and the node before it tries again, or 0 if it may start now.
+        """
         name = _name_origin(site, key)
         origin = self._open_named(name)
         if self.is_limited:
@@ -307,10 +370,12 @@ class Sender(Service):
     def record_exchange(
         self, site: Site, exchange: Exchange, key: bytes = b"", *, is_listed: bool = True
     ) -> None:
-        """Charge a check to its site and to the node, and pause the site if the origin is failing.
+        """Record a finished background check of a page. Its duration is charged to the site's
+        budget and its bytes to the node's limit, and the site's background requests are paused if
+        the origin is failing.
 
-        A failure of an unlisted URL does not count toward a pause. Clients choose those URLs, and
-        could otherwise stop the checks with one that always fails.
+        A failure of a URL outside the sitemap does not count toward a pause. Clients choose those
+        URLs, and could otherwise stop the checks with one that always fails.
         """
         origin, now_s = self._open_origin(site, key), monotonic()
         if not exchange.duration_s:
@@ -323,9 +388,11 @@ class Sender(Service):
             self.open_host(site, key).record_response(key, exchange.status, exchange.retry_after_s)
 
     def reserve_probe(self, site: Site) -> float:
-        """Reserve the turns for a probe, and return how long it must wait.
+        """Reserve a time for a poll of a site's sitemap and front page, and return how long the
+        poll must wait.
 
-        If many sites share an origin, their probes would otherwise leave no turns for sweeps.
+        If many sites share an origin, their polls would otherwise use up its rate limit, and leave
+        nothing for checking other pages.
         """
         probes, now_s = self._open_origin(site).probes, monotonic()
         delay_s = probes.compute_debt_s(now_s)
@@ -333,9 +400,11 @@ class Sender(Service):
         return delay_s
 
     def record_remote_check(self, key: bytes, exchange: Exchange) -> None:
-        """Record a check that this node has executed for another node's watcher.
+        """Record the response to a background check that this node has sent to the origin on behalf
+        of another node.
 
-        If the origin was busy, this node pauses its own background requests for that site too.
+        If the origin was overloaded, this node pauses its own background requests for that site
+        too.
         """
         if (site := self._find_site(key)) is not None:
             host = self.open_host(site, key)
@@ -344,7 +413,7 @@ class Sender(Service):
     # ------------------------------------------------------------------ jobs
 
     def prefetch(self, key: bytes, job: Job, p: float, wait_s: float) -> None:
-        """Queue a prefetch that the budget has already paid for.
+        """Queue a prefetch whose estimated cost has already been charged to its site's budget.
 
         Prefetches with a higher probability of use `p` go first. The job is dropped if it cannot
         start within `wait_s`.
@@ -352,12 +421,16 @@ class Sender(Service):
         self._submit(Request(Reason.PREFETCH, -p, key, deadline_s=monotonic() + wait_s, job=job))
 
     def warm(self, key: bytes, job: Job, wait_s: float) -> None:
-        """Queue a request of the operator, for at most `wait_s`."""
+        """Queue an origin fetch with which the operator warms the cache. It is dropped if it cannot
+        start within `wait_s`.
+        """
         now_s = monotonic()
         self._submit(Request(Reason.WARM, now_s, key, deadline_s=now_s + wait_s, job=job))
 
     def find_pause_s(self, key: bytes) -> float:
-        """Return the time for which a key's site sends no background requests to its origin."""
+        """Return how much longer background requests for this cache key's site are paused because
+        its origin has failed, or 0 if they are not.
+        """
         site = self._find_site(key)
         origin = None if site is None else self._origins.get(_name_origin(site, key))
         if site is None or origin is None:
@@ -387,7 +460,12 @@ class Sender(Service):
             self._start_jobs(queue)
 
     def _start_jobs(self, queue: RequestQueue) -> None:
-        """Start or drop the best jobs of a site, as far as its origins and the node allow."""
+        """Start a site's queued prefetches and cache warming requests in order of priority, as far
+        as the limits of its origins and of the node allow.
+
+        A request is dropped if its deadline has passed or the site is paused. A prefetch is also
+        dropped if the site's budget is overspent.
+        """
         origins = {name: self._open_named(name) for name in self._waiting.get(queue, ())}
         postponed = []
         reasons = [*JOBS]
@@ -485,29 +563,36 @@ class Sender(Service):
     # --------------------------------------------------------------- reports
 
     def count_waiting(self) -> int:
-        """Return the number of queued jobs."""
+        """Return the number of queued prefetches and cache warming requests of all sites."""
         return sum(queue.count(reason) for queue in self._waiting for reason in JOBS)
 
     def list_origins(self) -> list[tuple[str, int, int, float]]:
-        """Return each origin's URL, its jobs in flight, their limit, and its longest pause."""
+        """Return, for each origin, its URL, the number of prefetches and cache warming requests in
+        flight, the limit on that number, and the longest remaining pause of its sites in seconds.
+        """
         return [
             (name, origin.job_count, origin.load.parallel_max, origin.paused_for_s)
             for name, origin in self._origins.items()
         ]
 
     def list_prefetch_fills(self) -> dict[str, float]:
-        """Return the unspent fraction of what each site's prefetches may spend."""
+        """Return, by site name, the unspent fraction of the origin time that the site's prefetches
+        may use.
+        """
         return {title: queue.budget.prefetch_fill for title, queue in self._queues.items()}
 
 
 def _record_status(host: VirtualHost, key: bytes, status: int, retry_after_s: int) -> None:
-    """Record a response, unless it is a server error that a URL of a client may have caused."""
+    """Count a background response toward pausing its site's background requests, unless it is a 5xx
+    other than 503. A client may have chosen a URL that always causes such an error.
+    """
     if status in BUSY_STATUSES or status < HTTPStatus.INTERNAL_SERVER_ERROR:
         host.record_response(key, status, retry_after_s)
 
 
 def find_gap_s(site: Site, key: bytes = b"") -> float:
-    """Return the least time between two background requests to the origin of a key.
+    """Return the least time between two background requests to the origin that serves this cache
+    key, according to `checks.requests_per_s_max`.
 
     It is 0 if that origin is a local directory.
     """

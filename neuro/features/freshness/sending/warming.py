@@ -1,8 +1,11 @@
 """Cache warming on the operator's request (`ctl warm`).
 
-A URL is fetched like a prefetch: anonymously, from the origin of its site, and in a cluster through
-the key's owner. It waits in the site's queue, and obeys the site's pause and the node's limits.
-It is not charged to the budget, which could otherwise refuse an order or lack the time for probes.
+A URL is fetched like a prefetch: without cookies, from the origin of its site, and in a cluster
+through the node that is responsible for its key. It waits in the site's queue of background
+requests, is not sent while the origin is failing, and obeys the node's rate limits.
+
+It is not charged to the site's budget of origin time. Otherwise, a spent budget could block the
+operator's command, or warming could use up the time for detecting changes.
 """
 
 from __future__ import annotations
@@ -35,25 +38,31 @@ _ENCODINGS: Final = {
     b"http": (b"gzip, deflate", AS_BROWSERS),
     b"https": (b"gzip, deflate, br", AS_BROWSERS),
 }
-"""What browsers accept, by scheme. The response to the shortest list usually serves all of them."""
+"""The `Accept-Encoding` values that browsers send, by URL scheme. Cache warming tries each one, but
+the response to the first and shortest usually serves the others too.
+"""
 
 
 @runtime_checkable
 class Explainer(Protocol):
-    """The feature that reports how the node would handle a request."""
+    """The interface of the feature behind `ctl explain`, which reports how the node would handle a
+    request. Cache warming uses it to see whether a URL is cacheable and already fresh.
+    """
 
     def explain(self, query: ExplainQuery) -> Explanation: ...
 
 
 @dataclass(slots=True)
 class _WarmJob:
-    """One queued fetch. Its result is None if the URL cannot be fetched."""
+    """One queued origin fetch for `ctl warm`. Its `result` becomes None if the URL may not be
+    fetched in the background.
+    """
 
     start: Callable[[], asyncio.Future[FetchResult] | None]
     result: asyncio.Future[FetchResult | None]
 
     def begin(self) -> asyncio.Future[FetchResult] | None:
-        if self.result.done():  # The operator no longer waits.
+        if self.result.done():  # The operator's request has timed out or was canceled.
             return None
         if (fetch := self.start()) is None:
             self.result.set_result(None)
@@ -75,14 +84,18 @@ async def _send(
 async def download_file(
     fetcher: BackgroundFetcher, sender: Sender, url: bytes, headers: Headers
 ) -> FetchResult | None:
-    """Download a file of the sitemap for the operator. Returns None if that is not allowed."""
+    """Download a file such as robots.txt or a sitemap, to find the pages that the operator wants to
+    warm. Returns None if the site's rules do not allow the request.
+    """
     return await _send(sender, url, partial(fetcher.download, url, headers))
 
 
 async def warm_url(
     query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher, sender: Sender
 ) -> WarmResult:
-    """Fetch the variants of a URL that browsers request, unless they are fresh in the cache."""
+    """Warm the cache with one URL, in each compression that browsers request. Variants that are
+    already fresh in the cache are not fetched.
+    """
     result: WarmResult = {"result": "fresh", "reason": ""}
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -102,7 +115,9 @@ async def warm_url(
 async def _warm_variant(
     query: ExplainQuery, explainer: Explainer, fetcher: BackgroundFetcher, sender: Sender
 ) -> WarmResult | None:
-    """Fetch the variant that a request selects. Return None if that is unnecessary."""
+    """Warm the cache with the one variant of a URL that the headers of `query` select, and return
+    the result. Returns None if that variant is already fresh in the cache.
+    """
     fetched = FetchResult()
     while True:
         report = explainer.explain(query)
@@ -133,12 +148,16 @@ async def _warm_variant(
 
 
 def describe_pause(pause_s: float) -> str:
-    """Explain why a request of the operator was not sent."""
+    """Return the error text for an operator whose warming request was not sent, because background
+    requests to the origin are paused for another `pause_s`.
+    """
     return f"the origin has failed or is busy; try again in {ceil(pause_s):,} s"
 
 
 def _describe_status(status: int) -> WarmResult:
-    """Describe a response that has not warmed the cache. `status` is 0 if there was none."""
+    """Return the result of `ctl warm` for a URL whose response has not warmed the cache, with the
+    reason. `status` is the HTTP status, or 0 if there was no response.
+    """
     if status in _SUCCESSES:
         return {"result": "uncacheable", "reason": "the response was not stored, or has no TTL"}
     if not status:

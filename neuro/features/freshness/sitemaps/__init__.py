@@ -1,1 +1,1 @@
-"""Reads the pages that a site lists, and reports how that list changes."""
+"""Reads the pages that a site lists in its sitemap or feed, and reports how that list changes."""

@@ -1,7 +1,8 @@
 """The pages in a site's sitemaps: their cache keys, a compact table of them, and their changes.
 
-A file's entries are kept as the compressed blocks of `neuro.edge.parsing.sitemap_listing`. The
-functions here yield to the event loop after each block.
+A sitemap file's entries are kept in the compressed blocks that the parser in
+`neuro.edge.parsing.sitemap_listing` returns. The functions here yield to the event loop after each
+block, so that a large sitemap does not block it.
 """
 
 from __future__ import annotations
@@ -23,33 +24,43 @@ if TYPE_CHECKING:
 
 URLS_MAX: Final = 200_000
 KEY_BYTES_MAX: Final = 24 << 20
-"""Limit on the keys of one site, and on the entries that are kept for its files."""
+"""The limit on the total length of the cache keys from one site's sitemap. It also applies
+separately to the compressed entries that are kept for the sitemap's files.
+"""
 _LINE: Final = re.compile(rb'([0-9]{1,10}) (https?://[^/]+)(/[!"$-~]*)')
 
 
 class ListedPages(Collection[bytes]):
-    """An ordered set of cache keys, with open addressing.
+    """A compact, ordered set of the cache keys that a site's sitemap lists. It is a hash table with
+    open addressing.
 
-    An entry takes 13 bytes and its path, compared with about 100 and its whole key in a `dict`.
+    An entry takes 13 bytes plus its URL's path. In a `dict`, it would take about 100 bytes plus its
+    whole key.
     """
 
     def __init__(self, count_max: int) -> None:
         self.key_bytes = 0
-        """The total length of the keys."""
+        """The total length of all cache keys in this set, including their scheme and host."""
         self.listed_base = b""
-        """The scheme and authority of the first page as it is listed."""
+        """The scheme, host and port of the sitemap's first page, as the sitemap writes them."""
         self._base = b""  # The scheme and host of the first key.
-        self._keys = bytearray()  # Each starts with 1 in place of the base, or else with 0.
+        # The concatenated keys. Each starts with the byte 1, which stands for `_base`, or with the
+        # byte 0 if it has another base.
+        self._keys = bytearray()
         self._offsets = array("I", [0])
         self._slots = array("I", [0]) * (2 * count_max + 1)  # Entry numbers, which start at 1.
 
     @property
     def is_full(self) -> bool:
-        """Whether the table has reached a limit of one site."""
+        """Whether this set of sitemap pages has reached the limit on the number of URLs or on their
+        total length for one site.
+        """
         return len(self) >= URLS_MAX or self.key_bytes > KEY_BYTES_MAX
 
     def add(self, key: bytes) -> None:
-        """Add a key unless it is present. The caller must stay within `count_max`."""
+        """Add a cache key to the set unless it is present. The table does not grow, so the caller
+        must not add more keys than the `count_max` with which it was created.
+        """
         slot = self._find_slot(key)
         if self._slots[slot]:
             return
@@ -82,7 +93,9 @@ class ListedPages(Collection[bytes]):
 
 
 class ListedPage(NamedTuple):
-    """An entry of a block. `base` is its scheme and authority as they are listed."""
+    """One page of a sitemap, with its cache key and a hash of its `lastmod`. `base` is its scheme,
+    host and port as the sitemap writes them.
+    """
 
     key: bytes
     lastmod_hash: int
@@ -90,10 +103,11 @@ class ListedPage(NamedTuple):
 
 
 class PageDecoder:
-    """Converts the worker's blocks, which are untrusted, to the cache keys of one site.
+    """Converts the compressed blocks of sitemap entries from the sandboxed parser process into the
+    cache keys of one site. The blocks are untrusted, so each entry is validated.
 
-    Pages on the host of `base` get its scheme and port. Those on another exact host of the site
-    stay as they are listed.
+    Pages on the host of `base` get its scheme and port. Those on another host of the site that is
+    not a wildcard stay as they are listed.
     """
 
     def __init__(self, site: Site, base: Url) -> None:
@@ -103,7 +117,9 @@ class PageDecoder:
         self._base = base
 
     async def collect_pages(self, blocks: Sequence[bytes]) -> ListedPages:
-        """Return the pages in their order, up to the limits."""
+        """Return the cache keys of the pages in these compressed blocks of sitemap entries, in
+        their order, up to the limits on the number and the total length of one site's keys.
+        """
         pages = ListedPages(min(URLS_MAX, BLOCK_URLS * len(blocks)))
         for block in blocks:
             for page in self.decode(block):
@@ -115,7 +131,9 @@ class PageDecoder:
         return pages
 
     async def collect_lastmods(self, blocks: Iterable[bytes]) -> dict[bytes, int]:
-        """Return the hashes of lastmod by key."""
+        """Return a hash of the `lastmod` of each page in these compressed blocks of sitemap
+        entries, by cache key.
+        """
         lastmods: dict[bytes, int] = {}
         for block in blocks:
             for page in self.decode(block):
@@ -126,7 +144,9 @@ class PageDecoder:
         return lastmods
 
     def decode(self, block: bytes) -> Iterator[ListedPage]:
-        """Yield the valid pages of a block."""
+        """Decompress one block of sitemap entries, and yield its pages. Malformed entries and those
+        of other sites are skipped.
+        """
         try:
             text = zlib.decompressobj().decompress(block, BLOCK_BYTES_MAX)
         except zlib.error:
@@ -138,12 +158,15 @@ class PageDecoder:
                 continue
             lastmod_hash, base, target = match.groups()
             if prefix := make_prefix(base):
-                # The site's rules change only queries, and evaluating them is slow.
+                # The site's key rules change only the query, and evaluating them is slow, so a URL
+                # without a query skips them.
                 key = self.make_key(base, target) if b"?" in target else prefix + target
                 yield ListedPage(key, int(lastmod_hash), base)
 
     def make_key(self, base: bytes, target: bytes) -> bytes:
-        """Return a primary key, or b"" for another site's host."""
+        """Return the cache key of a URL from the sitemap, given as its scheme and host (`base`) and
+        its path and query (`target`). Returns b"" if the host is not one of this site's.
+        """
         url = split_url(base)
         if url is None or url.host not in self.hosts:
             return b""
@@ -153,10 +176,16 @@ class PageDecoder:
 
 @dataclass(slots=True)
 class EntryChanges:
-    """How the entries of single files have changed. A page may have moved to another file."""
+    """The changes that one poll has found in the individual files of a sitemap.
+
+    A page that has left one file and entered another has only moved, so the site's added and
+    removed pages are computed from these later.
+    """
 
     entered: dict[bytes, int] = field(default_factory=dict)
-    """The hashes of lastmod of the keys that are new in a file."""
+    """The pages that are new in one of the sitemap's files, as a hash of their `lastmod` by cache
+    key.
+    """
     left: dict[bytes, int] = field(default_factory=dict)
     modified: list[bytes] = field(default_factory=list)
     needs_new_table: bool = False
@@ -164,11 +193,15 @@ class EntryChanges:
     is_rebuilt: bool = False
 
     def list_modified(self) -> list[bytes]:
-        """Return the keys with another lastmod, including those that have moved."""
+        """Return the cache keys of the pages whose `lastmod` has changed, including those that have
+        also moved to another file of the sitemap.
+        """
         moved = [key for key, value in self.entered.items() if self.left.get(key, value) != value]
         return list(dict.fromkeys(self.modified + moved))
 
 
 def adopt_base(url: Url, other: Url) -> Url:
-    """Give a URL the scheme and the port of another one, if that is on the same host."""
+    """Return `url` with the scheme and port of `other` if both have the same host name, and
+    otherwise unchanged.
+    """
     return url._replace(base=other.base) if url.host == other.host else url

@@ -1,15 +1,18 @@
-"""Reads the pages that a site lists as public, and reports how that list changes.
+"""Polls a site's sitemap for the pages that it lists as public, and reports how that list changes.
 
-Every probe is one read:
+Each poll, which is one call of `SitemapReader.read`, has these steps:
 
-1. Every `SEARCH_INTERVAL_S`, search for the sitemaps: `checks.sitemap`, those in robots.txt, or
-   sitemap.xml. That may be in the directory of the front page or of the visitors' pages.
-2. Request the first sitemap, and the files that are new or whose lastmod in an index has changed.
-3. Request the files whose entries have dates, and then other files in rotation, for
-   as long as the caller allows.
-4. Without a sitemap, request the feed that the front page names instead.
+1. Every `SEARCH_INTERVAL_S`, search for the sitemaps: the one in `checks.sitemap`, those that
+   robots.txt names, or sitemap.xml. The latter may also be in the directory of the front page, or
+   in the one that most visitors use.
+2. Request the first sitemap, and the files that are new or whose `lastmod` in a sitemap index has
+   changed.
+3. Request the files whose entries have dates, and then other files in rotation, until the origin
+   time that the caller allows is spent.
+4. If the site has no sitemap, request the feed that its front page links to instead.
 
-Only a file whose bytes have changed is parsed and compared. A file that fails keeps its entries.
+A file is parsed and compared only if its bytes have changed. If its download fails, its previous
+entries are kept.
 """
 
 from __future__ import annotations
@@ -58,107 +61,160 @@ __all__ = ["Download", "Sitemap", "SitemapReader", "State"]
 
 SEARCH_INTERVAL_S: Final = 600.0
 REGENERATED_READS: Final = 3
-"""If a page has a new lastmod at this many reads in a row, the origin probably writes the time of
-the request there. Its further new dates are then not reported as edits.
+"""If a page has a new `lastmod` at this many downloads of its sitemap in a row, the origin probably
+writes the time of the request there. Its further new dates are then not reported as edits.
 """
 DATED_S_MAX: Final = 6.0
-"""Once a read of the sitemap has taken this much origin time, the remaining files with lastmod
-dates are left to the next read.
+"""Once one poll of a site's sitemap files has taken this much origin time, the remaining files with
+`lastmod` dates are left to the next poll.
 """
 FEW_FILES_MAX: Final = 10
-"""The files that one step of a read requests. Only an index with more is trusted to date them."""
+"""One poll of a sitemap requests at most this many files with `lastmod` dates, and this many others
+in rotation.
+
+If the sitemap has no more files than this, all dated ones are polled. Only with more does the node
+rely on the dates in the sitemap index to show which files have changed.
+"""
 VALIDATED_BYTES_MIN: Final = 64 << 10
-"""A smaller file is requested without its `ETag`, which may stay the same after a change."""
+"""A sitemap file below this size is always downloaded in full, without `If-None-Match`, because an
+origin may keep the same `ETag` after a change.
+"""
 FAILURE_TIME_SHARE: Final = 0.1
-"""The largest share of the elapsed time that requests for one failing file may occupy. A file that
-times out is therefore retried rarely.
+"""The largest share of the elapsed time that requests for one failing sitemap file may occupy. With
+0.1, a file that fails after 30 s is retried 300 s later.
 """
 COMPLETE_S_MAX: Final = 3.0
-"""Origin time after which a complete read leaves the rest of the rotation to later reads."""
+"""After an edit, the node tries to download all files of the sitemap. It may spend this much origin
+time on that, even if regular polls may spend less, and leaves the remaining files to later polls.
+"""
 READ_S_MAX: Final = 60.0
-"""Elapsed time after which a read leaves new and changed files to the next one."""
+"""The elapsed time after which one poll of a sitemap stops requesting new and changed files, and
+leaves them to the next poll.
+"""
 _USUAL_NAME: Final = b"sitemap.xml"
 _NO_USABLE_URL: Final = Problem("invalid", "The sitemap lists no URL that can be used.")
 
 
 @dataclass(frozen=True, slots=True)
 class Sitemap:
-    """The result of one read. `truncated` means that only a part could be used."""
+    """The result of one poll of a site's sitemap files: the listed pages, and how they differ from
+    the previous poll. The state `truncated` means that only a part of the sitemap could be used.
+    """
 
     state: State
     detail: str
-    """A sentence for the operator."""
+    """A sentence that explains the sitemap's state to the operator, such as "The sitemap lists 12
+    pages."
+    """
     pages: Collection[bytes] = ()
-    """Primary cache keys in the sitemap's order. The same object while no key changes."""
+    """The cache keys of the listed pages, in the sitemap's order. Successive polls return the same
+    object while no key changes, so callers can compare it by identity.
+    """
     listed_base: bytes = b""
-    """The scheme and authority of the first page as it is listed, or empty without pages."""
+    """The scheme, host and port of the sitemap's first page, as the sitemap writes them. Empty if
+    it has no pages.
+    """
     front_page: bytes = b""
-    """The key of the sitemap's directory, if that is a listed page and `/` is not."""
+    """The cache key of the front page of a site in a subdirectory, such as `/blog/` for
+    `/blog/sitemap.xml`. Empty unless the sitemap lists its own directory and does not list `/`.
+    """
     added: list[bytes] = field(default_factory=list)
-    """Like `removed` and `modified`, this refers to the previous read, and is empty at first."""
+    """The pages that are new in the sitemap since the previous poll. Like `removed` and `modified`,
+    it is empty after the first poll.
+    """
     removed: list[bytes] = field(default_factory=list)
     modified: list[bytes] = field(default_factory=list)
-    """The pages with another lastmod, except those that get a new one at every read."""
+    """The pages whose `lastmod` in the sitemap has changed since the previous poll, except those
+    that get a new one at every poll.
+    """
     has_changed: bool = False
-    """Whether one of these lists has a page, or any entry of the feed differs."""
+    """Whether any page was added, removed or given a new `lastmod` since the previous poll. If the
+    site's feed is used instead of a sitemap, any different entry counts too.
+    """
     is_rebuilt: bool = False
-    """Whether the first sitemap or the feed has new validators."""
+    """Whether the first sitemap file or the feed has a new `ETag` or `Last-Modified`, which
+    suggests that a static site has been rebuilt.
+    """
     has_unread_dates: bool = False
-    """Whether the time has not sufficed for all files with dates."""
+    """Whether this poll ran out of time before it had downloaded all sitemap files with `lastmod`
+    dates, so that it may have missed an edit.
+    """
     foreign_base: bytes = b""
-    """The scheme and authority of the first entry on another host, if no page is listed."""
+    """The scheme, host and port of the sitemap's first entry on a host that is not this site's. It
+    is set only if the sitemap has no usable page.
+    """
     skipped: list[tuple[str, str]] = field(default_factory=list)
-    """The first entries that are not used, each with the reason."""
+    """The first few entries of the sitemap that are ignored, each as its URL and the reason, for
+    the status report.
+    """
     skipped_count: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class _File:
-    """A sitemap or a feed, and what its last requests have shown."""
+    """One sitemap file or feed of a site, with its entries and the results of its last
+    downloads.
+    """
 
     url: Url
     is_feed: bool = False
     is_due: bool = True
-    """Whether it is new, or its lastmod has changed since it was requested."""
+    """Whether this sitemap file must be downloaded at the next poll, for example because it is new
+    or its `lastmod` in the sitemap index has changed.
+    """
     requested_s: float = 0.0
     retry_s: float = 0.0
     has_dates: bool = False
     validators: ValidatorHistory = field(default_factory=ValidatorHistory)
     lastmod_hash: int = 0
     has_lastmod_changed: bool = False
-    """Whether the last read of its index has changed `lastmod_hash`."""
+    """Whether the last download of the sitemap index gave this file a different `lastmod` than the
+    download before.
+    """
     is_lastmod_usable: bool = False
     location: Url | None = None
-    """Its URL after redirects. Temporary ones count too, because WordPress uses one."""
+    """The sitemap file's URL after redirects, which later polls request directly. Temporary
+    redirects count too, because WordPress uses one for its sitemap.
+    """
     etag: bytes | None = None
     digest: int | None = None
     problem: Problem | None = None
     entries: FileEntries = FileEntries()  # noqa: RUF009  (it is immutable)
     children: dict[Url, int] = field(default_factory=dict)
-    """The files that it names, with the hashes of their lastmod."""
+    """The other sitemap files that this file names as a sitemap index, each with a hash of its
+    `lastmod`.
+    """
     modified_keys: dict[bytes, int] = field(default_factory=dict)
-    """The pages whose lastmod has changed at its last read, and at how many reads in a row."""
+    """The pages whose `lastmod` changed at this sitemap file's last download, each with the number
+    of consecutive downloads at which it did.
+    """
 
     @property
     def is_absent(self) -> bool:
-        """Whether it has nothing to use, and a prompt retry would not change that."""
+        """Whether this sitemap file is missing, empty or invalid, so that requesting it again soon
+        would be useless. A temporary failure does not count.
+        """
         may_recover = self.problem is not None and self.problem.state == "unavailable"
         return not (self.is_due or self.entries.blocks or self.children or may_recover)
 
     @property
     def needs_polling(self) -> bool:
-        """Whether its index cannot show when to request it.
+        """Whether this sitemap file must be downloaded regularly, because its `lastmod` in the
+        sitemap index cannot show when it changes.
 
-        A request after a modification shows whether that lastmod changes at every request.
+        That also holds after a temporary failure, and after one of its pages has got a new
+        `lastmod`. The next download then shows whether that date changes at every request.
         """
         if self.problem is not None:
             return not self.is_absent
         return not self.is_lastmod_usable or bool(self.modified_keys)
 
     def set_lastmod(self, lastmod_hash: int) -> None:
-        """Record the lastmod that the sitemap index gives for this file.
+        """Record a hash of the `lastmod` that the sitemap index gives for this file, and schedule
+        the file's download if it is new.
 
-        If it changes at two reads in a row, it may just be the time of the request.
+        If it changes at two downloads of the index in a row, it may just be the time of the
+        request, and is not trusted until it stays the same.
         """
         has_changed = lastmod_hash != self.lastmod_hash and bool(self.lastmod_hash)
         is_repeated = has_changed and self.has_lastmod_changed
@@ -174,10 +230,12 @@ class _File:
 
 
 class SitemapReader:
-    """Reader of one site's sitemaps. Only one read may be in progress.
+    """Finds and polls one site's sitemap files, and reports the listed pages and their changes.
+    Only one call of `read` may be in progress.
 
     Args:
-        base: A scheme and an authority of the site.
+        base: The scheme, host and port under which to request the files, such as
+            `https://example.org`.
     """
 
     def __init__(self, site: Site, base: bytes, parser: Parser, download: Download) -> None:
@@ -196,14 +254,16 @@ class SitemapReader:
         self._first_omitted: Url | None = None
         self._feed: _File | None = None
         self._pages = ListedPages(0)
-        self._table_blocks: list[bytes] = []  # The source of `_pages`.
+        self._table_blocks: list[bytes] = []  # The blocks from which `_pages` was built.
         self._changes = EntryChanges()
         self._is_first_read = True
         self._dated_s_max = 0.0
         self._has_unread_dates = False
 
     def record_directory(self, path: bytes) -> None:
-        """Record the directory that most visitors use. Without a sitemap, it is searched next."""
+        """Record the top-level directory that most visitors use, such as `/blog/`. If no sitemap
+        has been found, the next poll looks for one there.
+        """
         if path != self._visited_directory and not self._list_roots():
             self._next_search_s = 0.0
         self._visited_directory = path
@@ -211,13 +271,16 @@ class SitemapReader:
     async def read(
         self, *, is_complete: bool, time_s_max: float, reads_all_dates: bool = False
     ) -> Sitemap:
-        """Request the files that may have changed, and return the pages.
+        """Download the site's sitemap files that may have changed, and return the listed pages and
+        their changes.
 
         Args:
-            is_complete: Whether to request all files without a usable lastmod, and to search for
+            is_complete: Whether to request all files without a usable `lastmod`, and to search for
                 a missing sitemap now.
-            time_s_max: The origin time after which the rotation ends, unless `is_complete`.
-            reads_all_dates: Whether the files with dates may take longer than that.
+            time_s_max: The origin time after which no further files are requested in rotation. With
+                `is_complete`, it is at least `COMPLETE_S_MAX`.
+            reads_all_dates: Whether the files whose entries have dates may take longer than
+                `time_s_max`, up to `DATED_S_MAX`.
         """
         if not self._front_page.host:
             return Sitemap("unavailable", "The site has no valid host name.")
@@ -251,7 +314,9 @@ class SitemapReader:
             await self._read_file(self._feed)
 
     def _list_roots(self) -> list[_File]:
-        """Return the sitemaps that were found or have not been requested yet."""
+        """Return the site's top-level sitemap files, such as those that robots.txt names, except
+        any that have turned out to be missing or unusable.
+        """
         files = (self._files[url] for url in self._roots if url in self._files)
         return [file for file in files if not file.is_absent]
 
@@ -287,14 +352,18 @@ class SitemapReader:
         content = content._replace(body=content.body[: robots.BYTES_MAX])
         if content.body != self._robots.body:
             self._robots_entries = await self._loader.parse("robots", content, content.url.base)
-            for file in self._list_files():  # The rules may allow other pages.
+            # The new robots.txt may allow other pages, so all files are parsed again.
+            for file in self._list_files():
                 file.etag = None
                 file.digest = None
                 file.is_due = True
         self._robots = content
 
     async def _search_further(self, origin_s_max: float) -> None:
-        """Look for a sitemap in the other directories, and otherwise for the front page's feed."""
+        """Search for a sitemap that is not at its usual URL: in the root, in the directory that
+        most visitors use, and in the one to which the front page redirects. If there is none, use
+        the feed that the front page links to.
+        """
         page = await self._download_optional(self._front_page)
         directories = [b"/", self._visited_directory or b"/"]
         if page is not None:
@@ -360,7 +429,9 @@ class SitemapReader:
         await self._read_files(self._list_rotation({*requested, *dated}), origin_s_max)
 
     async def _read_files(self, files: list[_File], origin_s_max: float) -> list[_File]:
-        """Read the first file, and others until the origin time is reached. Returns those."""
+        """Download sitemap files in order until the total origin time reaches `origin_s_max`, and
+        return those that were handled. That is at least the first one, and at most `FEW_FILES_MAX`.
+        """
         deadline_s = monotonic() + READ_S_MAX
         for count, file in enumerate(files[:FEW_FILES_MAX], 1):
             if self._files.get(file.url) is file:  # An index may have dropped it meanwhile.
@@ -370,26 +441,40 @@ class SitemapReader:
         return files[:FEW_FILES_MAX]
 
     def _list_unrequested(self, requested: set[_File]) -> list[_File]:
-        """Return the other files that may be requested now, the oldest request first."""
+        """Return the sitemap files that this poll has not requested yet and that may be requested
+        now, starting with the one that was downloaded longest ago.
+        """
         files = (file for file in self._files.values() if file not in requested)
         ready = (file for file in files if not file.is_absent and file.retry_s <= monotonic())
         return sorted(ready, key=lambda file: file.requested_s)
 
     def _list_dated(self, requested: set[_File]) -> list[_File]:
-        """Return the files that can show an edit which their index does not show."""
+        """Return the sitemap files to poll for pages with a new `lastmod`.
+
+        In a small sitemap, these are all files whose entries have dates. In a large one, they are
+        only those for which the sitemap index would not show a change.
+        """
         are_few = len(self._files) <= FEW_FILES_MAX
         files = self._list_unrequested(requested)
         return [file for file in files if file.has_dates and (are_few or file.needs_polling)]
 
     def _list_rotation(self, requested: set[_File]) -> list[_File]:
-        """Return the files that need polling, and one other."""
+        """Return the remaining sitemap files to download if this poll has time left: those for
+        which the sitemap index would not show a change, and the one other file that was downloaded
+        longest ago.
+        """
         files = self._list_unrequested(requested)
-        # A removal often does not advance the lastmod in an index.
+        # Removing a page often does not change its file's lastmod in the index, so the other files
+        # are requested too, one at each read.
         other = next((file for file in files if not file.needs_polling), None)
         return [file for file in files if file.needs_polling or file is other]
 
     async def _read_file(self, file: _File) -> None:
-        """Request a file. Its failure delays no other, because a failing origin is paused."""
+        """Download one sitemap file or feed, and record its entries or its failure.
+
+        A failure delays only this file's retry. The other files need no backoff here, because all
+        background requests are paused if the whole origin fails.
+        """
         origin_s = self._loader.origin_s
         try:
             await self._update_file(file)
@@ -441,7 +526,9 @@ class SitemapReader:
         self._link_files()
 
     async def _compare_entries(self, file: _File, entries: FileEntries) -> None:
-        """Record how a file's new entries differ from its current ones."""
+        """Compare a sitemap file's newly downloaded entries with its previous ones, and record the
+        pages that were added, removed or given a new `lastmod`.
+        """
         same = set(file.entries.blocks).intersection(entries.blocks)
         collect = self._decoder.collect_lastmods
         old = await collect(block for block in file.entries.blocks if block not in same)
@@ -458,7 +545,13 @@ class SitemapReader:
             changes.has_feed_changed = True
 
     def _record_modified(self, file: _File, keys: list[bytes]) -> None:
-        """Report new lastmods. One that changes at every read is reported when it stops."""
+        """Record the pages of a sitemap file that have a new `lastmod`, so that they are reported
+        as edited.
+
+        A date that changes at every download is probably the time of the request. From the
+        `REGENERATED_READS`th change in a row, its page is left out, and is reported once more when
+        the date stops changing.
+        """
         previous = file.modified_keys
         file.modified_keys = counts = {key: previous.get(key, 0) + 1 for key in keys}
         self._changes.modified += [key for key in keys if counts[key] < REGENERATED_READS]
@@ -469,14 +562,17 @@ class SitemapReader:
         ]
 
     def _link_files(self) -> None:
-        """Keep the files that the roots lead to, up to the limits, and add the new ones."""
+        """Rebuild the set of known sitemap files by following the sitemap indexes from the
+        top-level files. New files are added and unreferenced ones are dropped, within the limits on
+        files, URLs and bytes.
+        """
         urls = list(self._roots)
         seen = set(urls)
         files: dict[Url, _File] = {}
         url_count = 0  # A lower bound, because the last block of a file is partial.
         kept_bytes = 0
         self._first_omitted = None
-        for url in urls:  # The list grows.
+        for url in urls:  # The loop appends the files that each index names.
             if len(files) == FILES_MAX or url_count >= URLS_MAX or kept_bytes > KEY_BYTES_MAX:
                 self._first_omitted = url
                 break
@@ -506,7 +602,9 @@ class SitemapReader:
     # -------------------------------------------------------------- result
 
     async def _report(self, failure: Problem | None) -> Sitemap:
-        """Apply the recorded changes to the table of pages, and return the result of a read."""
+        """Finish a poll of the sitemap: update the table of listed pages with the changes that its
+        files have shown, and return the result.
+        """
         old_pages = self._pages
         changes = self._changes
         listings = [file.entries for file in self._list_files()]
@@ -591,7 +689,9 @@ class SitemapReader:
 
 
 def _explain_unused(listings: list[FileEntries]) -> Problem | None:
-    """Return why files that yield no page are of no use, or None if they have no entries."""
+    """Return a message for the operator about a sitemap that has entries but no usable page, for
+    example because they are all on another host. Returns None if it has no entries at all.
+    """
     for listing in listings:
         if base := listing.foreign_base.decode():
             action = "If that is the site's public URL, add its host to the site's `hosts`."
@@ -602,6 +702,6 @@ def _explain_unused(listings: list[FileEntries]) -> Problem | None:
 
 
 def _find_directory(target: bytes) -> bytes:
-    """Return a target's path up to its last slash."""
+    """Return the directory of a request target, such as `/blog/` for `/blog/post?page=2`."""
     path, _, _ = target.partition(b"?")
     return path[: path.rfind(b"/") + 1]

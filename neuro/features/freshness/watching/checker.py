@@ -1,4 +1,6 @@
-"""Executes a check on the node that owns the page's key, which has the copy to compare it with."""
+"""Fetches a page in the background to see whether it has changed. This runs on the node that is
+responsible for the page's cache key, because that node has the cached copy to compare it with.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +43,13 @@ if TYPE_CHECKING:
     from neuro.features.freshness.stored_copies import Copy
 
 WAIT_S: Final = scale_deadline(10.0)
-"""The time limit for a client's fetch of the same page, and for the comparison."""
+"""How long a background check of a page waits for a client's concurrent fetch of that page to end.
+The same limit applies separately to the comparison with the cached copy.
+"""
 _TTL_HEADERS: Final = ("CDN-Cache-Control", "Surrogate-Control", "Cache-Control", "Expires")
-"""In their order of precedence."""
+"""The response headers that can set a TTL, in their order of precedence. The first one that is
+present is quoted to explain why a page has no TTL.
+"""
 _OUTCOMES: Final = {
     Finding.UNKNOWN: Outcome.STORED,
     Finding.UNCHANGED: Outcome.UNCHANGED,
@@ -52,7 +58,9 @@ _OUTCOMES: Final = {
 
 
 def describe_copy(copy: Copy, outcome: Outcome, node: int, previous_born_s: float) -> Fetched:
-    """Return the message for a fetch or a lookup that has ended with a copy."""
+    """Build the report about a page that is cached after a fetch or a lookup, for the node that
+    schedules the site's background checks.
+    """
     return Fetched(
         key=copy.key,
         outcome=outcome,
@@ -68,7 +76,10 @@ def describe_copy(copy: Copy, outcome: Outcome, node: int, previous_born_s: floa
 
 
 def describe_fetch(copy: Copy, fetched: FetchedObject, node: int, digest: int) -> Fetched:
-    """Return the message for a fetch that has stored or revalidated `copy`."""
+    """Build the report about a fetch that has stored or revalidated `copy`, including how the page
+    differs from its previous version. It goes to the node that schedules the site's background
+    checks.
+    """
     message = describe_copy(copy, _OUTCOMES[fetched.finding], node, fetched.report.born_s)
     return message._replace(
         digest=digest,
@@ -82,7 +93,9 @@ def describe_fetch(copy: Copy, fetched: FetchedObject, node: int, digest: int) -
 
 
 def describe_exchange(result: FetchResult, duration_s: float) -> Exchange:
-    """Return the message for a request that was sent."""
+    """Summarize a background request that was sent to the origin: its duration, status,
+    `Retry-After` and size.
+    """
     return Exchange(
         duration_s, result.status, result.retry_after_s, result.body_bytes, bool(result.is_empty)
     )
@@ -93,7 +106,9 @@ def _make_headers(check: Check) -> Headers:
 
 
 def _explain_uncacheable(result: FetchResult) -> str:
-    """Name the cookies or the header that have kept a response out of the cache."""
+    """Return a text for the operator that names the cookies or the header that have made a response
+    uncacheable.
+    """
     causes = list_causes(result.reason, b"", result.header_lines)
     names = ", ".join(f"`{cause.partition(':')[2]}`" for cause in causes)
     match result.reason:
@@ -112,7 +127,9 @@ def _explain_uncacheable(result: FetchResult) -> str:
 
 
 def _explain_missing_ttl(header_lines: bytes) -> str:
-    """Quote the header that leaves a response without a TTL."""
+    """Return a text for the operator that explains why a response has no TTL. It quotes the
+    responsible caching header, or says that there is none.
+    """
     for name in _TTL_HEADERS:
         if found := re.search(rb"(?im)^%b:(.*)" % name.encode(), header_lines):
             shown = found[1].strip()[:SHOWN_LENGTH_MAX].decode("latin-1")
@@ -121,7 +138,9 @@ def _explain_missing_ttl(header_lines: bytes) -> str:
 
 
 class Checker:
-    """The checks that one node executes for the watchers of its region."""
+    """Fetches pages on this node to see whether they have changed, on behalf of whichever node of
+    the region schedules their site's background checks.
+    """
 
     def __init__(self, edge: EdgeService, fetcher: BackgroundFetcher, node: int) -> None:
         self._edge = edge
@@ -131,20 +150,26 @@ class Checker:
         self._comparisons: dict[bytes, asyncio.Future[FetchedObject]] = {}
 
     def record_fetch(self, fetched: FetchedObject) -> None:
-        """Pass the comparison of a check to the call that waits for it."""
+        """Deliver the comparison of a fetched page with its previous version to the call of `check`
+        that is waiting for it. Fetches for clients are ignored.
+        """
         comparison = self._comparisons.get(fetched.key)
         is_stored = fetched.report.is_check and fetched.report.handle
         if is_stored and comparison is not None and not comparison.done():
             comparison.set_result(fetched)
 
     def find_copy(self, check: Check) -> Peek | None:
-        """Return the cache's state for a check, or None if the site's rules exclude the page."""
+        """Look up the page of a background check in the cache, without fetching it. Returns None if
+        the site's rules do not allow fetching that page in the background.
+        """
         return self._fetcher.peek_checked(
             check.key, _make_headers(check), is_listed=check.is_listed
         )
 
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
-        """Fetch or revalidate a page, and return the result and what it has cost the origin."""
+        """Fetch a page in the background and compare it with its cached copy. Returns the result,
+        and the duration and status of the origin request.
+        """
         headers = _make_headers(check)
         if check.step == Step.CONTROL:
             _, exchange = await self._send(check, headers)
@@ -171,20 +196,22 @@ class Checker:
                 del self._comparisons[check.key]
 
     async def _load_body(self, handle: int) -> None:
-        """Read a copy from the disk if necessary, because only bodies in memory are compared."""
+        """Read a page's cached body from the disk into memory before the page is fetched again,
+        because only a body in memory can be compared with the new one.
+        """
         if (pinned := self._slab.pin(handle)) is None:
             return
         try:
             if (size_bytes := pinned.body_length) and size_bytes <= PAGE_BYTES_MAX:
-                with contextlib.suppress(ObjectCorrupt):  # The check replaces it.
+                with contextlib.suppress(ObjectCorrupt):  # The check replaces a corrupt copy.
                     await self._edge.store.transfers.load(pinned, 0, size_bytes)
         finally:
             pinned.release()
 
     async def _send(self, check: Check, headers: Headers) -> tuple[FetchResult, Exchange]:
-        """Send one request for a check.
+        """Send one origin request that checks a page for changes.
 
-        If a client is already fetching the page, this waits for that fetch and then sends its own
+        If a client is already fetching the page, this waits for that fetch and then sends a new
         request. The client's request may have started before an edit, so its response proves
         nothing.
         """
@@ -218,7 +245,8 @@ class Checker:
         if (copy := read_copy(self._slab, result.handle)) is None:
             return self._describe_unusable_copy(check, result, previous)
         digest = read_digest(self._slab, result.handle)
-        # A difference that the comparison ignores starts no sweep, so no cutoff would advance.
+        # The other variants are removed here if the bytes have changed. A difference that the
+        # comparison ignores starts no sweep, so no cutoff would make them outdated.
         if check.digest not in (0, digest):
             remove_other_variants(self._slab, result.handle)
         with contextlib.suppress(TimeoutError):
@@ -275,7 +303,9 @@ class Checker:
         )
 
     def _find_redirect(self, key: bytes, location: bytes) -> bytes:
-        """Return the key that a Location names, or nothing unless it belongs to the same site."""
+        """Return the cache key of the URL in a redirect's `Location` header. It is empty if that
+        URL is invalid, belongs to another site, or is the page `key` itself.
+        """
         if not location:
             return b""
         try:

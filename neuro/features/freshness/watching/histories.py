@@ -1,8 +1,10 @@
-"""What a node knows about the past changes of its sites, whether or not it watches them.
+"""What each node knows about the past edits of its sites, including the times before which their
+cached copies count as outdated.
 
-Each node of a region gets this with the watcher's list, and passes it to a new watcher. It thus
-survives a failover without consensus. A file lets it survive a restart too: the cache outlives the
-process, and its outdated copies would otherwise count as current again.
+The node that schedules a site's background checks sends this to all nodes of its region, and they
+pass it on to its successor. It thus survives a failover without consensus. A file lets it survive a
+restart too: the cache outlives the process, and its outdated copies would otherwise count as
+current again.
 """
 
 from __future__ import annotations
@@ -36,14 +38,19 @@ FILE_NAME: Final = "site-changes"
 FORMAT: Final = "neurocache-site-changes-1"
 FILE_BYTES_MAX: Final = 128 << 20
 SAVE_GAP_S: Final = 1.0
-"""The least time between two writes of the file."""
+"""The least time between two writes of the file that records the sites' past edits."""
 _FILE_TYPE: Final = tuple[str, float, dict[str, History]]
-"""The format, the Unix time of the write, and the histories by site name."""
+"""The content of the file that records the sites' past edits: the name of its format, the Unix time
+of the write, and each site's record by site name.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SiteHistory:
-    """A `History` on this node's monotonic clock."""
+    """What this node knows about a site's past edits: the last ones, the site's base URL, and the
+    times before which its cached copies are outdated. Those times are on this node's monotonic
+    clock.
+    """
 
     cutoffs: Cutoffs = Cutoffs()  # noqa: RUF009  (it is immutable)
     base: bytes = b""
@@ -51,15 +58,19 @@ class SiteHistory:
 
     @classmethod
     def from_message(cls, history: History, sent_s: float) -> SiteHistory:
-        """Convert a message that was made at this monotonic time.
+        """Convert a received or saved record of a site's edits, which has ages, to times on this
+        node's monotonic clock. `sent_s` is the time at which the ages were measured.
 
-        Using the time of its arrival makes the cutoffs slightly later, which is safe.
+        It is safe to pass the time of the message's arrival, which only makes slightly more cached
+        copies count as outdated.
         """
         cutoffs = Cutoffs(*(-inf if age_s is None else sent_s - age_s for age_s in history.ages_s))
         return cls(cutoffs, history.base, history.changes)
 
     def to_message(self, now_s: float) -> History:
-        """Convert it for another node, or for the file."""
+        """Convert this record of a site's edits for another node or for the disk. Its monotonic
+        times become ages, because they mean nothing on another clock.
+        """
         pages, files, site_wide, changed = (
             None if time_s == -inf else max(0.0, now_s - time_s) for time_s in self.cutoffs
         )
@@ -67,7 +78,9 @@ class SiteHistory:
 
 
 def merge_changes(*lists: Iterable[FoundChange]) -> tuple[FoundChange, ...]:
-    """Return the last changes of several lists, oldest first, each with its highest page count."""
+    """Merge several lists of a site's detected edits, and return the last `CHANGES_MAX`, oldest
+    first. An edit that is in several lists appears once, with its highest count of changed pages.
+    """
     changes = sorted(
         (change for each in lists for change in each),
         key=lambda change: (change.found_at, change.page_count),
@@ -76,7 +89,9 @@ def merge_changes(*lists: Iterable[FoundChange]) -> tuple[FoundChange, ...]:
 
 
 class Histories(Service):
-    """The histories of all sites, by name. Without a directory, they are not saved."""
+    """Keeps the record of each site's past edits on this node, by site name, and saves it to a file
+    in `directory`. If that is None, nothing is saved.
+    """
 
     def __init__(self, directory: Path | None, clock: Clock) -> None:
         self._path = None if directory is None else directory / FILE_NAME
@@ -92,11 +107,13 @@ class Histories(Service):
             await self._save()
 
     def get(self, title: str) -> SiteHistory:
-        """Return a site's history, which is empty if nothing is known."""
+        """Return the record of a site's past edits, which is empty if none is known."""
         return self.by_site.get(title, SiteHistory())
 
     def merge(self, title: str, other: SiteHistory) -> None:
-        """Add what the site's watcher or another node knows."""
+        """Merge another record of a site's past edits, such as one from another node, into this
+        node's record.
+        """
         own = self.get(title)
         changes = merge_changes(own.changes, other.changes)
         self._set(
@@ -104,13 +121,15 @@ class Histories(Service):
         )
 
     def retain_sites(self, titles: Container[str]) -> None:
-        """Drop the histories of all other sites."""
+        """Drop the records of past edits of all sites except those named in `titles`."""
         for title in [title for title in self.by_site if title not in titles]:
             del self.by_site[title]
             self._is_unsaved.set()
 
     async def forget(self, prefixes: tuple[bytes, ...]) -> None:
-        """Erase the changes that name a key with one of these prefixes, also on the disk."""
+        """Erase the recorded edits whose page has a cache key with one of these prefixes, both in
+        memory and on disk.
+        """
         for title, history in self.by_site.items():
             kept = tuple(each for each in history.changes if not each.key.startswith(prefixes))
             self._set(title, SiteHistory(history.cutoffs, history.base, kept))
@@ -146,7 +165,9 @@ class Histories(Service):
             await asyncio.sleep(SAVE_GAP_S)
 
     async def _save(self) -> None:
-        """Replace the file. After a failure, which is logged, it is still unsaved."""
+        """Replace the file that records the sites' past edits. A failure is logged, and the write
+        is tried again later.
+        """
         self._is_unsaved.clear()
         if self._path is None:
             return

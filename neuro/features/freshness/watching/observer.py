@@ -1,4 +1,6 @@
-"""Turns the requests and the fetches of one node into events for the watchers."""
+"""Reports this node's page views, editors' saves and origin fetches to the node that schedules each
+site's background checks for changed pages.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +32,15 @@ if TYPE_CHECKING:
     from neuro.features.freshness.watching.relay import Relay
 
 RELATED_SITES_MAX: Final = 4
-"""Other sites that a hint reaches, because a headless CMS has its own host."""
+"""The most sites of the same domain whose pages are checked after an editor's save on another site.
+A headless CMS has its own host, so a save at `cms.example.org` may change `www.example.org`.
+"""
 
 
 class Observer:
-    """The source of one node's events."""
+    """Watches this node's traffic for page views, editors' saves and fetched pages, and reports
+    them to the node that schedules the site's background checks.
+    """
 
     def __init__(
         self,
@@ -43,7 +49,9 @@ class Observer:
         watched: Mapping[str, Site],
         relay: Relay,
     ) -> None:
-        """Create the observer. `watched` has the sites with checks, by name."""
+        """Subscribe to this node's access records and to the engine's reports of saves and opened
+        pages. `watched` has the sites with background checks, by name.
+        """
         self._edge = edge
         self._slab = edge.store.slab
         self._node = node
@@ -59,7 +67,9 @@ class Observer:
         edge.access.subscribe(pick=self.record_accesses)
 
     def index_sites(self) -> None:
-        """Follow a change of the watched sites."""
+        """Rebuild the index that finds the sites of a domain, all of which an editor's save may
+        have changed. Call this when the set of sites with background checks has changed.
+        """
         hosts = [
             (host, title) for title, site in self._watched.items() for host in site.rules.hosts
         ]
@@ -71,7 +81,12 @@ class Observer:
                     titles.append(title)
 
     def record_accesses(self, block: bytes) -> bytes:
-        """Report the views in a sample of access records. Returns no records, for `AccessFeed`."""
+        """Report the page views in a sample of these access log records to the node that schedules
+        each site's background checks.
+
+        `AccessFeed` calls this as a filter, and queues the records that it returns, so it always
+        returns none.
+        """
         if not self._watched:
             return b""
         views: list[int] = []
@@ -86,14 +101,17 @@ class Observer:
         return b""
 
     def record_fetch(self, fetched: FetchedObject) -> None:
-        """Report what the origin has sent for a client or a prefetch."""
+        """Report the result of an origin fetch for a client or a prefetch, such as a changed page,
+        to the node that schedules the site's background checks.
+        """
         report = fetched.report
         if not fetched.site.has_checks or report.is_check or report.is_from_peer:
             return
         title = fetched.site.rules.title
         copy = read_copy(self._slab, report.handle)
         if copy is not None:
-            # Many applications validate by a post's own date, which a changed menu does not affect.
+            # Many applications set `Last-Modified` to a post's own date, which a changed menu does
+            # not affect. A 304 that rests on that date alone is therefore not reported.
             if not (fetched.finding == Finding.UNCHANGED and copy.is_validated_by_date):
                 digest = read_digest(self._slab, report.handle)
                 self._report(title, describe_fetch(copy, fetched, self._node, digest))
@@ -104,7 +122,9 @@ class Observer:
             )
 
     def list_related(self, authority: bytes) -> list[str]:
-        """Return the watched sites that a save at this host may have changed, sorted."""
+        """Return the sorted names of the sites with background checks that an editor's save at this
+        host may have changed. These are the host's own site, and others in the same domain.
+        """
         titles = {self._edge.sites.find_title(authority)}
         for domain in _list_domains(authority.decode("latin-1").partition(":")[0]):
             titles.update(self._by_domain.get(domain, ()))
@@ -141,13 +161,20 @@ class Observer:
 
 
 def _list_domains(host: str) -> list[str]:
-    """Return a host and its parent domain, unless that is a top-level domain."""
+    """Return a host name and its parent domain, such as `www.example.org` and `example.org`. The
+    parent is left out if it is a top-level domain.
+    """
     parent = host.partition(".")[2]
     return [host, parent] if "." in parent else [host]
 
 
 def _describe_variant(meta: EntryMeta) -> bytes:
-    """Return the header lines for a check of a response's variant, if it has a public one."""
+    """Return the request header lines with which a background request would fetch the same `Vary`
+    variant as this cached response.
+
+    Returns nothing if the response varies only on `Accept-Encoding`, if the variant is not public,
+    or if the lines are too long.
+    """
     if not set(meta.vary_names) - {ENCODING} or not is_public_variant(meta):
         return b""
     if (headers := find_selecting_headers(meta)) is None:

@@ -1,8 +1,10 @@
-"""Passes messages between the nodes of a region and the watcher of each site.
+"""Passes messages between the nodes of a region and each site's *watcher*, which is the node that
+schedules the site's background checks for changed pages.
 
-Nothing touches consensus. Hints, reports of changed pages, orders and lists of checked pages are
-repeated until they arrive. Other events may be lost, which only delays a check. If a call fails,
-the caller does the safe thing by itself. Only hints pass between regions.
+These are direct calls, which do not use the replicated log. Four kinds are repeated until they
+arrive: reports of editors' saves (*hints*), reports of changed pages, orders to remove old copies,
+and lists of checked pages. Other events may be lost, which only delays a check. If a page's check
+cannot be sent to another node, this node executes it. Only hints pass between regions.
 """
 
 from __future__ import annotations
@@ -41,31 +43,49 @@ if TYPE_CHECKING:
     from neuro.edge.peers.service import PeerService
 
 BATCH_S: Final = 0.25
-"""The least time between two messages with events."""
+"""The least time between two messages about background checks to another node. Page views and other
+reports that accumulate in this time are sent as one batch.
+"""
 EVENTS_MAX: Final = 2_048
-"""The most events that may wait to be sent, apart from those that must arrive. Losing another
-event, such as a view, only delays a check.
+"""The most reports, such as page views, that may wait to be sent to the nodes that schedule the
+background checks.
+
+Further ones are dropped, which only delays a check. Reports whose loss could leave an old page in a
+cache have twice this limit.
 """
 BATCH_ORDERS_MAX: Final = 2_048
 BATCH_LIST_BYTES: Final = 256 << 10
-"""A message takes no further list once it has this many bytes of them."""
+"""The size at which a message to another node is full, so that no further site's list of
+background-checked pages is added to it.
+"""
 LIST_OVERHEAD_BYTES: Final = 2_048
-"""The typical size of a list without its pages, which is mostly its history."""
+"""The bytes that each site's list of background-checked pages is assumed to add to a message, apart
+from the pages themselves. Most of them are the record of the site's last edits.
+"""
 WAITING_ORDERS_MAX: Final = 200_000
-"""Orders that may wait for one node. This is two for each page that a node can watch."""
+"""The most orders to remove a page's old copies that may wait to be sent to one node. This is two
+for each page that a node can check in the background.
+"""
 CHECK_TIMEOUT_S: Final = scale_deadline(30.0)
 
 
 class Batch(NamedTuple):
-    """A message from a node's watchers. Each item has the name of its site."""
+    """A message from the node that schedules some sites' background checks to another node. It has
+    lists of checked pages, orders to remove old copies, and reports of saves, each with the name of
+    its site.
+    """
 
     sender: int
     now_ms: int
-    """The sender's monotonic time, to which the lists refer."""
+    """The sender's monotonic clock when it made this message. The receiver uses it to convert the
+    times in `lists` to its own clock.
+    """
     lists: list[tuple[str, CheckedList, History]]
     orders: list[tuple[str, Order]]
     hinted: list[str]
-    """The sites that have had a hint in the sender's region, if the receiver is in another one."""
+    """The names of the sites that an editor may just have changed through a node in the sender's
+    region. They are sent only to nodes in other regions, which must check those sites too.
+    """
 
 
 REPORT_EVENTS: Final[Procedure[list[tuple[str, Event]], None]] = Procedure(
@@ -81,13 +101,19 @@ DESCRIBE_CHECK: Final[Procedure[tuple[str, bytes], PageCheck | None]] = Procedur
 
 
 class Handler(Protocol):
-    """This node's side of each message."""
+    """The callbacks through which the messaging layer of the background checks finds the
+    responsible node, and delivers messages on this node.
+    """
 
     def find_watcher(self, title: str, /) -> int | None:
-        """Return the peer that watches a site, or None if this node does."""
+        """Return the ID of the peer that schedules a site's background checks, or None if this node
+        does.
+        """
 
     def list_region(self, title: str, /) -> Collection[int]:
-        """Return the nodes among which this one chooses a site's watcher."""
+        """Return the nodes that share their cached copies of a site with this node. One of them
+        schedules the site's background checks for all of them.
+        """
 
     def apply(self, title: str, event: Event, /) -> None: ...
     def apply_list(
@@ -101,7 +127,7 @@ class Handler(Protocol):
 
 @dataclass(slots=True)
 class _Outbox:
-    """The messages that wait to be sent to one node.
+    """The messages about background checks that wait to be sent to one node.
 
     A site's new list of checked pages replaces an unsent earlier one.
     """
@@ -135,7 +161,9 @@ class _Outbox:
 
 
 class Relay(Service):
-    """One node's outgoing and incoming messages. Without peers, all of them stay local."""
+    """Sends and receives this node's messages about background checks, such as reports of saves and
+    requests to fetch a page. On a node without peers, it delivers all of them locally.
+    """
 
     def __init__(self, peers: PeerService | None, handler: Handler, node: int) -> None:
         self._node = node
@@ -167,7 +195,10 @@ class Relay(Service):
     # --------------------------------------------------------------- sending
 
     def report(self, title: str, event: Event) -> None:
-        """Pass an event to a site's watcher."""
+        """Send a report, such as a page view or a save, to the node that schedules the site's
+        background checks. If that is this node, it is handled at once, and otherwise it is sent
+        with the next batch.
+        """
         if self._handler.find_watcher(title) is None:
             self._handler.apply(title, event)
             return
@@ -178,7 +209,9 @@ class Relay(Service):
         self._has_pending.set()
 
     def report_hint(self, title: str) -> None:
-        """Pass a hint to a site's watchers in all regions."""
+        """Report that a site may have been edited, as by an editor's save, to the node that
+        schedules its background checks in each region.
+        """
         self.report(title, Hint())
         if self._peers is not None:
             region = self._handler.list_region(title)
@@ -187,19 +220,26 @@ class Relay(Service):
                     self._open_outbox(node).hinted.add(title)
 
     def order(self, title: str, orders: Collection[Order]) -> None:
-        """Pass a watcher's orders to this node, and to the others that may follow it."""
+        """Send orders to remove the old cached copies of changed pages to this node and its peers.
+        The node that has just fetched a page does not get the order for it.
+        """
         for node in [self._node, *(() if self._peers is None else self._peers.list_peers())]:
             self._add_orders(node, title, [each for each in orders if each.exempt_node != node])
 
     def publish(self, title: str, checked: CheckedList, history: History) -> None:
-        """Pass a watcher's list of checked pages to all nodes of the region."""
+        """Send a site's list of background-checked pages to all nodes of the region, including this
+        one. They use it to decide which cached pages are outdated, and which may be served after
+        their TTL.
+        """
         self._handler.apply_list(title, checked, history, to_ms(monotonic()))
         for node in self._handler.list_region(title):
             if node != self._node:
                 self._open_outbox(node).lists[title] = checked, history
 
     async def describe_check(self, title: str, key: bytes) -> PageCheck | None:
-        """Return what a site's watcher knows about a page, or None if it does not respond."""
+        """Return when a page was last checked for changes and when it is due next, according to the
+        node that schedules its site's checks. Returns None if that node does not respond.
+        """
         if (node := self._handler.find_watcher(title)) is None:
             return self._handler.describe_as_watcher(title, key)
         try:
@@ -208,9 +248,11 @@ class Relay(Service):
             return None
 
     async def check(self, node: int | None, check: Check) -> tuple[Fetched, Exchange]:
-        """Execute a check at a key's owner, or here if that is None or does not respond.
+        """Have a page fetched, to see whether it has changed, by the `node` that is responsible for
+        its cache key. If that is None or does not respond, this node fetches it.
 
-        The check fails if only the owner's rules exclude the page, as during a change of the rules.
+        If that node's site rules forbid the fetch but this node's allow it, as while new rules are
+        being rolled out, the result is a temporary failure.
         """
         if node is not None:
             with contextlib.suppress(CallFailed):
@@ -236,7 +278,11 @@ class Relay(Service):
         return self._outboxes[node]
 
     async def _deliver(self, node: int) -> None:
-        """Empty a node's outbox, unless the node leaves first. Its return is a `Gap`."""
+        """Send a node's waiting messages in batches, and retry until they have all arrived.
+
+        If the node leaves the cluster first, they are discarded. That is safe, because its return
+        makes the sites' pages be checked again (`Gap`).
+        """
         outbox = self._outboxes[node]
         try:
             while outbox and (node == self._node or self._is_member(node)):
@@ -283,14 +329,20 @@ class Relay(Service):
     # ------------------------------------------------------------- receiving
 
     async def _receive_events(self, events: list[tuple[str, Event]]) -> None:
-        for title, event in events:  # If the nodes disagree on a watcher, this forwards.
+        # If this node thinks that another one is the watcher, the event is forwarded there.
+        for title, event in events:
             self.report(title, event)
 
     async def _describe_for_peer(self, request: tuple[str, bytes]) -> PageCheck | None:
         return self._handler.describe_as_watcher(*request)
 
     async def _receive_orders(self, batch: Batch) -> None:
-        """Execute the orders of this region's watchers. Other regions have their own copies."""
+        """Handle a peer's batch of lists of background-checked pages, orders to remove old copies,
+        and reports of saves.
+
+        A list is accepted only from the node that schedules its site's checks. Orders from other
+        regions are ignored, because each region has its own copies and its own checks.
+        """
         sender, now_ms, lists, orders, hinted = batch
         for title, checked, history in lists:
             if sender == self._handler.find_watcher(title):
@@ -308,6 +360,9 @@ class Relay(Service):
 
 
 def _must_arrive(event: Event) -> bool:
-    """Whether other nodes could keep an old page if the watcher missed an event."""
+    """Whether a report for the background checks must be sent again after a failure, because nodes
+    could keep an old page if it were lost. That applies to saves, restarts, and changed or removed
+    pages.
+    """
     is_changed = isinstance(event, Fetched) and event.outcome in (Outcome.CHANGED, Outcome.UNUSABLE)
     return is_changed or isinstance(event, Hint | Gap)

@@ -1,7 +1,8 @@
-"""The file in which the budgets and the demand of watched sites survive a restart.
+"""The file that preserves the state of each site's background checks across a restart: its
+remaining budget of origin time, and the view counts of its pages.
 
-The cache itself shows which pages have a copy. If the file is missing or unusable, the node starts
-without this knowledge.
+The file does not say which pages are cached, because the cache itself shows that. If it is missing
+or unusable, the node starts with full budgets and without view counts.
 """
 
 from __future__ import annotations
@@ -26,17 +27,25 @@ FILE_BYTES_MAX: Final = 128 << 20
 
 
 class SavedSite(NamedTuple):
-    """What is saved of one site."""
+    """The state of one site's background checks that is saved to disk, so that it survives a
+    restart.
+    """
 
     fill: float = 1.0
-    """The unspent fraction of the budget, so that a restart does not refill it."""
+    """The unspent fraction of the site's budget of origin time for background requests. It is saved
+    so that a restart does not refill the budget.
+    """
     variant: bytes = b""
     demand: Mapping[bytes, float] = {}
-    """By cache key, for the most viewed pages that are listed or that several clients have got."""
+    """The view counts of the site's most viewed pages, by cache key. It has only pages that are in
+    the sitemap or that several clients have received.
+    """
 
 
 def load_sites(directory: Path) -> dict[str, SavedSite]:
-    """Return the saved sites by name. A failure is logged."""
+    """Read the saved state of each site's background checks, by site name. The result is empty if
+    the file is missing, or if it is unusable, which is logged.
+    """
     try:
         with (directory / FILE_NAME).open("rb") as file:
             name, rows = msgpack.unpackb(file.read(FILE_BYTES_MAX))
@@ -51,7 +60,9 @@ def load_sites(directory: Path) -> dict[str, SavedSite]:
 
 
 def save_sites(directory: Path, sites: dict[str, SavedSite]) -> None:
-    """Replace the file. This blocks. A failure is logged."""
+    """Replace the file with the state of each site's background checks. This does blocking I/O. A
+    failure is logged and not raised.
+    """
     try:
         replace_file(directory / FILE_NAME, msgpack.packb((FORMAT, sites)), is_durable=False)
     except OSError as error:

@@ -1,4 +1,9 @@
-"""Passes the cutoffs and the lists of checked pages to this node's engine, for rule 5."""
+"""Gives this node's proxy engine each site's list of background-checked pages, and its *cutoffs*,
+the times before which cached copies count as outdated.
+
+The engine then decides by itself whether to serve a copy or to revalidate it, which is rule 5 of
+the package.
+"""
 
 from __future__ import annotations
 
@@ -20,25 +25,36 @@ if TYPE_CHECKING:
 
 REVALIDATIONS_PER_S: Final = 4
 REVALIDATIONS_BURST: Final = 2_000
-"""Each advance of a site's cutoff for files makes the next request for every file wait for a
-revalidation. On a busy site that changes all the time, that would affect most requests. A node
-therefore allows this many such revalidations at once, and `REVALIDATIONS_PER_S` after that. Beyond
-the limit, it keeps its previous cutoff.
+"""After an edit of a site, its cached files, such as images, are marked as outdated, so the next
+request for each waits for a revalidation. On a busy site that changes all the time, that would
+affect most requests.
+
+A node therefore allows this many such revalidations at once, and `REVALIDATIONS_PER_S` after that.
+Beyond the limit, it delays marking the files as outdated again.
 """
 DEBT_S_MAX: Final = 3_600.0
-"""However many files a site has, a replaced one appears within about an hour."""
+"""The longest time for which a node delays marking a site's cached files as outdated, after earlier
+edits have caused too many revalidations. However many files the site has, a replaced one thus
+appears within about an hour.
+"""
 
 
 @dataclass(slots=True)
 class _Served:
-    """What the engine has for one site."""
+    """The list of one site's background-checked pages that is in effect in this node's proxy
+    engine, with the rate limit on revalidations of the site's files.
+    """
 
     site_id: int = 0
     site: Site | None = None
-    """The settings for which `checked` was made."""
+    """The version of the site's settings for which the list of pages in `checked` was made. The
+    list is discarded when the settings change.
+    """
     checked: CheckedList = CheckedList()  # noqa: RUF009  (it is immutable)
     lead_ms: int = 0
-    """The clock of the list's watcher minus this node's."""
+    """The monotonic clock of the node that sent the list of checked pages, minus this node's clock.
+    It converts the list's times between the two.
+    """
     files_cutoff_s: float = -inf
     revalidations: TokenBucket = field(
         default_factory=lambda: TokenBucket(REVALIDATIONS_PER_S, debt_s_max=DEBT_S_MAX)
@@ -46,7 +62,10 @@ class _Served:
 
 
 class Lists:
-    """The lists that are in effect on this node. A site without one still has its cutoffs."""
+    """Keeps this node's proxy engine supplied with each site's list of background-checked pages,
+    and with the times before which the site's cached copies are outdated. Those times apply even to
+    a site without a list.
+    """
 
     def __init__(
         self, engine: CheckedPages, get_sites: Callable[[], SiteTable], histories: Histories
@@ -57,8 +76,11 @@ class Lists:
         self._served: dict[str, _Served] = {}
 
     def apply(self, site: Site, checked: CheckedList, now_ms: int) -> None:
-        """Replace the list of a site. `now_ms` is the present time of its watcher."""
-        # Otherwise, a rollout has not reached both nodes.
+        """Put a site's new list of background-checked pages into effect on this node, unless it was
+        made for different site rules. `now_ms` is the current monotonic time of the node that made
+        it.
+        """
+        # The digests differ if new rules have reached only one of this node and the watcher.
         if checked.rules_digest == site.stale_rules.digest:
             served = self._served.setdefault(site.rules.title, _Served())
             served.site, served.checked = site, checked
@@ -66,10 +88,13 @@ class Lists:
         self.update(site.rules.title)
 
     def update(self, title: str) -> None:
-        """Give the engine a site's list, with the latest cutoffs that this node knows."""
+        """Give the proxy engine a site's list of background-checked pages, with the latest known
+        times before which the site's cached copies are outdated.
+        """
         served = self._served.setdefault(title, _Served())
         cutoffs = self._histories.get(title).cutoffs
-        if not self.find_files_delay_s(title):  # Otherwise, a later list brings it into effect.
+        # While it is delayed, the old cutoff for files stays. A later list applies the new one.
+        if not self.find_files_delay_s(title):
             served.files_cutoff_s = cutoffs.files_s
         lead_s = served.lead_ms / 1_000
         checked = served.checked._replace(
@@ -81,7 +106,10 @@ class Lists:
             self._engine.set_list(served.site_id, checked, to_ms(monotonic() + lead_s))
 
     def retain_sites(self, watched: Mapping[str, Site]) -> None:
-        """Follow the configuration. A list applies only to the settings for which it was made."""
+        """Apply a new configuration: discard the lists of background-checked pages of sites that
+        are gone or whose settings have changed. A list is valid only for the settings for which it
+        was made.
+        """
         table = self._get_sites()
         for title, served in [*self._served.items()]:
             if served.site_id != table.find_id(title):
@@ -93,13 +121,18 @@ class Lists:
             self.update(title)
 
     def record_revalidations(self, title: str, count: int, age_s: float) -> None:
-        """Count early revalidations of files of this age, if the cutoff explains them."""
+        """Count revalidations of files within their TTL toward the site's limit on them. They count
+        only if the files, which were `age_s` old, had been marked as outdated after an edit of the
+        site.
+        """
         served = self._served.get(title)
         if served is not None and monotonic() - age_s < served.files_cutoff_s:
             served.revalidations.charge(count, monotonic())
 
     def find_files_delay_s(self, title: str) -> float:
-        """Return the time until a site's cutoff for files may advance on this node."""
+        """Return how long this node must wait before it marks a site's cached files as outdated
+        again. It is 0 unless earlier edits have caused too many revalidations of them.
+        """
         if (served := self._served.get(title)) is None:
             return 0.0
         debt_s = served.revalidations.compute_debt_s(monotonic())

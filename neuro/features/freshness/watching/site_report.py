@@ -1,4 +1,6 @@
-"""Describes a watcher's state for the admin API."""
+"""Builds the admin API's status of a site's background checks, such as how long an edit would now
+take to reach visitors.
+"""
 
 from __future__ import annotations
 
@@ -22,22 +24,30 @@ if TYPE_CHECKING:
 
 PROMISED_S: Final = 60
 REPLACEMENT_S: Final = 5.0
-"""An allowance for the probes amid a sweep, and for the messages to other nodes."""
+"""The margin that is added to the estimate of how long an edit takes to reach all cached pages. It
+covers the polls of the sitemap in between, and the messages to other nodes.
+"""
 FAILED_PROBES_MIN: Final = 2
-"""One probe can fail only because a purge has intervened."""
+"""The number of consecutive failed polls of the sitemap and the front page from which the status
+reports a failing origin. A single poll can fail just because of a concurrent purge.
+"""
 COUNTER_SHOWN_S: Final = 3_600.0
-"""How long the status names a counter after the checks have last seen one."""
+"""After the background checks have seen a number in a page that changes like a counter, the status
+warns for this long that edited numbers, such as prices, may appear late.
+"""
 _CHANGE_CAUSES: Final = (Cause.SAVE, Cause.SITEMAP, Cause.PAGE)
 _NECESSARY: Final = tuple(reason for reason in CHECKS if reason not in OPTIONAL)
 
 
 def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
-    """Return a site's state and counters as JSON data. `wall_s` is the Unix time."""
+    """Return the state and the counters of a site's background checks for the admin API. `wall_s`
+    is the current Unix time.
+    """
     plan, budget, sitemap = watcher.plan, watcher.queue.budget, watcher.sitemap
     offset_s = wall_s - monotonic()
     pages = plan.pages.by_key.values()
     unusable = [page for page in pages if page.problem and page.state != State.CACHED]
-    # A redirect is no page, and its target counts instead.
+    # A URL that redirects is not counted as a page, because its target is.
     redirect_count = sum(plan.pages.follow_redirect(page.key) != page.key for page in unusable)
     unusable = [page for page in unusable if plan.pages.follow_redirect(page.key) == page.key]
     skipped: list[SkippedPage] = [
@@ -85,7 +95,9 @@ def describe_site(watcher: SiteWatcher, node: int, wall_s: float) -> SiteChecks:
 
 
 def describe_check(watcher: SiteWatcher, key: bytes, node: int, wall_s: float) -> PageCheck:
-    """Return when a page was checked and when it is due. `wall_s` is the Unix time."""
+    """Return when a page was last checked for changes and when it is due next, for `ctl explain`.
+    `wall_s` is the current Unix time.
+    """
     plan, now_s = watcher.plan, monotonic()
     page = plan.pages.by_key.get(key)
     checked_s, due_s = -inf, inf
@@ -102,7 +114,9 @@ def describe_check(watcher: SiteWatcher, key: bytes, node: int, wall_s: float) -
 
 
 def _estimate_delay(watcher: SiteWatcher) -> tuple[float | None, str]:
-    """Return the time in which a change would reach all pages, and why that exceeds a minute."""
+    """Estimate the seconds until an edit of the site would reach all of its cached pages, or None
+    if no limit can be given. Also returns the reason, unless the estimate is at most a minute.
+    """
     if obstacle := _find_obstacle(watcher):
         return None, obstacle
     probes, sweeps, delays = watcher.plan.probes, watcher.plan.sweeps, watcher.find_delays()
@@ -128,7 +142,9 @@ def _estimate_delay(watcher: SiteWatcher) -> tuple[float | None, str]:
 
 
 def _find_exception(watcher: SiteWatcher) -> str:
-    """Name the changes that the checks would take for a counter, if they have lately seen one."""
+    """Return the status text that warns that an edited number, such as a price, may be mistaken for
+    a counter and appear late. It is empty unless the site's pages have recently had a counter.
+    """
     if monotonic() - watcher.plan.counter_seen_s > COUNTER_SHOWN_S:
         return ""
     return (
@@ -138,7 +154,9 @@ def _find_exception(watcher: SiteWatcher) -> str:
 
 
 def _find_obstacle(watcher: SiteWatcher) -> str:
-    """Return why some changes would not be found in any fixed time, or else nothing."""
+    """Return the reason why the background checks cannot guarantee any time within which an edit
+    appears, such as a failing origin. It is empty if they can.
+    """
     plan, sitemap = watcher.plan, watcher.sitemap
     state = _find_state(watcher)
     if state == "paused" or plan.probes.failure_count >= FAILED_PROBES_MIN:

@@ -1,6 +1,8 @@
-"""Runs the plan of one site, on the node that watches it for its region.
+"""Runs one site's background checks for changed pages, on the node that schedules them for its
+region (the site's *watcher*).
 
-Its tasks exist only while there is work, so an idle site costs nothing between its probes.
+`SitePlan` decides what to fetch, and this module does the I/O. Its tasks exist only while there is
+work, so an idle site costs nothing between the polls of its sitemap.
 """
 
 from __future__ import annotations
@@ -73,31 +75,49 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 SAVED_PAGES_MAX: Final = 2_000
-"""The most visited pages of a site, which are still known after a restart."""
+"""The number of a site's most visited pages that are saved to disk with their view counts, so that
+their background checks resume after a restart.
+"""
 OVERDUE_MAX: Final = 2
-"""The most checks of a site that may hang at once without stopping its other checks."""
+"""The most background checks of a site's pages that may hang at once while its other checks
+continue.
+"""
 ACTIVE_S: Final = 600.0
-"""The time after a visitor for which a site counts as active."""
+"""A site counts as active for this long after its last visitor. If the node has very many sites, it
+polls the active ones for changes more often.
+"""
 ACTIVE_PROBES_PER_S: Final = 20
 IDLE_PROBES_PER_S: Final = 4
-"""A node's limits for the sites with and without recent visitors."""
+"""The most polls of a sitemap and front page that a node starts per second, over all sites without
+recent visitors. `ACTIVE_PROBES_PER_S` is the limit for the other sites.
+"""
 CONTROLS_MAX: Final = 2
-"""If the origin refuses a page, up to this many other pages are requested to find out whether it
-refuses the node altogether. One is not enough, because that page may have become private too.
+"""If the origin rejects a background request with a status such as 403, up to this many other pages
+are requested to find out whether it has banned the node. One is not enough, because that page may
+have become private too.
 """
 CONFIRMATION_TURNS: Final = CONTROLS_MAX + 1
-"""The number of turns to wait before a refused page is requested again. The refusal may have come
-from a rate limit, which then admitted a later control request. Waiting longer than that took keeps
-a rate limit from removing a public page.
+"""The wait before a page that the origin has rejected, as with 403, is requested again, in
+multiples of the usual gap between background requests.
+
+Other pages are requested first, to see whether the node is banned. The rejection may have come from
+a rate limit that then admitted one of those. Waiting longer than they took keeps such a limit from
+rejecting the page again, which would remove a public page from the cache.
 """
 PUBLISHED_PAGES_PER_S: Final = 2_000
-"""Limits how often a site's list of checked pages is sent. This is 48 kB/s for each peer."""
+"""The rate limit, in pages, on sending a site's list of background-checked pages to the other
+nodes. For example, a list of 20,000 pages is sent at most every 10 s. This is 48 kB/s for each
+peer.
+"""
 URGENT_LISTS_S: Final = 30.0
-"""A list that makes pages outdated may be sent this much earlier than `PUBLISHED_PAGES_PER_S`
-allows. That is enough for 2 lists of the largest size in a row.
+"""If a site's list of background-checked pages marks pages as outdated, it may be sent to the other
+nodes this much earlier than `PUBLISHED_PAGES_PER_S` allows. That is enough for 2 lists of the
+largest size in a row.
 """
 PROBED_PAGES_MAX: Final = 2
-"""If the first page of a probe fails or cannot be stored, another one takes its place."""
+"""The most pages that one periodic poll of a site for changes fetches. Normally it fetches only the
+front page, but if that fails or cannot be stored, it tries another page.
+"""
 _WITHOUT_COMPARISON: Final = (Outcome.FAILED, Outcome.NOT_STORED, Outcome.CACHE_FULL)
 _TIMER_PRECISION_S: Final = 0.001
 _PROBE: Final = Request(Reason.PROBE, -inf, PROBE_KEY)
@@ -105,21 +125,25 @@ _FIRST_DIRECTORY: Final = re.compile(rb"/[\w.-]+/")
 
 
 class Delays(NamedTuple):
-    """What delays the changes of a site, apart from its own plan."""
+    """The delays with which a site's edits reach visitors, beyond the time for checking its own
+    pages. The status includes them in its estimate.
+    """
 
     shared_s: float
-    """The time that a sweep after a save loses because related sites on the same server are swept
-    too, and take turns with it.
+    """The additional time that checking all of a site's pages takes after a save, because related
+    sites on the same origin are checked too and share its rate limit.
     """
     files_s: float
-    """The time until the cutoff for the site's files may advance again. It is above 0 if the
-    previous cutoffs have caused too many revalidations.
+    """The time until the site's cached files, such as images, may be marked as outdated again. It
+    is above 0 if earlier edits have caused too many revalidations of them.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class WatcherParts:
-    """What the watchers of a node share."""
+    """The services and node-wide limits that the schedulers of all sites' background checks on one
+    node share.
+    """
 
     edge: EdgeService
     fetcher: BackgroundFetcher
@@ -128,7 +152,9 @@ class WatcherParts:
     relay: Relay
     rates: ChangeRates
     record_result: Callable[[Fetched, bool], None]
-    """Receives each result, and whether all regions must purge the page."""
+    """A callback that receives the result of each fetch of a page, and whether the page has
+    changed, so that all regions must purge it.
+    """
     allowance: PageAllowance
     histories: Histories
     find_delays: Callable[[SiteWatcher], Delays]
@@ -137,7 +163,9 @@ class WatcherParts:
 
 
 class SiteWatcher:
-    """The probes and checks of one site. New settings need a new watcher."""
+    """Runs one site's background checks: it polls the sitemap and the front page, and has other
+    pages fetched to find the changed ones. It must be replaced if the site's settings change.
+    """
 
     def __init__(self, site: Site, parts: WatcherParts, saved: SavedSite) -> None:
         self.site = site
@@ -159,7 +187,9 @@ class SiteWatcher:
         self._download_s = 0.0
         self._overdue_slots: set[int] = set()
         self._checking: dict[bytes, list[Request]] = {}
-        """The pages whose checks are in flight, with the requests that wait for their end."""
+        """The pages whose background checks are in flight, by cache key. Each has the further
+        requests for that page that must wait until the check has ended.
+        """
         budget = self.queue.budget
         budget.refill(monotonic())
         budget.set_share(site.rules.config.checks.origin_percent / 100)
@@ -170,12 +200,16 @@ class SiteWatcher:
 
     @property
     def is_limited(self) -> bool:
-        """Whether the node's limits on background requests hold back the checks."""
+        """Whether this site's background checks must wait, because the node has reached its overall
+        limit on background requests or their bytes.
+        """
         return self._parts.sender.is_limited
 
     @property
     def lacks_host(self) -> bool:
-        """Whether the checks wait for a visitor, because the site has only wildcard hosts."""
+        """Whether the site's background checks cannot start until a visitor's request shows its
+        host name, because it has only wildcard hosts.
+        """
         return not self._planned_base
 
     @property
@@ -183,11 +217,15 @@ class SiteWatcher:
         return self._parts.histories.get(self.site.rules.title)
 
     def find_delays(self) -> Delays:
-        """Return what delays this site's changes, apart from its own plan."""
+        """Return the delays with which this site's edits reach visitors, beyond the time for
+        checking its own pages, such as waiting for other sites on the same origin.
+        """
         return self._parts.find_delays(self)
 
     def list_changes(self) -> tuple[FoundChange, ...]:
-        """Return the last changes, oldest first, including those that earlier watchers found."""
+        """Return the site's last detected edits, oldest first, including those that were found
+        before a restart or by another node.
+        """
         own = (
             FoundChange(each.found_at, each.evidence, each.key, each.page_count)
             for each in self.plan.changes
@@ -195,18 +233,23 @@ class SiteWatcher:
         return merge_changes(self._history.changes, own)
 
     def forget(self, prefixes: tuple[bytes, ...]) -> None:
-        """Erase what is known about the keys with these prefixes."""
+        """Erase the view counts and the recorded edits of the site's URLs with these prefixes."""
         self.plan.pages.forget(prefixes)
         for change in [each for each in self.plan.changes if each.key.startswith(prefixes)]:
             self.plan.changes.remove(change)
 
     def close(self) -> list[asyncio.Task[None]]:
-        """Stop watching, and return the canceled tasks. A request in flight continues."""
+        """Stop the site's background checks, and return the canceled tasks so that the caller can
+        await them. An origin request that is in flight continues.
+        """
         self.queue.budget.set_share(0)
         return self._stop_plan()
 
     def export(self) -> SavedSite:
-        """Return what the next watcher of this site should know."""
+        """Return the state with which the site's background checks resume after a restart or a
+        reload: the unspent budget of origin time, the `Vary` variant to fetch, and the most viewed
+        pages.
+        """
         cached = (page for page in self.plan.pages.by_key.values() if page.state != State.MISSING)
         pages = heapq.nlargest(SAVED_PAGES_MAX, cached, key=lambda page: page.demand)
         demand = {page.key: page.demand for page in pages}
@@ -216,7 +259,9 @@ class SiteWatcher:
     # ---------------------------------------------------------------- events
 
     def apply(self, event: Event) -> None:
-        """Record an event of any node of the region."""
+        """Handle a report about this site from any node of the region, such as a save, a page view
+        or a fetched page, and start the background checks that it makes due.
+        """
         now_s = monotonic()
         match event:
             case Hint():
@@ -229,10 +274,12 @@ class SiteWatcher:
             case Gap():
                 self._record_gap(now_s)
             case Fetched() if self._replaces_guess(event.key):
-                # The first view of a page has no event if the page is stored only after it.
+                # A page's first view causes no `View` if the page is stored only afterwards, so
+                # this fetch must show the real host.
                 self._record_view(View(event.key, client=0), now_s)
             case Fetched():
-                if event.outcome == Outcome.STORED:  # This may be all that a first view causes.
+                # A first view may cause only this event, and no `View`.
+                if event.outcome == Outcome.STORED:
                     self._record_directory(event.key, 0, now_s)
                 started_s = self._to_monotonic_s(event.born_s)
                 is_changed = self.plan.record_client_fetch(event, started_s, now_s)
@@ -245,10 +292,11 @@ class SiteWatcher:
         return not self._base.is_known and split_key(key).base != self._planned_base
 
     def _record_gap(self, now_s: float) -> None:
-        """Handle a period in which messages may have been lost.
+        """Schedule checks of the site's pages, because a node has restarted or its peers have
+        changed, so that reports of edits may have been lost.
 
-        `Watchers` has already merged the history of the reporting node into this node's, so its
-        base URL and cutoffs can be adopted.
+        `Watchers` has already merged that node's record of the site's edits into this node's. This
+        adopts the base URL from that record, and the times before which cached copies are outdated.
         """
         if not self._base.is_known and (base := self._history.base):
             # A site with only wildcard hosts need not wait for a visitor after a failover.
@@ -278,7 +326,9 @@ class SiteWatcher:
                     self.plan.record_missing(page, now_s)
 
     def _record_directory(self, key: bytes, client: int, now_s: float) -> None:
-        """Count the top-level directory of a cached page, which may have the site's sitemap."""
+        """Count a client's use of a cached page's top-level directory, such as `/blog/`. If the
+        site's sitemap is not at its usual URL, it is searched in the most used directory.
+        """
         previous = self._directory.value
         if match := _FIRST_DIRECTORY.match(split_key(key).target):
             self._directory.record(match[0], client, now_s)
@@ -325,9 +375,11 @@ class SiteWatcher:
         return self._make_base(host.encode()) if host else b""
 
     def _guess_base(self) -> bytes:
-        """Return the URL at which the site is tried on this host, if the site serves that URL.
+        """Return `localhost` with this node's port as the base URL for the background checks of a
+        site whose host name is not known yet.
 
-        A cluster has no such URL, because each of its nodes may have another port.
+        The result is empty if the site does not serve that host. It is also empty in a cluster,
+        because each node may have a different port.
         """
         edge = self._parts.edge
         if edge.peers is not None and not edge.peers.is_alone():
@@ -346,7 +398,9 @@ class SiteWatcher:
         return self._normalize_base((b"http://" if is_plain else b"https://") + authority)
 
     def _normalize_base(self, base: bytes) -> bytes:
-        """Return the start of the cache keys for a base URL. Both schemes may share one."""
+        """Return a base URL, such as `https://example.org`, in the form with which the site's cache
+        keys start. The scheme can differ, because a site may use one key for HTTP and HTTPS.
+        """
         _, scheme, authority, _ = split_key(base)
         return split_key(self.site.rules.table.make_key(scheme, authority, b"/")).base
 
@@ -361,7 +415,9 @@ class SiteWatcher:
         self.sitemap = None
 
     def _replace_plan(self) -> None:
-        """Follow another base URL."""
+        """Restart the scheduling of the site's background checks with an empty table of pages,
+        because the scheme, host or port under which they are fetched has changed.
+        """
         self._stop_plan()
         self._start_plan()
 
@@ -382,14 +438,19 @@ class SiteWatcher:
         return SiteHistory(self.plan.pages.cutoffs, base, self.list_changes())
 
     def wake(self) -> None:
-        """Start the work that is due."""
+        """Start the site's background checks that are due, and send pending messages about its
+        pages to the other nodes. Does nothing while the site's host name is unknown.
+        """
         if not self._planned_base:
             return
         self._resume()
         self._send_orders()
 
     def _start_slot(self, slot: int) -> None:
-        """Start a task that sends checks. A second one runs while a check of the first hangs."""
+        """Start the task with the number `slot` that sends the site's background checks one after
+        another, unless it is running. Normally only task 0 runs, and another one takes over while a
+        request hangs.
+        """
         self._start(f"checks {slot}", partial(self._send_checks, slot))
 
     def _start(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -448,7 +509,9 @@ class SiteWatcher:
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._resume)
 
     def _resume(self) -> None:
-        """Start the work that is due, in the first slot whose check does not hang."""
+        """Start sending the site's background checks that are due, in the first of its sending
+        tasks that is not blocked by a hanging request.
+        """
         slots = (slot for slot in range(OVERDUE_MAX + 1) if slot not in self._overdue_slots)
         self._start_slot(next(slots, 0))
 
@@ -472,16 +535,23 @@ class SiteWatcher:
                 self.queue.add(each)
 
     async def _check(self, page: Page, request: Request) -> tuple[Outcome, float]:
-        """Check a page, and return the outcome and the origin time."""
+        """Have a page fetched to see whether it has changed, and record the result. An empty
+        response or a status such as 403 is verified with further requests.
+
+        Returns the outcome, and the seconds that the origin has spent on this page.
+        """
         host = self._parts.sender.open_host(self.site, page.key)
-        if host is not self.host and host.paused_for_s:  # Waiting would stop the probes.
+        # The page is routed to another origin, which is paused. Waiting for that would hold up the
+        # site's other checks.
+        if host is not self.host and host.paused_for_s:
             paused = Fetched(page.key, Outcome.FAILED, problem="the origin of its route is paused")
             self._record_check(request, paused, monotonic(), 0.0)
             return paused.outcome, 0.0
         peers = self._parts.edge.peers
         owner = None if peers is None else peers.find_site_owner(page.key)
         if request.reason == Reason.NAMED and self.plan.is_sampled(page):
-            # A sample may skip thousands of evicted pages, so this takes no turn at the origin.
+            # A sample may skip thousands of evicted pages, so this lookup does not wait for the
+            # origin's rate limit.
             found, _ = await self._parts.relay.check(owner, self._make_check(page, Step.LOOKUP))
             if found.outcome == Outcome.ABSENT:
                 self._record_check(request, found, monotonic(), 0.0)
@@ -519,7 +589,12 @@ class SiteWatcher:
     async def _send(
         self, owner: int | None, page: Page, step: Step, reason: Reason | None = None
     ) -> tuple[Fetched, Exchange, float]:
-        """Let a node send one request in the origin's next turn. Also returns the time of that."""
+        """Wait for the origin's rate limit, and then have the node `owner`, or this node if that is
+        None, send one background request for a page.
+
+        Returns what it has shown about the page, the response's duration and status, and the time
+        at which it started.
+        """
         parts = self._parts
         async with parts.sender.take_turn(self.site, page.key):
             check = self._make_check(page, step, reason)
@@ -531,9 +606,11 @@ class SiteWatcher:
     async def _is_rejection_specific(
         self, owner: int | None, refused: Fetched, rejection: Exchange
     ) -> bool:
-        """Whether the origin still serves another page to the node that it has refused.
+        """After the origin has rejected a background request with a status such as 403, return
+        whether that concerns only this page.
 
-        If it refuses the other pages too, this pauses the site.
+        To find out, other pages are requested through the same node. If they are rejected too, the
+        node is assumed to be banned, and the site's background requests are paused.
         """
         host = self._parts.sender.open_host(self.site, refused.key)
         for control in self._choose_controls(refused):
@@ -547,7 +624,10 @@ class SiteWatcher:
         return False
 
     def _choose_controls(self, refused: Fetched) -> list[Page]:
-        """Return the other pages of the same origin that were most recently public."""
+        """Return the pages to request after the origin has rejected one with a status such as 403,
+        to see whether it has banned the node. These are the pages of the same origin that were most
+        recently fetched successfully.
+        """
         open_host = partial(self._parts.sender.open_host, self.site)
         host = open_host(refused.key)
         pages = (
@@ -557,7 +637,8 @@ class SiteWatcher:
         )
         if (controls := list(islice(pages, CONTROLS_MAX))) or refused.previous_born_s:
             return controls
-        # A firewall may exempt this file, so it must not decide about a copy.
+        # A firewall may exempt robots.txt from a ban, so this file is used only if the rejected
+        # page has no cached copy that a wrong conclusion would remove.
         return [Page(self._planned_base + b"/robots.txt")]
 
     # ---------------------------------------------------------------- probes
@@ -596,20 +677,32 @@ class SiteWatcher:
             if outcome not in _WITHOUT_COMPARISON:
                 break
         plan.probes.end(monotonic(), None if is_complete else cost_s, has_succeeded=has_succeeded)
-        if self._directory.value != directory:  # This probe has not searched it.
+        # The most used directory has changed during this probe. Keep the normal interval, so that
+        # the next probe soon searches it for a sitemap.
+        if self._directory.value != directory:
             plan.probes.record_copy()
         self.wake()
 
     async def _has_ban_ended(self) -> bool:
-        """Try a page before the sitemap, because a refused file would count as missing."""
+        """Fetch one page to see whether the origin has stopped rejecting this node's background
+        requests.
+
+        This comes before the poll of the sitemap, because a rejected sitemap file would be taken to
+        be missing.
+        """
         self.plan.needs_complete_sitemap = True
         if (page := self.plan.pages.choose_probed()) is None:
-            return True  # Only the sitemap can show that.
+            return True  # There is no page to try, so the request for the sitemap must show it.
         await self._check(page, _PROBE)
         return not self.host.pause.is_banned
 
     async def _wait_for_probe_limit(self) -> None:
-        """Wait for the limits on probes. A visitor ends the long wait of an idle site."""
+        """Wait until the rate limits of the origin and of the node allow a poll of this site's
+        sitemap and front page.
+
+        Sites without recent visitors share a lower limit, so their wait can be long. If a visitor
+        arrives meanwhile, the limit for active sites applies instead.
+        """
         await asyncio.sleep(self._parts.sender.reserve_probe(self.site))
         is_first = self.sitemap is None
         if not is_first and monotonic() - self._active_s > ACTIVE_S:
@@ -619,12 +712,11 @@ class SiteWatcher:
         await asyncio.sleep(_reserve(self._parts.active_probes))
 
     def _follow_listed_base(self, sitemap: Sitemap) -> bool:
-        """Switch the checks to the scheme and host that the sitemap's entries use, if the node may
-        request that URL.
+        """Switch the site's background checks to the scheme and host that the sitemap's entries
+        use, if the node may request that URL.
 
-        Returns whether the base URL has changed.
-
-        The plan has then been replaced, because all of its keys begin with the old base URL.
+        Returns whether that base URL has changed. The table of pages and its schedule have then
+        been replaced, because all of their cache keys begin with the old base URL.
         """
         listed = sitemap.listed_base
         if not listed and self._serves(sitemap.foreign_base):
@@ -639,9 +731,11 @@ class SiteWatcher:
         return True
 
     def _serves(self, base: bytes) -> bool:
-        """Whether this site has only wildcard hosts, and is the one that would serve a base URL.
+        """Whether this site has only wildcard hosts, and is the one that would serve requests for
+        the base URL `base`.
 
-        A site on trial at `localhost` can then adopt the public host that its sitemap names.
+        If so, a site that is being tried out at `localhost` can adopt the public host that its
+        sitemap names.
         """
         if not base or self._find_configured_base():
             return False
@@ -662,7 +756,7 @@ class SiteWatcher:
 
 
 def _reserve(limit: TokenBucket) -> float:
-    """Take a token from a rate limit, and return how long the caller must wait.
+    """Take a token from a rate limit, and return how long the caller must wait before it proceeds.
 
     The tokens of one second can be used at once.
     """

@@ -1,8 +1,9 @@
-"""Decides which sites this node watches, and passes events and purges to each watcher.
+"""Decides for which sites this node is the *watcher*, which schedules the background checks for
+changed pages, and passes events and purges to each site's `SiteWatcher`.
 
 The watcher of a site is chosen by rendezvous hashing of its first origin, among the nodes that
 share their caches. Each region therefore has one, and the others take over if it fails. Sites with
-the same origin have the same watcher, which keeps that origin's pace.
+the same origin have the same watcher, so that one node enforces that origin's rate limit.
 """
 
 from __future__ import annotations
@@ -57,27 +58,38 @@ if TYPE_CHECKING:
 
 SAVE_S: Final = 300.0
 PEERS_WAIT_S: Final = scale_deadline(10.0)
-"""How long a node that has started waits for its peers before it watches all sites itself."""
+"""How long a node that has just started waits to learn of its peers. After that, it schedules the
+background checks of all sites itself.
+"""
 
 
 class PurgeListener(Protocol):
-    """A component that follows each purge, when it arrives and when it has taken effect."""
+    """A component that is notified of each purge twice: when the purge arrives, and when it has
+    taken effect.
+    """
 
     def on_purge_begun(self, purge: Purge) -> None: ...
     def on_purge_ended(self, purge: Purge) -> None: ...
 
 
 class Purges(Protocol):
-    """What the watchers need from purging."""
+    """The part of the purge feature that the background checks use, to be notified of purges and to
+    purge changed pages.
+    """
 
     def add_listener(self, listener: PurgeListener) -> None: ...
 
     def replace_copies(self, key: bytes, exempt_node: int) -> None:
-        """Purge a URL on all nodes except the one that has its current copy."""
+        """Purge a changed page on all nodes except `exempt_node`, which has just fetched its new
+        version.
+        """
 
 
 class Watchers(Service):
-    """The watchers on one node."""
+    """The service that runs this node's part of the background checks for changed pages. It
+    schedules them for the sites that are assigned to this node, and fetches pages on behalf of
+    other nodes.
+    """
 
     def __init__(
         self,
@@ -93,7 +105,9 @@ class Watchers(Service):
         checked: CheckedPages,
     ) -> None:
         self.sites: dict[str, Site] = {}
-        """All sites with checks, by name."""
+        """All sites that have background checks enabled, by name, whichever node schedules those
+        checks.
+        """
         self.by_site: dict[str, SiteWatcher] = {}
         self.relay = Relay(edge.peers, self, node)
         self.observer = Observer(edge, node, self.sites, self.relay)
@@ -124,7 +138,9 @@ class Watchers(Service):
         self._purged: list[Selector] = []
         self._html_count_max = 0
         self.request_count = 0
-        """The checks that this node has executed."""
+        """The number of background checks of pages that this node has sent to origins, for itself
+        or for other nodes.
+        """
         purges.add_listener(self)
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -142,7 +158,12 @@ class Watchers(Service):
     # ------------------------------------------------------------ assignment
 
     def set_sites(self, sites: Sequence[Site]) -> None:
-        """Follow the configuration. `sites` are the open ones, and the others are opened soon."""
+        """Apply a new configuration: stop the background checks of sites that have changed or are
+        gone, and assign the sites to nodes again.
+
+        `sites` has only the sites that have been loaded so far. The others with background checks
+        are loaded shortly afterwards.
+        """
         by_title = {site.rules.title: site for site in sites}
         for title, watcher in [*self.by_site.items()]:
             if watcher.site is not by_title.get(title):
@@ -162,7 +183,11 @@ class Watchers(Service):
         self._lists.retain_sites(self.sites)
 
     def _open_sites(self) -> Iterator[None]:
-        """Open the sites with checks in steps. Most sites otherwise open at their first request."""
+        """Load all sites that have background checks, which must run even without visitors. Most
+        sites are otherwise loaded only at their first request.
+
+        This is a generator that yields between sites, so that the event loop is not blocked.
+        """
         table = self._edge.sites
         for _ in table.open_checked():
             yield
@@ -172,7 +197,9 @@ class Watchers(Service):
             self._index_sites(table.list_open())
 
     def find_watcher(self, title: str) -> int | None:
-        """Return the peer that watches a site, or None if this node does."""
+        """Return the ID of the peer that schedules a site's background checks, or None if this node
+        does.
+        """
         return self._nodes.get(title)
 
     async def _follow_peers(self) -> None:
@@ -197,16 +224,23 @@ class Watchers(Service):
         return set() if self._edge.peers is None else set(self._edge.peers.list_members())
 
     def _count_cached(self) -> float:
-        """Estimate how many pages the caches of all nodes hold, once this node's cache is full."""
+        """Estimate how many HTML pages the caches of all nodes can hold together. Returns infinity
+        until this node's cache has been full.
+        """
         eviction = self._edge.store.slab.eviction()
-        # A purge must not shrink the tables.
+        # Use the highest count so far, so that a purge does not shrink the tables of pages.
         self._html_count_max = max(self._html_count_max, eviction["html_count"])
         if not eviction["has_been_full"]:
             return inf
         return self._html_count_max * (1 + len(self._list_members()))
 
     def _assign(self, *, has_gap: bool) -> Iterator[None]:
-        """Start and stop the watchers. `has_gap` is true if any site's messages may be lost."""
+        """Choose the node that schedules each site's background checks, and start or stop that work
+        on this node accordingly.
+
+        `has_gap` is true if reports of edits may have been lost, as after a restart or a change of
+        the cluster's members. The pages of all sites are then checked again.
+        """
         yield from self._open_sites()
         for title in [*self.sites]:
             if (site := self.sites.get(title)) is None:
@@ -224,7 +258,9 @@ class Watchers(Service):
             yield
 
     def list_region(self, title: str) -> Sequence[int]:
-        """Return the nodes among which this one chooses a site's watcher."""
+        """Return the nodes that share their cached copies of a site with this node. One of them
+        schedules the site's background checks for all of them.
+        """
         site, peers = self.sites.get(title), self._edge.peers
         if site is None or peers is None:
             return [self._node]
@@ -248,37 +284,52 @@ class Watchers(Service):
     # -------------------------------------------------------------- messages
 
     def apply(self, title: str, event: Event) -> None:
-        """Pass an event to a watcher on this node."""
+        """Handle a report about a site, such as a save or a page view, and pass it to the scheduler
+        of the site's background checks if that runs on this node.
+        """
         if isinstance(event, Hint):
             self._comparer.record_purge()
-        if isinstance(event, Gap):  # It is sent only once, and may arrive before the site is open.
+        # A `Gap` is sent only once, and may arrive before the site is loaded, so its history is
+        # stored here and not by the site's watcher.
+        if isinstance(event, Gap):
             self.histories.merge(title, SiteHistory.from_message(event.history, monotonic()))
             self._lists.update(title)
         if (watcher := self.by_site.get(title)) is not None:
             watcher.apply(event)
 
     def apply_list(self, title: str, checked: CheckedList, history: History, now_ms: int) -> None:
-        """Give this node's engine the cutoffs and the checked pages of a site."""
+        """Give this node's proxy engine a site's list of background-checked pages, and the times
+        before which its cached copies are outdated. Both come from the node that schedules the
+        site's checks.
+        """
         if (site := self.sites.get(title)) is not None:
             self.histories.merge(title, SiteHistory.from_message(history, monotonic()))
             self._lists.apply(site, checked, now_ms)
 
     def describe_as_watcher(self, title: str, key: bytes) -> PageCheck | None:
-        """Return when a page was checked and is due, if its site is watched here."""
+        """Return when a page was last checked for changes and when it is due next, or None if this
+        node does not schedule the checks of its site.
+        """
         if (watcher := self.by_site.get(title)) is None:
             return None
         return describe_check(watcher, key, self._node, self._edge.clock.wall_ms() / 1_000)
 
     def execute(self, order: Order) -> None:
-        """Apply an order to this node's copies."""
+        """Remove this node's old cached copies of a page, after a newer version has been fetched.
+        Copies that already have the new body are kept.
+        """
         remove_other_copies(self._edge.store.slab, order.key, order.digest)
 
     def may_check(self, check: Check) -> bool:
-        """Whether this node's rules allow a check."""
+        """Whether the site's rules on this node allow fetching the page of `check` in the
+        background.
+        """
         return self._checker.find_copy(check) is not None
 
     async def check(self, check: Check) -> tuple[Fetched, Exchange]:
-        """Execute a check on this node."""
+        """Fetch one page on this node to see whether it has changed. Returns the result, and the
+        duration and status of the origin request.
+        """
         fetched, exchange = await self._checker.check(check)
         if exchange.duration_s:
             self.request_count += 1
@@ -287,7 +338,10 @@ class Watchers(Service):
         return fetched, exchange
 
     def record_fetch(self, fetched: FetchedObject) -> None:
-        """Learn from any fetch of this node."""
+        """Pass the result of any fetch of this node to the background checks, which learn from it
+        whether the page has changed. Revalidations of files before the end of their TTL are also
+        counted, to limit them.
+        """
         self._checker.record_fetch(fetched)
         self.observer.record_fetch(fetched)
         report = fetched.report
@@ -321,16 +375,22 @@ class Watchers(Service):
     # ---------------------------------------------------------------- purges
 
     def on_purge_begun(self, purge: Purge) -> None:
-        """Keep the renderings before and after a purge from being compared as a pair.
+        """Record that a purge suggests an edit, so that a difference between a page's fetches
+        before and after it is not learned as random content.
 
-        A check's own purge does not count. A nonce that one node takes for a change would otherwise
-        keep the other nodes from learning it.
+        The purges that the background checks send for changed pages do not count. Otherwise, if one
+        node mistook a nonce for an edit, its purge would keep the other nodes from learning to
+        ignore the nonce.
         """
         if purge.actor != INVALIDATION_ACTOR and find_exempt_node(purge.actor) is None:
             self._comparer.record_purge()
 
     def on_purge_ended(self, purge: Purge) -> None:
-        """Fetch the pages again that a purge has matched, unless any client can cause it."""
+        """Schedule background fetches of the pages that a purge has removed.
+
+        Invalidations by an unsafe request, such as a POST, are ignored, because any client can
+        cause them.
+        """
         if purge.actor == INVALIDATION_ACTOR or not self.by_site:
             return
         for selector in purge.selectors:
@@ -353,7 +413,11 @@ class Watchers(Service):
         watcher.wake()
 
     def _match_purges(self) -> Iterator[None]:
-        """Find the pages that the purges by prefix and by tag have matched, in steps."""
+        """Find the background-checked pages that recent purges by prefix or by tag have removed,
+        and schedule their fetches.
+
+        This is a generator that yields after each page, so that the event loop is not blocked.
+        """
         while selectors := self._purged[:]:
             prefixes = tuple({prefix for each in selectors for prefix in each.prefixes()})
             tags = set(hash_tags(each.text for each in selectors if each.kind is SelectorKind.TAG))
@@ -369,7 +433,9 @@ class Watchers(Service):
     # ---------------------------------------------------------------- saving
 
     async def forget(self, prefixes: tuple[bytes, ...]) -> None:
-        """Erase what clients' requests have shown about some URLs, also on the disk."""
+        """Erase what the background checks have learned from clients' requests about the URLs with
+        these prefixes, such as their view counts, both in memory and on disk.
+        """
         for watcher in self.by_site.values():
             watcher.forget(prefixes)
         await self.histories.forget(prefixes)
@@ -385,7 +451,9 @@ class Watchers(Service):
                 await self.save()
 
     async def save(self) -> None:
-        """Write what should survive a restart."""
+        """Write each site's remaining budget of origin time and its most viewed pages to disk, so
+        that its background checks can resume with them after a restart.
+        """
         if (directory := self._edge.data_dir) is None or not (self._saved or self.by_site):
             return
         sites = dict(self._saved)
