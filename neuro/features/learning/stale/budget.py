@@ -1,13 +1,14 @@
 """Staleness budget: decides when an expired object is served during its revalidation.
 
-The budget is a token bucket. Each request adds the allowed fraction of outdated responses. Each
+The budget limits the share of *outdated* responses: stale ones whose content has changed at the
+origin. It is a token bucket. With a limit of 1 in 1,000, each request adds 1/1000 of a token. Each
 stale response takes one token, which is refunded if revalidation finds the object unchanged. The
 limit therefore holds however wrong the estimates are; they only affect how many waits are avoided.
 In a cluster, the bucket is the sum of the nodes' balances (`budget_pool`).
 
-Two policies can spend the budget: the baseline, which is a threshold on the estimate of
-`ChangeRates`, and the PPO agent (`neuro.features.learning`), which observes `change_history`. Every
-revalidation scores both, and the better one decides.
+Two policies can spend the budget. The hand-written baseline serves an object stale if `ChangeRates`
+estimates a low probability of a change. The other is trained with PPO on the inputs from
+`change_history`. Every revalidation scores both, and the better one decides.
 
 Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 """
@@ -28,23 +29,31 @@ if TYPE_CHECKING:
     from neuro.features.learning.status.policy import StaleTally
 
 PROJECTED_ONE_IN: Final = 1_000
-"""Budget (1 in N responses) whose effect is projected when none is configured."""
+"""If a site allows no outdated responses, the node still estimates how many waits it could avoid by
+serving stale. That estimate assumes that 1 in this many responses may be outdated.
+"""
 RISK_SHARES: Final = 40
-"""The accepted probability that one stale response is outdated, as a multiple of the budget.
+"""The highest probability of changed content at which an object is served stale, as a multiple of
+the allowed share of outdated responses.
 
-For example, a budget of 1/1000 with a full bucket accepts up to 4%. That can exceed the budget's
-fraction, because most responses are fresh or have a far lower risk.
+For example, if 1 in 1,000 responses may be outdated, an object may have up to 4% while none of that
+allowance is spent. The limit still holds, because most responses are fresh or have a far lower
+risk.
 """
 RISK_MAX: Final = 0.25
 CAPACITY_MIN: Final = 10.0
-"""Minimum bucket capacity in responses: one page with its subresources."""
+"""The smallest capacity of the token bucket that limits stale responses. Each takes one token, so
+this suffices for one page with its subresources.
+"""
 SPARE_TOKENS: Final = 32
 CAPACITY_WINDOW_S: Final = 600.0
-"""The bucket holds at most the tokens that were added in about this time. Otherwise, a long period
-without changes would save enough tokens for a burst of outdated responses.
+"""The token bucket for stale responses holds at most the tokens that were added in about this time.
+Otherwise, a long period without changes would save enough tokens for a burst of outdated responses.
 """
 _LATENCY_FLOOR_S: Final = 0.05
-"""Added to origin latencies before they are compared, since smaller differences do not matter."""
+"""Added to origin latencies before they are compared to weigh the benefit of a stale response,
+because users do not notice smaller differences.
+"""
 
 
 @dataclass(slots=True)
@@ -53,12 +62,16 @@ class Tally:
 
     requests: float = 0
     served_stale: int = 0
-    """Responses served stale, each of which avoided a wait."""
+    """Responses that were served stale, so that the client did not wait for the origin."""
     saved_s: float = 0.0
-    """The time that their revalidations took, which their clients did not wait."""
+    """The total time that the revalidations of stale responses took. Their clients would otherwise
+    have waited for it.
+    """
     confirmed: int = 0
     outdated: int = 0
-    """Stale responses found outdated. Pending and failed revalidations are in neither count."""
+    """Stale responses whose revalidation found that the content had changed. If a revalidation is
+    pending or has failed, its responses count neither here nor as `confirmed`.
+    """
 
     def add(self, other: Tally) -> None:
         """Add the counters of `other` to this tally, in place."""
@@ -80,16 +93,22 @@ class Tally:
 
 
 class Balance(NamedTuple):
-    """One node's part of a cluster's token bucket."""
+    """One node's part of the cluster-wide token bucket that limits stale responses: the tokens that
+    it holds, and those that its recent requests have added.
+    """
 
     level: float
     recent_income: float
     granted: float = 0.0
-    """Tokens that the node has just deducted from `level`, for the receiver."""
+    """Tokens for stale responses that the node has just deducted from its own `level`, and hands
+    over to the peer that receives this message.
+    """
 
 
 class StalenessState:
-    """State shared by a node's staleness budgets: the learned policy and the change rates."""
+    """What all sites of a node share to decide on serving stale: the observed rates at which
+    objects change, the learned policy, and the mean duration of a revalidation.
+    """
 
     def __init__(self, rates: ChangeRates, learner: Learner | None = None) -> None:
         self.rates = rates
@@ -98,29 +117,38 @@ class StalenessState:
         self._latency_count = 0
 
     def record_latency(self, latency_s: float) -> None:
-        """Record the duration of a revalidation."""
+        """Add the duration of a revalidation to the node's mean, with which the benefit of serving
+        an object stale is compared.
+        """
         self._latency_sum_s += latency_s
         self._latency_count += 1
 
     def weigh_latency(self, latency_s: float) -> float:
-        """Return the benefit of avoiding a wait, from 0 to 2. It is 1 at the node's mean."""
+        """Return the benefit of serving stale instead of making a client wait for `latency_s`.
+
+        The result is from 0 to 2, and is 1 for a revalidation of the node's mean duration.
+        """
         mean_s = self._latency_sum_s / max(1, self._latency_count) + _LATENCY_FLOOR_S
         wait_s = latency_s + _LATENCY_FLOOR_S
         return 2 * wait_s / (wait_s + mean_s)
 
 
 class StalenessBudget:
-    """Limit on the share of outdated responses for a site or some of its paths.
+    """A token bucket that limits how many responses of a site, or of some of its paths, may be
+    served stale although their content has changed.
 
-    Until `set_limit` activates it, it only projects what a budget would achieve.
+    Until `set_limit` activates it, it serves nothing stale, and only estimates what it would
+    achieve.
     """
 
     def __init__(self, node: StalenessState, scope: str = "") -> None:
-        """Create an inactive budget. `scope` names its site and paths."""
+        """Create a limit on outdated responses that is not yet in effect. `scope` names the site
+        and the paths to which it applies.
+        """
         self._node = node
         self._scope = scope
         self.peer_balances: dict[int, Balance] = {}
-        """The last known balance of each peer."""
+        """The tokens for stale responses that each peer held when it last reported, by node ID."""
         self._peer_level = self._peer_income = 0.0
         self._level = 0.0
         self._recent_income = 0.0
@@ -130,9 +158,10 @@ class StalenessBudget:
         self.tally = Tally()
 
     def set_limit(self, one_in: int) -> None:
-        """Allow 1 in `one_in` responses to be outdated; 0 deactivates the budget.
+        """Allow 1 in `one_in` responses to be served stale with content that has changed.
 
-        A new value starts with `CAPACITY_MIN` tokens and resets the counters.
+        0 turns off serving stale under this budget. A new value resets the counters, and the token
+        bucket starts with `CAPACITY_MIN` tokens.
         """
         if one_in == self._limit:
             return
@@ -146,25 +175,33 @@ class StalenessBudget:
 
     @property
     def name(self) -> str:
-        """The scope and the limit. Only budgets with the same name may exchange tokens."""
+        """The site, the paths and the limit of this budget for stale responses, as one string.
+        Nodes exchange tokens only between budgets with the same name.
+        """
         return f"{self._scope} 1/{self._limit}"
 
     @property
     def can_pay(self) -> bool:
-        """Whether this node itself holds the token for a stale response."""
+        """Whether this node holds a whole token, which serving one stale response takes. If not, it
+        must first get tokens from a peer.
+        """
         return self._level >= 1
 
     @property
     def has_spare_tokens(self) -> bool:
-        """Whether the bucket has so many tokens that a late refund hardly affects any decision."""
+        """Whether this node has so many tokens for stale responses that revalidation results can be
+        reported later, in a batch. The delayed refund of a token then hardly affects any decision.
+        """
         return self._level >= SPARE_TOKENS
 
     def get_balance(self) -> Balance:
-        """Return this node's part of the bucket."""
+        """Return this node's part of the cluster-wide token bucket for stale responses."""
         return Balance(max(0.0, self._level), self._recent_income)
 
     def set_peer_balance(self, node: int, balance: Balance | None) -> None:
-        """Record a peer's part of the bucket, or with None that it is not available."""
+        """Record how many tokens for stale responses a peer holds. None means that the peer is
+        unavailable, so that its tokens no longer count.
+        """
         if balance is None:
             self.peer_balances.pop(node, None)
         else:
@@ -173,25 +210,32 @@ class StalenessBudget:
         self._peer_income = sum(each.recent_income for each in self.peer_balances.values())
 
     def withdraw(self) -> Balance:
-        """Deduct half of this node's tokens for a peer, but at least one if it has as many."""
+        """Take half of this node's tokens for stale responses, to give them to a peer that has run
+        out.
+
+        If half is less than one token, take a whole one, or all that is left. The result has the
+        amount in `granted`.
+        """
         granted = max(0.0, min(1.0, self._level), self._level / 2)
         self._level -= granted
         return self.get_balance()._replace(granted=granted)
 
     def deposit(self, tokens: float) -> None:
-        """Add the tokens that a peer has withdrawn."""
+        """Add the tokens for stale responses that a peer has handed over to this node."""
         self._level += tokens
 
     @property
     def risk_max(self) -> float:
         """The highest probability of changed content at which an object is still served stale.
 
-        This applies while the budget is unspent; the limit falls as the budget is used.
+        This applies while the token bucket for stale responses is full, and falls as that drains.
         """
         return min(RISK_MAX, RISK_SHARES / self.one_in)
 
     def record_requests(self, count: float, now_s: float) -> None:
-        """Refill the budget for `count` client requests."""
+        """Add the tokens for stale responses that `count` client requests bring. If 1 in 1,000
+        responses may be outdated, each request adds 1/1000 of a token.
+        """
         income = count / self.one_in
         elapsed_s = max(0.0, now_s - self._paid_s)
         self._recent_income = self._recent_income * exp(-elapsed_s / CAPACITY_WINDOW_S) + income
@@ -203,17 +247,19 @@ class StalenessBudget:
     def may_serve_stale(self, cached: CachedCopy, now_s: float) -> bool:
         """Whether an expired object may be served at once while it is revalidated.
 
-        The estimated probability that it has changed must be below a limit that falls as the budget
-        is spent. The result is False if the budget is empty, or the object expired too long ago.
-        The token may be at a peer; see `can_pay`.
+        Each stale response takes a token from a bucket. The estimated probability that the object
+        has changed must be below a limit that falls as the bucket drains. The result is False if
+        the bucket is empty, or the object expired too long ago. The tokens of peers count too, so
+        check `can_pay` before serving.
         """
         price = self._price(cached, now_s, self._level + self._peer_level)
         return price < inf and self._decide(cached, now_s, price).acts
 
     def charge(self, count: int = 1) -> None:
-        """Deduct `count` responses served stale from the budget, assuming that they were outdated.
+        """Take one token from the bucket for each of `count` responses that are served stale.
 
-        `learn` refunds them if revalidation finds the content unchanged.
+        This assumes that their content has changed. `learn` returns the tokens if revalidation
+        finds it unchanged.
         """
         self._level -= count
         self.tally.served_stale += count
@@ -228,13 +274,15 @@ class StalenessBudget:
         waited: int = 0,
         latency_s: float = 0.0,
     ) -> None:
-        """Settle the budget with the result of a revalidation, and score and train both policies.
+        """Process the result of revalidating an expired object.
 
-        An inactive budget counts what it would have done for the clients that waited. The caller
-        records the result in the change rates afterward.
+        If the content is unchanged, the tokens for its stale responses are refunded. The result
+        also scores the hand-written and the learned policy for serving stale, and trains the
+        latter. An inactive budget counts what it would have done for the clients that waited. The
+        caller records the result in the change rates afterward.
 
         Args:
-            served_stale: Responses that were charged for this object.
+            served_stale: Responses that were served stale from this object, each for one token.
             waited: Clients that waited, although their requests allow a stale response.
             latency_s: How long the revalidation took.
         """
@@ -256,7 +304,9 @@ class StalenessBudget:
 
     @property
     def _limit(self) -> int:
-        """The last argument of `set_limit`."""
+        """The configured N of "1 in N responses may be outdated", or 0 if the budget is
+        inactive.
+        """
         return self.one_in if self.is_active else 0
 
     @property
@@ -294,9 +344,11 @@ class StalenessBudget:
         )
 
     def _price(self, cached: CachedCopy, now_s: float, level: float) -> float:
-        """Return the cost of an outdated response in waits; infinite if no policy may risk one.
+        """Return how many avoided client waits one outdated response is considered to cost.
 
-        With a budget of 1/1000, it is 25 while the bucket is full, and 50 when it is half empty.
+        The cost rises as the token bucket for stale responses drains. If 1 in 1,000 responses may
+        be outdated, it is 25 with a full bucket, and 50 with a half-empty one. It is infinite,
+        which forbids serving stale, if there is no token or the object is too old.
         """
         # A page may contain a form token that expires, so its age counts from when it was fetched.
         # Other objects have none, and their age counts from the end of their TTL.

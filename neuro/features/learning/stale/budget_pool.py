@@ -1,9 +1,11 @@
-"""Joins the token buckets of a cluster's nodes into one staleness budget.
+"""Shares the limit on outdated responses between the nodes of a cluster.
 
-Requests refill the bucket of the node that serves them, but the owner of a key spends the tokens.
-Each node therefore reads the balances of its peers, and decides with their sum. It spends only
-tokens that it holds. If it has none, it takes some from a peer, which deducts them before it
-responds. A lost message thus loses tokens, and no failure can create any. Consensus is not used.
+Each stale response takes a token, and each node has a bucket of them. Requests refill the bucket of
+the node that serves them, but the node that fetches a key from the origin spends the tokens. Each
+node therefore reads the *balances* (token counts) of its peers, and decides with their sum. It
+spends only tokens that it holds. If it has none, it takes some from a peer, which deducts them
+before it responds. A lost message thus loses tokens, and no failure can create any. Consensus is
+not used.
 """
 
 from __future__ import annotations
@@ -29,13 +31,21 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 1.0
 POLLS_PER_S_MAX: Final = 4
-"""Requests for balances that a node sends. A large cluster polls each peer less often."""
+"""How often per second a node may query any peer for its tokens for stale responses. In a large
+cluster, each peer is therefore polled less often.
+"""
 BALANCES_PER_S_MAX: Final = 500
-"""Balances that a node reads from its peers. With thousands of budgets, it polls less often."""
+"""How many token counts per second a node may read from its peers. Each site or path rule that
+serves stale has one, so with thousands of them, the node polls less often.
+"""
 IDLE_ROUNDS_MAX: Final = 30
-"""Rounds that are skipped while no node's tokens change."""
+"""While no node's tokens for stale responses change, this many rounds of polling the peers for them
+are skipped.
+"""
 TRANSFER_WAIT_S: Final = 0.05
-"""Time for which a client waits for tokens. Those of a far peer arrive for later clients."""
+"""How long a request for an expired object waits while the node gets tokens for stale responses
+from a peer. Tokens that arrive later, as from a distant peer, serve later requests.
+"""
 RESPONSE_TIMEOUT_S: Final = scale_deadline(2.0)
 
 _Balance = Annotated[
@@ -44,21 +54,31 @@ _Balance = Annotated[
 READ_BALANCES: Final[Procedure[bool, dict[str, Balance]]] = Procedure(
     "read-balances", bool, dict[str, _Balance]
 )
-"""Returns the balances by budget. The request says whether those of the caller have changed."""
+"""The remote call that returns a peer's tokens for stale responses, by the name of the budget.
+
+The argument says whether the caller's own tokens have changed, so that the peer polls it soon.
+"""
 WITHDRAW_TOKENS: Final[Procedure[str, Balance | None]] = Procedure(
     "withdraw-tokens", str, _Balance | None
 )
-"""Takes tokens from the named budget, and returns its balance if the member has that budget."""
+"""The remote call that takes tokens for stale responses from the named budget of a peer.
+
+It returns the granted and the remaining tokens, or None if the peer has no such budget.
+"""
 
 
 class BudgetPool(Service):
-    """One node's side of the exchange. Without peers, it does nothing."""
+    """Exchanges tokens for stale responses with the other nodes, so that the limit on outdated
+    responses applies to the cluster as a whole. Without peers, it does nothing.
+    """
 
     def __init__(
         self, cpu: CpuBudget, get_now_s: Callable[[], float], peers: PeerService | None
     ) -> None:
         self.budgets: dict[str, StalenessBudget] = {}
-        """The active budgets, by a name that is equal on nodes with the same site and rule."""
+        """This node's active limits on outdated responses, by a name that is equal on all nodes
+        with the same site and path rule.
+        """
         self._cpu = cpu
         self._get_now_s = get_now_s
         self._peers = peers
@@ -67,7 +87,9 @@ class BudgetPool(Service):
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        """Respond to peers and poll their balances."""
+        """While the service runs, poll the peers for their tokens for stale responses, and respond
+        to their polls and their requests for tokens.
+        """
         with contextlib.ExitStack() as stack:
             if self._peers is not None:
                 stack.enter_context(self._peers.calls.offer(READ_BALANCES, self._read_balances))
@@ -78,7 +100,10 @@ class BudgetPool(Service):
         await cancel_tasks(*self._tasks)
 
     def request_tokens(self, budget: StalenessBudget, on_done: Callable[[], None]) -> None:
-        """Take tokens from peers. Call `on_done` once they arrive, or after `TRANSFER_WAIT_S`."""
+        """Request tokens for stale responses from the peers, because this node has run out.
+
+        Calls `on_done` once the transfer has ended, or after `TRANSFER_WAIT_S` at the latest.
+        """
         name = budget.name
         if (transfer := self._transfers.get(name)) is None:
             transfer = self._spawn(self._transfer(budget))
@@ -98,7 +123,11 @@ class BudgetPool(Service):
         return task
 
     async def _run(self) -> None:
-        """Poll the peers whenever the budgets or the peers have changed, and otherwise rarely."""
+        """Keep the peers' token counts for stale responses up to date.
+
+        The peers are polled whenever this node's tokens or the set of peers have changed, and
+        otherwise rarely.
+        """
         had_peers = False
         last_state = None
         while (peers := self._peers) is not None:
@@ -138,7 +167,9 @@ class BudgetPool(Service):
                 budget.set_peer_balance(node, balances.get(name))
 
     async def _transfer(self, budget: StalenessBudget) -> None:
-        """Take tokens from the peers that have most, until one stale response is covered."""
+        """Take tokens from the peers, starting with the one that has most, until this node has the
+        one token that a stale response needs.
+        """
         self._idle_rounds_left = 0
         name = budget.name
         by_level = sorted(budget.peer_balances.items(), key=lambda each: -each[1].level)
@@ -154,7 +185,9 @@ class BudgetPool(Service):
     async def _call(
         self, node: int, procedure: Procedure[Request, Reply], request: Request
     ) -> Reply | None:
-        """Return a peer's reply, or None after any failure."""
+        """Make a remote call to a peer, and return its reply, or None after a failure or
+        timeout.
+        """
         if (peers := self._peers) is None:
             return None
         try:

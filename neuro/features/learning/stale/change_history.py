@@ -1,9 +1,10 @@
-"""Observations for the duration decision: what revalidations have shown about an object.
+"""Computes the inputs of the learned policy that decides whether to serve an expired object stale.
 
-`ChangeRates` counts changes at three levels: the content kind, the URL pattern and the object. The
-resulting odds are the prior that the learned policy corrects. Among its features is whether
-something at a level has changed since the object was cached, which is the sign of an edited
-template. Times are measured in TTLs, so that a policy does not depend on a site's time scale.
+`ChangeRates` counts the changes that revalidations have found, at three levels: the content kind,
+the URL pattern and the object. The resulting odds that an object is unchanged are the initial
+estimate that the network corrects. One of its inputs is whether something at a level has changed
+since the object was cached, which is the sign of an edited template. Times are measured in TTLs, so
+that a policy does not depend on a site's time scale.
 """
 
 from __future__ import annotations
@@ -27,14 +28,18 @@ DURATION: Final = Decision(
     title="Cache duration",
     baseline="Serve expired objects that rarely change",
 )
-"""Whether to serve an expired object stale. It succeeds if the object is unchanged."""
+"""The learned decision of whether to serve an expired object without waiting for the origin. Doing
+so counts as a success if revalidation then finds the object unchanged.
+"""
 _TYPICAL_AGE_TTLS: Final = 12
 
 
 def describe_history(
     cached: CachedCopy, levels: Sequence[Level], now_s: float
 ) -> tuple[list[float], float]:
-    """Return the features of an expired object, and the prior log odds that it is unchanged."""
+    """Return the inputs of the network that decides whether to serve an expired object stale, and
+    the log odds that the object is unchanged, as estimated from past changes alone.
+    """
     born_s = cached.born_s
     ttl_s = max(1.0, cached.expires_s - born_s)
     age_s = max(1.0, now_s - born_s)

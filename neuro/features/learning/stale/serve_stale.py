@@ -1,11 +1,12 @@
-"""Applies the staleness budget (`neuro.features.learning.stale.budget`) to requests.
+"""Decides for the engine whether an expired object may be served without waiting for the origin.
 
-The engine queries this module before it serves an expired object, and reports what each fetch has
-found (zig/src/fetch/learning/staleness_budget.zig). Stale responses are tracked until their
-revalidation ends. Nothing is written to the slab, so no grace period has to be revoked after a
-restart or purge, or on another node.
+The staleness budget (`neuro.features.learning.stale.budget`) limits how many such responses may
+turn out to have changed. The engine queries this module before it serves an expired object, and
+reports what each fetch has found (zig/src/fetch/learning/staleness_budget.zig). Stale responses are
+tracked until their revalidation ends. No permission is stored with the object, so none has to be
+revoked after a restart or purge, or on another node.
 
-The work is charged to the CPU budget of learning, and is the last that a node gives up.
+The work is charged to the CPU budget of learning, and is the last that an overloaded node skips.
 """
 
 from __future__ import annotations
@@ -52,7 +53,9 @@ if TYPE_CHECKING:
 
 SHOWN_MAX: Final = 20
 _SHORT_TTL_S: Final = 3
-"""With a remaining lifetime up to this, the engine must report a revalidation at once."""
+"""If an object has at most this much of its TTL left on arrival, the engine must report its
+revalidations at once. In a later batch, the result could come after the object has expired again.
+"""
 _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
 
@@ -63,29 +66,44 @@ class _PendingStale:
 
     born_s: int
     tally: Tally
-    """Counters of the budget that was charged for them."""
+    """The counters of the staleness budget that was charged for these stale responses. If the
+    budget has other counters by the time of the revalidation, its limit has changed, and nothing is
+    refunded.
+    """
     count: int = 0
     has_failed: bool = False
-    """Whether the budget has paid for it, and the revalidation has failed."""
+    """Whether the object was served stale and its revalidation has then failed. It is not served
+    stale under the budget again, since those tokens could not be refunded either.
+    """
     is_short_lived: bool = False
 
     def record_failure(self) -> None:
-        """Stop charging for an object whose charges cannot be settled."""
+        """Record that the revalidation of an object has not shown whether it has changed.
+
+        If the object was served stale, it is not served so again, since the tokens for that cannot
+        be refunded.
+        """
         if self.count:
             self.has_failed = True
 
 
 class Coverage(NamedTuple):
-    """The budget that would pay for serving an object stale, and the object's birth time."""
+    """The permission to serve an expired object stale: the token bucket to charge for it, and the
+    Unix time from which the age of this copy counts.
+    """
 
     budget: StalenessBudget
     born_s: int
     is_short_lived: bool
-    """Whether it has expired soon after its arrival, as the next response probably will."""
+    """Whether the object expired within seconds of its arrival. Its next copy probably will too, so
+    the result of the revalidation is needed at once.
+    """
 
 
 class StaleRegistry:
-    """Registry of a node's staleness budgets, which keeps them across configuration reloads."""
+    """Holds a node's limits on outdated responses across configuration reloads, and replies to the
+    engine's queries about serving an expired object stale.
+    """
 
     def __init__(
         self,
@@ -117,7 +135,9 @@ class StaleRegistry:
     def open(
         self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
     ) -> list[StalenessBudget]:
-        """Return one staleness budget per rule of the site named `title`, reusing existing budgets.
+        """Return the token buckets that limit a site's outdated responses, one per path rule.
+
+        The buckets that the site named `title` had before a reload are reused.
 
         Args:
             rules: Pairs of path patterns and N, where 1 in N responses for those paths may be
@@ -138,7 +158,9 @@ class StaleRegistry:
         return budgets
 
     def retain(self, titles: set[str]) -> None:
-        """Drop the budgets of all sites except those with these titles."""
+        """Drop the limits on outdated responses of the sites that a reload has removed. `titles`
+        names the remaining sites.
+        """
         self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
         budgets = (each for site in self._budgets.values() for each in site.values())
         active = {each.name: each for each in budgets if each.is_active}
@@ -146,7 +168,9 @@ class StaleRegistry:
         self.staleness.learner.unused_reason = "" if active else "no site has a staleness budget"
 
     def find_site(self, key: bytes) -> SiteStaleness | None:
-        """Return the staleness budget handler of the site that a cache key belongs to, if any."""
+        """Return the handler that serves expired objects for the site of a cache key, or None if
+        the key belongs to no site.
+        """
         key = primary_of(key)
         if not key.startswith(SITE_PREFIXES):
             return None
@@ -159,7 +183,12 @@ class StaleRegistry:
         return site is not None and site.find_coverage(key, at_s) is not None
 
     def describe(self) -> Stale:
-        """Return the results of active budgets and the projections of inactive ones, as JSON."""
+        """Return how many responses were served stale, and how many of them were outdated, as JSON
+        data.
+
+        For sites without a limit on outdated responses, the numbers are estimates of what one would
+        achieve.
+        """
         active, projected = Tally(), Tally()
         rows: list[StaleBudget] = []
         for title, budgets in self._budgets.items():
@@ -188,7 +217,12 @@ class StaleRegistry:
         }
 
     def decide(self, query: Query, *, may_wait: bool = True) -> None:
-        """Reply whether an expired object may be served. An empty reply means that it may not."""
+        """Reply to the engine's query whether an expired object may be served without waiting for
+        the origin, and take a token if so. An empty reply means that it may not.
+
+        Args:
+            may_wait: Whether to request tokens from the peers first if this node has none.
+        """
         with self._feed.cpu:
             key = query.payload
             now_s = self.now_s
@@ -200,7 +234,8 @@ class StaleRegistry:
             budget, born_s, is_short_lived = coverage
             if budget.can_pay:
                 site.charge(key, budget, born_s, is_for_peer=query.request.is_from_node)
-                # A late refund could miss a response that has expired again by then.
+                # If the result of the revalidation came in a later batch, the object could have
+                # expired again by then, and the token would not be refunded.
                 may_batch = budget.has_spare_tokens and not is_short_lived
                 query.reply(b"spare" if may_batch else b"scarce")
             elif may_wait:
@@ -209,20 +244,25 @@ class StaleRegistry:
                 query.reply()
 
     def record_fetch(self, key: bytes, report: FetchReport) -> None:
-        """Learn from a fetch of a primary key."""
+        """Pass the result of an origin fetch to the site of `key`, so that it learns whether the
+        content had changed. `key` is that of the URL, without a `Vary` variant.
+        """
         if (site := self.find_site(key)) is not None:
             site.record_fetch(key, report)
 
     def _is_sampled(self, key: bytes) -> bool:
-        """Whether the CPU budget allows work on an object."""
+        """Whether there is CPU time to decide on serving this expired object stale. Under extreme
+        overload, only a sample of the keys is considered, and clients wait for the others.
+        """
         share = self._feed.cpu.find_essential_share()
         return hash(key) % sys.maxsize < share * sys.maxsize
 
     def _count(self, block: bytes) -> bytes:
-        """Refill the budgets from a sample of access records.
+        """Add tokens for stale responses for the requests in a block of access log records.
 
-        Uncached and evicted objects are skipped. Stale objects are soon replaced, so
-        `SiteStaleness.charge` counts those requests itself.
+        A sample of the records stands for all. Requests for uncached or evicted objects are
+        skipped. So are those that were served stale: their object is soon replaced, so
+        `SiteStaleness.charge` counts them itself.
         """
         count = len(block) // RECORD_BYTES
         now_s = self.now_s
@@ -246,7 +286,9 @@ class StaleRegistry:
 
 
 class SiteStaleness:
-    """Per-site handler that serves expired objects within the site's staleness budgets."""
+    """Decides which expired objects of one site are served without waiting for the origin, within
+    the site's limits on the share of responses whose content has changed.
+    """
 
     def __init__(
         self,
@@ -257,11 +299,11 @@ class SiteStaleness:
         *,
         should_project: bool,
     ) -> None:
-        """Set up the budgets of a site.
+        """Set up a site's limits on outdated responses, one for each of its path rules.
 
         Args:
-            should_project: Whether to project the effect of a budget if none is active. This is
-                true if the node predicts.
+            should_project: Whether to estimate what serving stale would achieve if the site has no
+                such limit. This is true if prediction is enabled.
         """
         self._registry = registry
         self._policy = policy
@@ -275,14 +317,18 @@ class SiteStaleness:
                     self._budgets[index] = budgets[index]
 
     def find_budget(self, key: bytes) -> StalenessBudget | None:
-        """Return the staleness budget of the rule that matches a key, if that has one."""
+        """Return the token bucket that limits outdated responses for a cache key, or None if the
+        path rule that matches the key has none.
+        """
         index = self._rules.find_index(key)
         return None if index is None else self._budgets[index]
 
     def charge(
         self, key: bytes, budget: StalenessBudget, born_s: int, *, is_for_peer: bool
     ) -> None:
-        """Charge for one stale response. `budget` and `born_s` are from `find_coverage`."""
+        """Take a token for serving an expired object, and remember it, so that it can be refunded
+        if the object proves unchanged. `budget` and `born_s` are from `find_coverage`.
+        """
         pending = self._track(key, born_s, budget)
         pending.count += 1
         if not is_for_peer:  # The peer counts the request for its own budget.
@@ -290,7 +336,9 @@ class SiteStaleness:
         budget.charge()
 
     def record_fetch(self, primary_key: bytes, report: FetchReport) -> None:
-        """Learn from a fetch whether the content had changed, and retain the response."""
+        """Process the result of an origin fetch: refund the tokens for stale responses if the
+        content is unchanged, and keep the new copy cached beyond its TTL if it may be served stale.
+        """
         if (budget := self.find_budget(primary_key)) is None:
             return
         if report.finding != Finding.UNKNOWN and report.is_covered:
@@ -300,7 +348,9 @@ class SiteStaleness:
         self._retain(budget, report)
 
     def _retain(self, budget: StalenessBudget, report: FetchReport) -> None:
-        """Prepare the response that a fetch has stored for being served stale."""
+        """Mark a newly stored response so that the cache keeps it after it expires, if it may then
+        be served stale. Also note whether its TTL is very short.
+        """
         pinned = self._registry.slab.pin(report.handle) if report.handle else None
         if pinned is None:
             return
@@ -314,9 +364,11 @@ class SiteStaleness:
             pinned.release()
 
     def find_coverage(self, key: bytes, at_s: float) -> Coverage | None:
-        """Return how an expired object could be served stale at `at_s`, or None if it cannot.
+        """Return the token bucket that would pay for serving an expired object at the Unix time
+        `at_s`.
 
-        The engine has already checked that the response itself allows this.
+        Returns None if the object is not expired by then, or must not be served stale. The engine
+        has already checked that the response's own headers allow it.
         """
         budget = self.find_budget(key) if self.is_active else None
         if budget is None or not budget.is_active:
@@ -337,7 +389,11 @@ class SiteStaleness:
         return pending is not None and pending.has_failed
 
     def _is_short_lived(self, pinned: Object) -> bool:
-        """Use the lifetime that `Age` has left. Only its report has the time of a 304 response."""
+        """Whether a cached object had only a few seconds of its TTL left when it arrived.
+
+        That can be due to a short TTL or a high `Age`. The object does not record when a 304
+        response arrived, so for a revalidated object, this relies on what was noted at that fetch.
+        """
         pending = self._find_pending(pinned.key, pinned.born)
         if pending is not None and pending.is_short_lived:
             return True
@@ -366,7 +422,9 @@ class SiteStaleness:
         return pending
 
     def _learn(self, budget: StalenessBudget, report: FetchReport) -> None:
-        """Settle the stale responses of the previous copy, now that the fetch has a finding."""
+        """Pass on whether a revalidation has found an object changed, together with the number of
+        stale responses that were served from the old copy. Their tokens are refunded if it has not.
+        """
         key, born_s = report.key, report.born_s
         is_changed = report.finding == Finding.CHANGED
         served_stale = 0
