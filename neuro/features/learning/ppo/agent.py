@@ -1,7 +1,8 @@
-"""A node's PPO agent: one learner per decision, saved in one file in the data directory.
+"""Holds the policies that a node learns online with PPO, and saves them in the data directory.
 
-The file holds weights and scores, but no URLs or samples. If it is missing or unusable, the agent
-starts untrained.
+There is one *learner* per kind of decision, such as whether to refresh an object before it expires.
+Their file holds weights and scores, but no URLs or samples. If it is missing or unusable, the
+policies start untrained.
 """
 
 from __future__ import annotations
@@ -39,15 +40,18 @@ SAVE_INTERVAL_S: Final = 60.0
 
 
 def encode_weights(states: dict[str, Any]) -> bytes:
-    """Return the weights file for the results of `Learner.export`, keyed by decision name."""
+    """Return the content of the file in which a node saves its learned policies.
+
+    `states` has the result of `Learner.export` for each decision, by the decision's name.
+    """
     return json.dumps({"format": FORMAT, "decisions": states}).encode()
 
 
 def decode_weights(data: bytes) -> dict[str, Any]:
-    """Return the learner states in a weights file, keyed by decision name.
+    """Parse the file of a node's learned policies, and return each one's state by decision name.
 
     Raises:
-        ValueError: `data` is not a weights file.
+        ValueError: `data` is not such a file.
     """
     if len(data) > FILE_BYTES_MAX:
         raise ValueError(f"the file is larger than {FILE_BYTES_MAX} bytes")
@@ -63,7 +67,9 @@ def decode_weights(data: bytes) -> dict[str, Any]:
 
 
 class OnlineAgent(Service):
-    """The learners of a node. Without a data directory, nothing is saved."""
+    """Holds the caching policies that a node learns online, one per kind of decision, and saves
+    their weights regularly. Without a data directory, nothing is saved.
+    """
 
     def __init__(self, data_dir: Path | None, cpu: CpuBudget | None = None) -> None:
         self._cpu = cpu or CpuBudget()
@@ -74,23 +80,33 @@ class OnlineAgent(Service):
         self._save_lock = asyncio.Lock()
 
     def learner(self, decision: Decision) -> Learner:
-        """Return the learner of a decision. The first call creates it from the saved weights."""
+        """Return the learned policy for a kind of decision, such as whether to serve an object
+        stale.
+
+        The first call creates it, with the saved weights if there are any.
+        """
         if decision.name not in self._learners:
             self._learners[decision.name] = self._create_learner(decision)
         return self._learners[decision.name]
 
     def set_learning(self, *, is_on: bool) -> None:
-        """Turn learning on or off. While it is off, the baseline policies decide."""
+        """Turn the online training of all caching policies on or off. While it is off, the
+        hand-written policies decide.
+        """
         self._mode = "auto" if is_on else "baseline"
         for learner in self._learners.values():
             learner.mode = self._mode
 
     def status(self) -> list[LearnerStatus]:
-        """Return the status of each learner, in the order of their creation."""
+        """Return how each learned policy scores against its hand-written baseline, in the order in
+        which the policies were created.
+        """
         return [learner.status() for learner in self._learners.values()]
 
     def describe(self) -> Learning:
-        """Return the status of each learner as JSON data."""
+        """Return how each learned policy scores against its hand-written baseline, and the waiting
+        time that it has saved, as JSON data.
+        """
         decisions = [_describe_learner(status) for status in self.status()]
         return {
             "is_on": self._mode == "auto",
@@ -99,13 +115,15 @@ class OnlineAgent(Service):
         }
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        """Save the weights once a minute, and at the end."""
+        """Save the weights of the learned policies once a minute, and at shutdown."""
         async with run_tasks(self._run):
             yield
         await self.save()
 
     async def save(self) -> None:
-        """Write the weights if they have changed. A failure is logged."""
+        """Write the weights of the learned policies to disk if they have changed. A failure is
+        logged, not raised.
+        """
         async with self._save_lock:
             trained = (each for each in self._learners.values() if each.network.updates)
             states = self._saved | {each.decision.name: each.export() for each in trained}

@@ -1,4 +1,7 @@
-"""Online PPO for one two-action decision, and the choice between it and the baseline policy.
+"""Learns a yes-or-no caching decision online with PPO, and uses it while it beats a fixed rule.
+
+An example is whether to revalidate an object before it expires. The fixed rule is the *baseline
+policy*, and to *act* is to choose yes.
 
 Rewards are in avoided client waits. Not acting gets 0. A successful action gets its *benefit*:
 the waits that it avoided, weighted by origin latency. If it fails, it costs the *price*, which the
@@ -24,46 +27,67 @@ if TYPE_CHECKING:
     from neuro.features.learning.status.policy import PolicyName
 
 UPDATE_SAMPLES: Final = 64
-"""Outcomes between two PPO updates. An update takes about 1 ms."""
+"""The number of decision outcomes that are collected between two training updates of a policy's
+network. An update takes about 1 ms.
+"""
 CURVE_POINTS_MAX: Final = 64
 
 Mode = Literal["auto", "baseline", "learned", "frozen"]
-"""Which policy decides: `auto` is the better one, and `frozen` is the learned one without updates.
-`baseline` makes no updates either.
+"""Whether the learned policy or the hand-written baseline makes a decision.
+
+`auto` selects the one with the higher recent reward. `learned` and `baseline` always select that
+one. `frozen` selects the learned policy too. The network is not trained with `frozen` or
+`baseline`.
 """
 
 
 class Decision(NamedTuple):
-    """Definition of a decision."""
+    """The definition of a yes-or-no caching decision that a node learns, such as whether to serve
+    an expired object: the inputs of its network, and when that may replace the hand-written policy.
+    """
 
     name: str
     feature_count: int
-    """At most 64. Features should be of order 1; the network limits them to +-16."""
+    """The number of inputs of the decision's neural network, at most 64. Their values should be of
+    order 1; the network clamps them to -16 to 16.
+    """
     price_min: float
     price_max: float
-    """Range of the prices that the policy is trained for, in client waits."""
+    """`price_min` and `price_max` bound the cost of a wrong action, such as a wasted refresh, for
+    which the policy is trained. The unit is the benefit of avoiding one client's wait for the
+    origin.
+    """
     version: int = 1
-    """Incremented when the meaning of the features changes, which discards saved weights."""
+    """The version of the network's inputs. Increment it when their meaning changes, so that nodes
+    discard the weights that they have saved.
+    """
     title: str = ""
     baseline: str = ""
-    """Names of the decision and of its baseline policy, for display."""
+    """`title` and `baseline` are the names of the decision and of its hand-written policy, as the
+    dashboard shows them.
+    """
     tolerance: float = 0.0
-    """Recent reward by which the learned policy may trail the baseline and stay in effect.
+    """How far the learned policy's recent reward may trail that of the hand-written baseline before
+    the baseline takes over.
 
     Both scores start at 0, so with a positive tolerance, the learned policy decides from the start.
-    With 0, it must first earn more than the baseline.
+    With 0, it must first get a higher reward than the baseline.
     """
     margin: float = 0.0
-    """How confident the network must be to overrule the baseline, in log odds.
+    """How confident the network must be to overrule the hand-written baseline policy, in log odds.
 
-    If the baseline would not act, the network acts only if its log odds exceed those of the price
-    by this margin. If the baseline would act, the network prevents that only if they are twice as
-    far below, because a missing action may make a client wait.
+    An action, such as a refresh, breaks even at certain odds of success. If the baseline would not
+    act, the network acts only if its log odds exceed that point by this margin. If the baseline
+    would act, the network prevents that only if they are twice as far below, because a missing
+    action may make a client wait.
     """
 
 
 class Choice(NamedTuple):
-    """One decision that was made, kept by the caller until its outcome is known."""
+    """What the learned and the hand-written policy each chose in one case, such as whether to
+    refresh an object, with the inputs. The caller keeps it until the outcome is known, to score
+    both.
+    """
 
     features: Sequence[float]
     prior: float
@@ -71,20 +95,28 @@ class Choice(NamedTuple):
     baseline_acts: bool
     learned_acts: bool
     acts: bool
-    """The action of the policy in effect."""
+    """Whether the action is really taken: the choice of whichever policy, learned or hand-written,
+    currently decides.
+    """
 
 
 @dataclass(slots=True)
 class Score:
-    """Cumulative result of one policy."""
+    """How often the actions of one caching policy have succeeded and failed, and their total
+    reward.
+    """
 
     successes: int = 0
     failures: int = 0
-    """Outcomes for which the policy chose to act, by result."""
+    """The actions of the policy that did not avoid a wait, such as a refresh of an object that was
+    not requested again. `successes` counts the other actions.
+    """
     reward: float = 0.0
 
     def add(self, reward: float) -> None:
-        """Count an outcome for which the policy chose to act."""
+        """Add the reward of one action that the policy chose. A positive reward counts as a
+        success, and any other as a failure.
+        """
         self.reward += reward
         if reward > 0:
             self.successes += 1
@@ -93,7 +125,9 @@ class Score:
 
 
 class CurvePoint(NamedTuple):
-    """Cumulative rewards after a number of outcomes."""
+    """A point of the learning curve: the total rewards of the hand-written and of the learned
+    policy after `samples` outcomes.
+    """
 
     samples: int
     baseline: float
@@ -102,35 +136,49 @@ class CurvePoint(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LearnerStatus:
-    """Snapshot of a learner. All but `updates` and `recent_gain` count from the node's start."""
+    """Snapshot of how a learned caching policy compares with its hand-written baseline.
+
+    All fields except `updates` and `recent_gain` count from the node's start.
+    """
 
     name: str
     policy: PolicyName
-    """The policy in effect."""
+    """Which policy currently decides: the hand-written baseline, the trained network, or the
+    network before its first training update.
+    """
     samples: int
     learned_samples: int
-    """Outcomes observed while the learned policy was in effect."""
+    """The number of decisions whose outcome became known while the trained network, and not the
+    hand-written baseline, was deciding.
+    """
     updates: int
     recent_gain: float
     """Recent reward of the learned policy minus that of the baseline, per outcome."""
     saved_s: float
-    """Waiting time that training has saved, or lost if negative.
+    """The time that clients did not wait for the origin thanks to training; negative if they waited
+    longer.
 
-    It counts only the choices that neither the baseline nor an untrained network would have made.
+    It counts only the choices that neither the hand-written baseline nor an untrained network would
+    have made.
     """
     baseline: Score
     learned: Score
     chosen: Score
-    """Result of whichever policy was in effect for each decision."""
+    """The score of the actions that were really taken, whether the learned or the hand-written
+    policy chose them.
+    """
     curve: tuple[CurvePoint, ...]
-    """Learning curve: at most 64 evenly spaced points, oldest first."""
+    """The total rewards of the learned and the hand-written policy over time: at most 64 evenly
+    spaced points, oldest first.
+    """
 
 
 class Learner:
-    """The learned policy of one decision, with its score against the baseline.
+    """Learns one yes-or-no caching decision online, such as whether to refresh an object, and lets
+    the network decide while it scores better than the hand-written baseline.
 
-    Memory is fixed: 16,384 samples of 4 bytes per feature. Call `decide` and `observe` from one
-    thread; `status` and `export` may be called from another.
+    Memory is fixed: 16,384 samples of 4 bytes per network input. Call `decide` and `observe` from
+    one thread; `status` and `export` may be called from another.
     """
 
     def __init__(
@@ -143,9 +191,13 @@ class Learner:
         self.decision = decision
         self.mode = mode
         self.has_spare_cpu = has_spare_cpu
-        """Whether an update that is due may run. If not, it is skipped."""
+        """Returns whether there is CPU time to train the network. If not, a training update that is
+        due is skipped.
+        """
         self.unused_reason = ""
-        """Why the decisions have no effect on this node, if so."""
+        """Why this learned policy has no effect on the node, for example because no site may serve
+        stale responses. It is empty if the policy is used.
+        """
         self.network = native.PolicyNetwork(
             decision.feature_count, decision.price_min, decision.price_max, seed
         )
@@ -160,14 +212,18 @@ class Learner:
 
     @property
     def is_learned_active(self) -> bool:
-        """Whether the learned policy is in effect."""
+        """Whether the neural network currently makes the decision, and not the hand-written
+        baseline.
+        """
         if self.mode == "auto":
             return self._gain.total + self.decision.tolerance > 0
         return self.mode != "baseline"
 
     @property
     def policy(self) -> PolicyName:
-        """The policy in effect. A network without an update has learned nothing."""
+        """Which policy currently decides: "baseline" for the hand-written one, "learned" for the
+        network, or "untrained" for the network before its first training update.
+        """
         if not self.is_learned_active:
             return "baseline"
         return "learned" if self.network.updates else "untrained"
@@ -175,12 +231,13 @@ class Learner:
     def decide(
         self, features: Sequence[float], prior: float, price: float, *, baseline_acts: bool
     ) -> Choice:
-        """Choose an action. Has no side effects.
+        """Decide whether to act, for example to refresh an object, and record what the learned and
+        the hand-written policy would each do. This has no side effects.
 
         Args:
             prior: Log odds of success as estimated without learning, which the network corrects.
             price: Cost of a failed action, in client waits. Positive; infinity forbids acting.
-            baseline_acts: The baseline policy's action.
+            baseline_acts: Whether the hand-written policy would act.
         """
         log_odds_min = self._compute_log_odds_min(price, baseline_acts=baseline_acts)
         learned_acts = self.network.log_odds(features, prior) > log_odds_min
@@ -188,9 +245,10 @@ class Learner:
         return Choice(features, prior, price, baseline_acts, learned_acts, acts)
 
     def observe(self, choice: Choice, benefit: float, latency_s: float = 0.0) -> None:
-        """Score both policies on the outcome of a choice, and learn from it.
+        """Score the learned and the hand-written policy on the outcome of an earlier decision, and
+        use it as a training sample.
 
-        Call this whichever action was taken.
+        Call this whether or not the action, such as a refresh, was taken.
 
         Args:
             benefit: Waits that acting avoided or would have avoided, in units of the typical origin
@@ -218,7 +276,9 @@ class Learner:
             self._update()
 
     def status(self) -> LearnerStatus:
-        """Return a snapshot of the scores and the learning curve."""
+        """Return a snapshot of the rewards of the learned and the hand-written policy, in total and
+        over time.
+        """
         return LearnerStatus(
             name=self.decision.name,
             policy=self.policy,
@@ -234,7 +294,9 @@ class Learner:
         )
 
     def export(self) -> dict[str, Any]:
-        """Return the weights and the recent score as JSON data."""
+        """Return the network's weights, and its recent score against the hand-written policy, as
+        JSON data to save across a restart.
+        """
         return {
             "version": self.decision.version,
             "updates": self.network.updates,
@@ -244,10 +306,10 @@ class Learner:
         }
 
     def restore(self, state: Any) -> None:
-        """Continue from the result of `export`.
+        """Load the network's weights and its recent score, as `export` has returned them.
 
         Raises:
-            ValueError: `state` is malformed or is for other features. Nothing was changed.
+            ValueError: `state` is malformed or is for other network inputs. Nothing was changed.
         """
         try:
             if state["version"] != self.decision.version:
@@ -263,17 +325,25 @@ class Learner:
         self._gain = RecentGain(gain, gain_samples)
 
     def _compute_log_odds_min(self, price: float, *, baseline_acts: bool) -> float:
-        """Return the log odds of success above which the network acts."""
+        """Return the log odds of success that the network must predict to choose the action.
+
+        This is the break-even point for a failure that costs `price`, shifted in favor of what the
+        hand-written policy would do.
+        """
         return log(price) + self.decision.margin * (-2 if baseline_acts else 1)
 
     def _is_own(self, choice: Choice) -> bool:
-        """Whether neither the baseline nor an untrained network would have taken the action."""
+        """Whether a choice is due to training: both the hand-written policy and an untrained
+        network would have chosen the opposite.
+        """
         log_odds_min = self._compute_log_odds_min(choice.price, baseline_acts=choice.baseline_acts)
         untrained_acts = choice.prior > log_odds_min
         return choice.acts not in (choice.baseline_acts, untrained_acts)
 
     def _update_recent_gain(self, choice: Choice, reward: float) -> None:
-        """Add the difference between the rewards of both policies, and let older ones decay."""
+        """Add one outcome to the decaying sum of the learned policy's reward minus that of the
+        hand-written one. That sum determines which of them decides.
+        """
         learned_reward = reward if choice.learned_acts else 0.0
         baseline_reward = reward if choice.baseline_acts else 0.0
         self._gain.add(learned_reward - baseline_reward)

@@ -20,26 +20,36 @@ if TYPE_CHECKING:
 
 MINIBATCHES: Final = 8
 STEPS_PER_ROLLOUT: Final = 8_000
-"""Steps kept from each rollout, so that a long one does not outweigh the others."""
+"""The number of steps that PPO samples from each rollout (one run of the simulator) for training,
+so that a long rollout does not outweigh the others.
+"""
 GAE_LAMBDA: Final = 0.8
 GAE_STEPS: Final = 12
-"""Later steps of an episode weigh less than 7% in an advantage, and are left to the critic."""
+"""The number of steps of an episode that the advantage estimate (GAE) looks ahead. Later steps
+would weigh less than 7%, and the critic's value estimate stands in for them.
+"""
 CLIP_COEFFICIENT: Final = 0.2
 FINAL_ENTROPY_COEFFICIENT: Final = 0.0005
 
 
 class Schedule(NamedTuple):
-    """The length of a training run, and the initial values of what falls linearly during it."""
+    """The number of iterations of a PPO training run, and its initial learning rate and entropy
+    coefficient. Both fall linearly during the run.
+    """
 
     iterations: int
     learning_rate: float
     entropy_coefficient: float
     critic_iterations: int = 0
-    """Iterations at the start that train only the critic, for an actor that is already trained."""
+    """The number of initial iterations that train only the critic (the value network). This keeps
+    an untrained critic from degrading an actor (the policy network) that is already trained.
+    """
 
 
 class ActorCritic(nn.Module):
-    """The actor and the critic, which share no parameters."""
+    """The two networks of PPO, which share no parameters: the actor gives the logits of the
+    actions, and the critic estimates the future reward.
+    """
 
     def __init__(self, feature_count: int, hidden_count: int, action_count: int) -> None:
         super().__init__()
@@ -52,21 +62,30 @@ class ActorCritic(nn.Module):
 
 
 class Rollout(NamedTuple):
-    """The steps of many interleaved episodes. Fields are [step] unless noted."""
+    """The observations, actions and rewards of one run of a policy, in which many episodes
+    interleave.
+
+    Each tensor has one element per step, unless noted.
+    """
 
     observation: Tensor
-    """float32 [step, feature]"""
+    """The inputs of the policy at each step: float32 [step, feature]."""
     action: Tensor
     reward: Tensor
     following: Tensor
-    """Index of the next step of the same episode, or -1 for its last step."""
+    """For each step of the rollout, the index of the next step of the same episode, or -1 if the
+    episode ends there.
+    """
 
 
 class Batch(NamedTuple):
-    """Steps with their learning targets. Fields are [batch] unless noted."""
+    """Training data for a PPO update: sampled steps with their advantages and value targets.
+
+    Each tensor has one element per step, unless noted.
+    """
 
     observation: Tensor
-    """float32 [batch, feature]"""
+    """The inputs of the policy at each sampled step: float32 [batch, feature]."""
     action: Tensor
     log_probability: Tensor
     advantage: Tensor
@@ -74,25 +93,33 @@ class Batch(NamedTuple):
 
 
 class Statistics(NamedTuple):
-    """The means over an iteration's minibatches of what CleanRL's `ppo.py` logs as `losses/*`."""
+    """The losses and diagnostics of one PPO iteration, averaged over its minibatches. They
+    correspond to what CleanRL's `ppo.py` logs as `losses/*`.
+    """
 
     policy_loss: float
-    """The negated clipped objective, without the entropy bonus."""
+    """The negative of PPO's clipped surrogate objective, without the entropy bonus."""
     value_loss: float
-    """The critic's mean squared error. CleanRL reports half of it."""
+    """The mean squared error of the critic's estimate of future reward. CleanRL reports half of
+    it.
+    """
     entropy: float
     """The policy's entropy, in nats."""
     approximate_kl: float
     """Estimate of KL(old policy, new policy) (Schulman, "Approximating KL Divergence", 2020)."""
     clip_fraction: float
-    """Share of the steps whose probability ratio is outside the clipping range."""
+    """The share of the training steps in which the ratio of the new to the old action probability
+    is outside PPO's clipping range.
+    """
 
     def __str__(self) -> str:
         return " ".join(f"{name}={value:.3g}" for name, value in self._asdict().items())
 
 
 def estimate_advantages(reward: Tensor, value: Tensor, following: Tensor) -> Tensor:
-    """Return the generalized advantage estimates (GAE; equations 11 and 12) of a rollout."""
+    """Return the generalized advantage estimate (GAE) of each step of a rollout: how much better
+    its action turned out than the critic expected. See equations 11 and 12 of the PPO paper.
+    """
     after_end = torch.zeros(1)  # Index -1 selects it.
     delta = reward + torch.cat([value, after_end])[following] - value
     advantage = delta
@@ -103,7 +130,9 @@ def estimate_advantages(reward: Tensor, value: Tensor, following: Tensor) -> Ten
 
 @torch.no_grad()
 def make_batch(agent: ActorCritic, rollout: Rollout) -> Batch:
-    """Compute the targets of a rollout, and return a random sample of its steps."""
+    """Compute the advantages and value targets of a rollout, and return a random sample of its
+    steps as training data for PPO.
+    """
     value = agent.critic(rollout.observation)[:, 0]
     advantage = estimate_advantages(rollout.reward, value, rollout.following)
     kept = torch.randperm(len(value))[:STEPS_PER_ROLLOUT]
@@ -115,7 +144,9 @@ def make_batch(agent: ActorCritic, rollout: Rollout) -> Batch:
 def compute_losses(
     agent: ActorCritic, batch: Batch, entropy_coefficient: float
 ) -> tuple[Tensor, Tensor, Statistics]:
-    """Return the actor's loss, the critic's loss and their statistics (equations 7 and 9)."""
+    """Return the actor's loss, the critic's loss and their statistics for one minibatch. See
+    equations 7 and 9 of the PPO paper.
+    """
     log_probabilities = agent.actor(batch.observation).log_softmax(-1)
     log_ratio = log_probabilities.gather(1, batch.action[:, None])[:, 0] - batch.log_probability
     ratio = log_ratio.exp()
@@ -140,7 +171,7 @@ def train(
     schedule: Schedule,
     report: Callable[[float, Statistics], None],
 ) -> None:
-    """Train an agent in place.
+    """Train an actor and its critic with PPO, in place.
 
     Args:
         collect: Returns rollouts in which the agent's current actor has sampled the actions.
