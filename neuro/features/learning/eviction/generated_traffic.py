@@ -1,4 +1,4 @@
-"""Random request traces on which the eviction actor is pretrained.
+"""Random request traces on which the *actor*, the network that decides eviction, is pretrained.
 
 Every trace draws its own parameters from wide ranges, so the actor cannot rely on any of them, and
 has to read the traffic from its features. A trace has up to four kinds of objects: pages and files,
@@ -34,15 +34,19 @@ _POLLING_SHARE: Final = 0.1
 _RELEASE_SHARE: Final = 0.05
 _BURST_SHARE: Final = 0.02
 _TIME_STEPS: Final = 1 << 30
-"""Until a trace is sorted, `wall_s` holds the time in this many steps."""
+"""While a request trace is being generated, its times are integers from 0 to this number. They are
+scaled to Unix times in `wall_s` once the trace is sorted.
+"""
 _GOALS: Final[tuple[Goal, ...]] = ("latency", "latency", "latency", "hits", "bytes")
 
 
 def draw_scenario(random: Generator, *, may_change: bool = False) -> Scenario:
-    """Return a trace, a cache for 0.5% to 40% of its bytes, and a goal.
+    """Generate a random training scenario for the eviction policy: a request trace, a cache size of
+    0.5% to 40% of its distinct bytes, and whether to optimize latency, hits or bytes.
 
     Args:
-        may_change: Whether the trace may have releases and bursts.
+        may_change: Whether the traffic may change suddenly, as when a release replaces objects or
+            new objects get a short burst of requests.
     """
     count = _draw_log_uniform(random, 8e3, 6e4)
     shares = random.dirichlet((0.5, 0.6, 0.08, 0.15))  # Of each kind of object.
@@ -60,7 +64,9 @@ def draw_scenario(random: Generator, *, may_change: bool = False) -> Scenario:
 
 
 def _draw_kind(random: Generator, kind: int, count: int, *, may_change: bool) -> Trace:
-    """Return about `count` requests for one kind of object, in no particular order."""
+    """Generate about `count` random requests for one kind of object, such as pages without a query
+    string, in no particular order.
+    """
     objects, times = _draw_accesses(random, count, may_change=may_change)
     requests = _draw_properties(random, kind, objects)
     requests["wall_s"] = times * _TIME_STEPS
@@ -74,7 +80,10 @@ def _draw_kind(random: Generator, kind: int, count: int, *, may_change: bool) ->
 def _draw_accesses(
     random: Generator, count: int, *, may_change: bool
 ) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
-    """Return the objects of about `count` requests, and their times from 0 to 1."""
+    """Generate about `count` random requests, as an array of object numbers and an array of times.
+
+    The times are fractions of the trace's duration, from 0 to 1.
+    """
     repeat_probability = random.uniform(0, 0.7) ** 2
     draw = _draw_polls if random.random() < _POLLING_SHARE else _draw_visits
     objects, times = draw(random, int(count * (1 - repeat_probability)) + 1)
@@ -87,7 +96,9 @@ def _draw_accesses(
 
 
 def _draw_properties(random: Generator, kind: int, objects: NDArray[np.int64]) -> Trace:
-    """Return a request for each of the objects, with a hash, size, TTL and fetch time."""
+    """Turn a sequence of object numbers into trace records, by giving each object a random key
+    hash, size, TTL and origin fetch time.
+    """
     _, objects, counts = np.unique(objects, return_inverse=True, return_counts=True)
 
     # Popular objects tend to be smaller on some sites, and larger on others.
@@ -108,7 +119,9 @@ def _draw_properties(random: Generator, kind: int, objects: NDArray[np.int64]) -
 
 
 def _draw_visits(random: Generator, count: int) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
-    """Return the objects and times of independent visits. The trace spans the times from 0 to 1."""
+    """Generate `count` independent requests with Zipf-like popularity, as an array of object
+    numbers and an array of times. The times are fractions of the trace's duration, from 0 to 1.
+    """
     object_count = int(count * _draw_log_uniform(random, 0.03, 3)) + 1
     ranks = np.arange(object_count) + _draw_log_uniform(random, 1, 30)
     zipf_exponent = random.uniform(0.6, 1.5) if random.random() < 0.9 else 0.2
@@ -136,7 +149,9 @@ def _draw_visits(random: Generator, count: int) -> tuple[NDArray[np.int64], NDAr
 
 
 def _draw_polls(random: Generator, count: int) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
-    """Return the objects and times of requests that repeat at regular intervals."""
+    """Generate requests from clients that poll each object at regular intervals, as an array of
+    object numbers and an array of times.
+    """
     rounds = _draw_log_uniform(random, 3, 100)
     object_count = int(count / rounds) + 1
     periods = random.lognormal(0, random.uniform(0, 1) ** 2, object_count) / rounds
@@ -154,7 +169,9 @@ def _add_repeats(
     probability: float,
     median_delay: float,
 ) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
-    """Follow each request by another one for the same object with the given probability."""
+    """Add repeated requests to a generated trace: with the given probability, each request is
+    followed by another one for the same object, after a random delay.
+    """
     spread = random.uniform(1, 2.5)
     all_objects, all_times = [objects], [times]
     while len(objects):
@@ -169,7 +186,9 @@ def _add_repeats(
 def _add_burst(
     random: Generator, objects: NDArray[np.int64], times: NDArray[np.float64]
 ) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
-    """Add new objects, each of which gets up to 32 requests in a row and none afterward."""
+    """Add a short burst to a generated trace: new objects that each get up to 32 requests in a row,
+    and none afterward.
+    """
     count = int(len(objects) * random.uniform(0.1, 0.5))
     requests_per_object = random.integers(2, 33)
     added = -1 - np.arange(count) // requests_per_object  # Existing objects are not negative.

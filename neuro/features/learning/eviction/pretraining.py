@@ -1,6 +1,6 @@
-"""Pretrains the eviction actor on generated traffic, for `make models`.
+"""Pretrains the network that decides cache eviction on generated traffic, for `make models`.
 
-The engine embeds the result, so it has to be rebuilt afterward.
+The engine embeds the resulting weights, so it has to be rebuilt afterward.
 """
 
 from __future__ import annotations
@@ -19,11 +19,15 @@ SCHEDULE: Final = Schedule(iterations=500, learning_rate=0.01, entropy_coefficie
 CHANGE_SCHEDULE: Final = Schedule(
     iterations=80, learning_rate=0.0002, entropy_coefficient=0.002, critic_iterations=30
 )
-"""A second stage adds releases and bursts. Having them from the start made the actor worse."""
+"""The second stage of pretraining the eviction policy, whose traffic also changes suddenly, with
+replaced objects and bursts. Training on such traffic from the start made the policy worse.
+"""
 
 
 def main() -> None:
-    """Pretrain the actor, and replace the shipped weights."""
+    """Pretrain the network that decides cache eviction, and overwrite the weights that ship with
+    the engine.
+    """
     steady = train_actor(draw_scenario, SCHEDULE, _report)
     draw_changing = partial(draw_scenario, may_change=True)
     WEIGHTS_FILE.write_bytes(train_actor(draw_changing, CHANGE_SCHEDULE, _report, weights=steady))

@@ -1,9 +1,10 @@
-"""Gives the engine its eviction goal and weights, and compares the actor with the formula.
+"""Configures the engine's eviction policy, and checks that the learned one beats a fixed formula.
 
-Once the cache is full, the engine records the requests for a sample of the keys. Two small
-simulated caches replay them, one with the actor and one with the formula. The node uses the formula
-while that is clearly better. The difference in waiting time, scaled up to all keys, is what the
-Learning page shows. The same sample is the input of fine-tuning.
+The learned policy is a network, the *actor*, and the formula is GDSF. Once the cache is full, the
+engine records the requests for a sample of the keys. Two small simulated caches replay them, one
+with the actor and one with the formula. The node uses the formula while that is clearly better. The
+dashboard's Learning page shows the difference in waiting time, scaled up to all keys. The same
+sample is the input of fine-tuning.
 """
 
 from __future__ import annotations
@@ -26,29 +27,45 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.learning")
 
 FILE_NAME: Final = "eviction-weights"
-"""The fine-tuned weights, followed by their SHA-256 digest."""
+"""The file in the data directory that holds the fine-tuned weights of the eviction policy, followed
+by their SHA-256 digest.
+"""
 SAMPLED_OBJECTS: Final = 4_096
-"""The sample is chosen so that at most this many of the cached objects belong to it."""
+"""Eviction policies are compared by simulating the requests for a sample of the cache keys. The
+sample is chosen so that at most this many of the cached objects belong to it.
+"""
 REPLAYED_MAX: Final = 16_384
-"""Sampled requests per call of `compare`, which takes about 2 µs for each."""
+"""The most requests that one call of `compare` replays in the simulated caches that evaluate the
+eviction policy. Each takes about 2 µs.
+"""
 WINDOW_REQUESTS: Final = 40_000
-"""Sampled requests over which the policies are compared. Half as many suffice for a decision."""
+"""The number of recent sampled requests over which the learned eviction policy is compared with the
+fixed formula. The first comparison is made after half as many.
+"""
 LOSS_MAX: Final = 0.02
-"""The formula takes over if the actor's miss cost is higher by this fraction. The actor returns
-once its cost is no longer higher at all.
+"""The fixed eviction formula takes over if misses cost this fraction more with the learned policy.
+The learned policy returns once its misses no longer cost more at all.
 """
 STANDARD_ERRORS_MIN: Final = 3
-"""The excess must also be this many standard errors, because a few misses of large objects can
-cause it by chance. The usual 2 would be too few for a test that is repeated every second."""
+"""The learned eviction policy is replaced by the fixed formula only if it is worse by this many
+standard errors, because a few misses of large objects can cause a difference by chance. The usual 2
+would be too few for a test that is repeated every second.
+"""
 BLOCK_REQUESTS: Final = 250
-"""The standard error is estimated from blocks of at most this many sampled requests."""
+"""The two eviction policies are compared on blocks of at most this many sampled requests. The
+differences per block give the standard error of the comparison.
+"""
 _FILE_BYTES_MAX: Final = 1 << 16
 _DIGEST_BYTES: Final = 32
 _US_PER_S: Final = 1_000_000
 
 
 class _Comparison:
-    """The simulated caches for one key in `2**shift`."""
+    """Two simulated caches, one with the learned eviction policy and one with the fixed formula.
+
+    Both replay the requests for one in `2**shift` keys, and are smaller than the real cache by that
+    factor.
+    """
 
     def __init__(self, slab: native.Slab, shift: int, used_bytes: int) -> None:
         self.shift = shift
@@ -61,18 +78,25 @@ class _Comparison:
 
     @property
     def loss(self) -> float | None:
-        """The actor's recent miss cost relative to the formula's, minus 1. None if unknown."""
+        """How much more the recent misses cost with the learned eviction policy than with the fixed
+        formula: 0.02 means 2% more. None until enough requests have been simulated.
+        """
         is_known = self._request_count >= WINDOW_REQUESTS / 2 and self._formula_cost > 0
         return self._actor_cost / self._formula_cost - 1 if is_known else None
 
     @property
     def is_significant(self) -> bool:
-        """Whether the difference between the two costs is statistically significant."""
+        """Whether the miss costs of the learned eviction policy and of the fixed formula differ by
+        more than chance would explain.
+        """
         difference = abs(self._actor_cost - self._formula_cost)
         return difference > STANDARD_ERRORS_MIN * math.sqrt(self._variance)
 
     def replay(self, requests: bytearray, goal: str, weights: bytes) -> float:
-        """Replay requests, and return the seconds that the actor has saved on all keys."""
+        """Replay sampled requests in both simulated caches, and return the seconds of waiting that
+        the learned eviction policy has saved over the formula, scaled up from the sample to all
+        keys.
+        """
         block_bytes = BLOCK_REQUESTS * native.CACHE_REQUEST_BYTES
         saved_s = 0.0
         for start in range(0, len(requests), block_bytes):
@@ -95,7 +119,9 @@ class _Comparison:
 def _replay(
     simulator: native.Simulator, requests: bytearray, goal: str, weights: bytes | None
 ) -> tuple[float, int]:
-    """Replay requests, and return the cost and the waiting time in µs of their misses."""
+    """Replay requests in a simulated cache. Return what their misses cost under `goal`, and how
+    long they waited for the origin, in µs. Without `weights`, the fixed eviction formula decides.
+    """
     before = simulator.totals()
     simulator.set_policy(goal, weights)
     simulator.run(requests)
@@ -109,7 +135,9 @@ def _replay(
 
 
 class EvictionService:
-    """The eviction policy of a node. All methods must be called on the event loop."""
+    """Gives the engine the weights of the learned eviction policy, and switches to a fixed formula
+    while simulations show that to be better. All methods must be called on the event loop.
+    """
 
     def __init__(self, config: Config, slab: native.Slab) -> None:
         self._slab = slab
@@ -123,29 +151,41 @@ class EvictionService:
         self.configure(config)
 
     def configure(self, config: Config) -> None:
-        """Apply the goal, and whether the actor may decide."""
+        """Apply the configured goal of eviction (latency, hits or bytes), and whether the learned
+        policy may be used.
+        """
         self.goal = config.policy.goal
         self.is_enabled = config.policy.online_learning
         self._apply()
 
     @property
     def weights(self) -> bytes | None:
-        """The weights of the actor, or None if they are invalid or learning is off."""
+        """The weights of the learned eviction policy, or None if the saved ones are invalid or
+        `policy.online_learning` is off.
+        """
         return self._weights if self.is_enabled else None
 
     @property
     def is_actor_in_effect(self) -> bool:
-        """Whether the actor decides, and not the formula."""
+        """Whether the learned policy currently decides what the cache evicts, and not the fixed
+        formula.
+        """
         return self.weights is not None and not self._is_losing
 
     @property
     def sampled(self) -> range:
-        """The positions of the current sample's requests among all that the node has sampled."""
+        """The sequence numbers of the requests in the current sample for evaluating eviction.
+
+        The numbers count all requests that the node has sampled, so they show how many are new.
+        """
         comparison = self._comparison
         return range(0) if comparison is None else range(comparison.first, comparison.cursor)
 
     async def compare(self) -> None:
-        """Start the sample if the cache is full, replay its new requests, and choose the policy."""
+        """Simulate the newly sampled requests with the learned eviction policy and with the fixed
+        formula, and choose which one the real cache uses. Sampling starts once the cache has been
+        full.
+        """
         if self._slab.closed:
             return
         state = self._slab.eviction()
@@ -165,14 +205,17 @@ class EvictionService:
         self._choose_policy(comparison)
 
     def read_sample(self) -> tuple[bytearray, int]:
-        """Return the latest sampled requests, and the size of the cache that matches them."""
+        """Return the latest requests for a sample of the cache keys, to train the eviction policy,
+        and the cache size in bytes that is in proportion to that sample.
+        """
         if (comparison := self._comparison) is None:
             return bytearray(), 0
         requests, _ = self._slab.read_sample(comparison.first, native.SAMPLE_REQUESTS_MAX)
         return requests, comparison.capacity_bytes
 
     async def activate(self, weights: bytes) -> None:
-        """Use fine-tuned weights from now on, also after a restart.
+        """Save fine-tuned weights for the eviction policy, and use them from now on, also after a
+        restart.
 
         Raises:
             InvalidArgument: The weights are invalid.
@@ -187,7 +230,9 @@ class EvictionService:
         self._apply()
 
     def describe(self) -> EvictionPolicy:
-        """Return the policy in effect and its decisions as JSON data."""
+        """Return which eviction policy is in use, learned or fixed, and how often it has kept,
+        released and rejected objects, as JSON data.
+        """
         state = self._slab.eviction()
         weights = "fine-tuned" if self.is_fine_tuned else "pretrained"
         return {
@@ -199,7 +244,9 @@ class EvictionService:
         }
 
     def describe_savings(self) -> DecisionSavings:
-        """Return the waiting time that the actor has saved, compared with the formula."""
+        """Return the client waiting time that the learned eviction policy has saved compared with
+        the fixed formula, as JSON data. It is estimated by simulation.
+        """
         state = self._slab.eviction()
         note = "" if state["has_been_full"] else "no effect until the cache is full"
         if self._is_losing:
@@ -215,7 +262,9 @@ class EvictionService:
         }
 
     def _choose_policy(self, comparison: _Comparison) -> None:
-        """Let the formula decide from a significant loss of `LOSS_MAX` until the loss is gone."""
+        """Switch to the fixed eviction formula if misses cost significantly more with the learned
+        policy, by over `LOSS_MAX`. Switch back once they no longer cost more at all.
+        """
         if (loss := comparison.loss) is None:
             return
         is_clearly_worse = loss > LOSS_MAX and comparison.is_significant
@@ -248,7 +297,9 @@ class EvictionService:
 
 
 def _choose_shift(object_count: int) -> int:
-    """Return the smallest shift at which at most `SAMPLED_OBJECTS` belong to the sample."""
+    """Return the smallest `n` for which a sample of one in `2**n` cache keys has at most
+    `SAMPLED_OBJECTS` of the cached objects.
+    """
     return (max(0, object_count - 1) // SAMPLED_OBJECTS).bit_length()
 
 

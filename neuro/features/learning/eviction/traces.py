@@ -22,18 +22,24 @@ REQUEST: Final[np.dtype[np.void]] = np.dtype(
         ("client", "u2"),
     ]
 )
-"""Mirrors `nc_cache_request` in zig/include/neurocache.h."""
+"""The NumPy type of one request in a trace for the cache simulator. Its layout must match
+`nc_cache_request` in zig/include/neurocache.h.
+"""
 IS_PAGE: Final = 1
 HAS_QUERY: Final = 2
-"""The bits of `kind`."""
+"""`IS_PAGE` and `HAS_QUERY` are the bits of the field `kind` in a simulated request: whether the
+object is a page, and whether its URL has a query string.
+"""
 
 Goal = Literal["hits", "bytes", "latency"]
 type Trace = NDArray[np.void]
-"""An array of `REQUEST`, in the order of time."""
+"""The requests for the cache simulator to replay: an array of `REQUEST` records, oldest first."""
 
 
 class Scenario(NamedTuple):
-    """A trace, and the cache that receives it."""
+    """The input of one cache simulation: the requests, the size of the cache, and whether eviction
+    optimizes latency, hits or bytes.
+    """
 
     requests: Trace
     capacity_bytes: int
@@ -47,7 +53,10 @@ def count_distinct_bytes(requests: Trace) -> int:
 
 
 def simulate(scenario: Scenario, weights: bytes | None) -> NDArray[np.bool_]:
-    """Return for each request whether it is a hit. Without weights, the formula decides."""
+    """Replay a request trace in a simulated cache, and return for each request whether it is a hit.
+
+    `weights` are those of the learned eviction policy. With None, the fixed formula decides.
+    """
     simulator = native.Simulator(scenario.capacity_bytes)
     simulator.set_policy(scenario.goal, weights)
     hits: NDArray[np.uint8] = np.zeros(len(scenario.requests), np.uint8)
@@ -56,7 +65,9 @@ def simulate(scenario: Scenario, weights: bytes | None) -> NDArray[np.bool_]:
 
 
 def compute_costs(requests: Trace, goal: Goal) -> NDArray[np.float64]:
-    """Return what missing each request costs."""
+    """Return for each request of a trace what a cache miss would cost, given the goal of optimizing
+    latency, hits or bytes.
+    """
     fetch_times_us = requests["fetch_time_us"].astype(np.float64)
     mean_waits: NDArray[np.float64] = fetch_times_us / max(fetch_times_us.mean(), 1)
     sizes = requests["bytes"].astype(np.float64)

@@ -1,7 +1,9 @@
-"""Trains the eviction actor with PPO, on rollouts of the engine's cache simulator.
+"""Trains the *actor*, the network that decides eviction, with PPO in the engine's cache simulator.
 
-zig/src/eviction/exploration.zig defines the episodes, and their reward of a hit minus the rent.
-`explore` subtracts `REVIEW_COST` from that for each lease.
+At each step, the actor grants an object a *lease*, which lets it stay cached until its next review,
+or releases it for eviction. The reward is 1 for a hit, minus a *rent* for the space that the object
+has occupied (zig/src/eviction/exploration.zig). `explore` also subtracts `REVIEW_COST` for each
+lease.
 """
 
 from __future__ import annotations
@@ -25,18 +27,23 @@ if TYPE_CHECKING:
 FEATURE_COUNT: Final = 16
 HIDDEN_COUNT: Final = 32
 ACTION_COUNT: Final = 5
-"""These three mirror zig/src/eviction/actor.zig."""
+"""These three are the numbers of inputs, hidden units and actions of the network that decides
+eviction. They must match zig/src/eviction/actor.zig.
+"""
 REVIEW_COST: Final = 0.0005
-"""What a lease costs apart from its rent, in misses.
+"""The penalty in training for each decision to keep an object cached for another period, as a
+fraction of the cost of a miss.
 
-The engine must review an object at the end of each lease. Without this cost, many short leases
-would be as cheap as one long one.
+The engine must review the object at the end of each period, which takes CPU time. Without this
+penalty, many short periods would be as cheap as one long one.
 """
 _STEPS_PER_REQUEST_MAX: Final = 6
 _STEP: Final[np.dtype[np.void]] = np.dtype(
     [("features", "f4", FEATURE_COUNT), ("reward", "f4"), ("action", "u4"), ("next", "i4")]
 )
-"""Mirrors `nc_simulator_step` in zig/include/neurocache.h."""
+"""The NumPy type of one eviction decision that the cache simulator records for training. Its layout
+must match `nc_simulator_step` in zig/include/neurocache.h.
+"""
 
 
 def train_actor(
@@ -48,12 +55,14 @@ def train_actor(
     rollout_count: int = 8,
     seed: int = 0,
 ) -> bytes:
-    """Train an actor on random scenarios, and return its weights in the engine's format.
+    """Train the eviction policy's network with PPO on random cache simulations, and return its
+    weights in the engine's format.
 
     Args:
+        draw_scenario: Returns the requests, cache size and goal of one simulation.
         report: Receives the completed share and the statistics after each iteration.
-        weights: The actor to start from, if any.
-        rollout_count: Scenarios per iteration.
+        weights: The weights to start from, or None for random ones.
+        rollout_count: Simulations per iteration.
     """
     torch.set_num_threads(1)
     torch.manual_seed(seed)
@@ -72,7 +81,9 @@ def train_actor(
 
 
 def explore(scenario: Scenario, weights: bytes, seed: int) -> ppo.Rollout:
-    """Replay a scenario with sampled actions, and return the actor's steps."""
+    """Simulate a cache whose eviction policy draws its actions at random from the network's
+    probabilities, and return each decision with its reward, as training data for PPO.
+    """
     simulator = native.Simulator(scenario.capacity_bytes)
     simulator.set_policy(scenario.goal, weights)
     steps: NDArray[np.void] = np.empty(_STEPS_PER_REQUEST_MAX * len(scenario.requests), _STEP)
@@ -90,12 +101,14 @@ def explore(scenario: Scenario, weights: bytes, seed: int) -> ppo.Rollout:
 
 
 def export_weights(agent: ppo.ActorCritic) -> bytes:
-    """Return the actor's weights in the layout of `Actor` in zig/src/eviction/actor.zig."""
+    """Return the weights of the eviction policy's network as bytes, in the layout of `Actor` in
+    zig/src/eviction/actor.zig.
+    """
     return b"".join(part.detach().numpy().astype("<f4").tobytes() for part in _list_parts(agent))
 
 
 def load_weights(agent: ppo.ActorCritic, weights: bytes) -> None:
-    """Set the actor's weights to what `export_weights` has returned."""
+    """Load the weights of the eviction policy's network from bytes in the engine's format."""
     parts = _list_parts(agent)
     values = torch.from_numpy(np.frombuffer(weights, "<f4").copy())
     for part, own in zip(parts, values.split([part.numel() for part in parts]), strict=True):
