@@ -30,17 +30,25 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.server")
 
 _NAME: Final = owners.ERASURES.prefix
-"""Each node writes its own list below this name, so that concurrent requests are all kept."""
+"""The key prefix in the replicated table for requests to erase learned URLs. Each node writes its
+own list under this prefix, so that concurrent requests do not overwrite each other.
+"""
 _APPLIED_FILE: Final = "applied-erasures"
 RETRY_S: Final = 1.0
 REMEMBERED_MAX: Final = 256
-"""Requests kept. Older ones are merged into their common prefix, which erases more, never less."""
+"""The number of requests to erase learned URLs that each node keeps in the replicated table. Older
+ones are merged into one for their common URL prefix, which erases more, never less.
+"""
 REMEMBERED_BYTES_MAX: Final = 48 << 10
-"""Size limit of the request list. An oversized value would block all later updates."""
+"""The size limit of a node's replicated list of requests to erase learned URLs. The table would
+reject an oversized list, which would block all later requests.
+"""
 
 
 class Erasure(NamedTuple):
-    """A request to forget what was learned about a URL prefix until a Unix time."""
+    """An operator's request to erase what the predictors had learned about a URL prefix up to the
+    Unix time `at_s`.
+    """
 
     request_id: str
     prefix: str
@@ -48,12 +56,16 @@ class Erasure(NamedTuple):
 
 
 def read_erasures(table: SystemTable) -> list[Erasure]:
-    """Return the erasure requests of all nodes."""
+    """Return the requests to erase learned URLs that any node has written to the replicated
+    table.
+    """
     return [each for value in table.items(_NAME).values() for each in _decode(value)]
 
 
 class ErasureSync(Service):
-    """Service that replicates requests to forget URLs, and applies those of other nodes."""
+    """Service that replicates an operator's requests to erase what was learned about a URL prefix,
+    and applies the requests that other nodes have received.
+    """
 
     def __init__(
         self,
@@ -123,7 +135,9 @@ class ErasureSync(Service):
             await asyncio.sleep(RETRY_S)  # The predictor has not started yet.
 
     async def _load(self) -> set[str]:
-        """Return the IDs of the requests that this node has applied."""
+        """Read from disk the IDs of the requests to erase learned URLs that this node has
+        applied.
+        """
         try:
             text = await asyncio.to_thread(self._file.read_text, "latin-1")
         except OSError:
@@ -143,7 +157,9 @@ def _decode(value: bytes) -> list[Erasure]:
 
 
 def _encode(requests: list[Erasure]) -> bytes:
-    """Serialize the requests, merging the oldest until they are within the limits."""
+    """Serialize the requests to erase learned URLs. If the list is too long, first merge the oldest
+    ones into a request for their common URL prefix.
+    """
     while len(requests) > 1 and _exceeds_limits(requests):
         first, second, *rest = requests
         prefix = commonprefix([first.prefix, second.prefix])  # noqa: RUF071 (not paths)

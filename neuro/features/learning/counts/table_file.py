@@ -1,9 +1,10 @@
-"""The file in which the counts survive a restart.
+"""Saves the predictor's counts of which URLs follow each other, so that they survive a restart.
 
-It has a format tag, a CRC-32 and one MessagePack array per URL. It contains no sessions, no client
-IDs, and no URL that only one client has requested. Request times are rounded to 10 minutes. The
-table is read and written in small steps, so that the event loop stays responsive. A save
-holds only one step in memory, because the heap would keep the size of a complete copy.
+The file has a format tag, a CRC-32 and one MessagePack array per URL. It contains no sessions, no
+client IDs, and no URL that only one client has requested. Request times are rounded to 10 minutes.
+The table is read and written in small steps, so that the event loop stays responsive. A save holds
+only one step in memory, because the process would not return the memory of a complete copy to the
+system.
 """
 
 from __future__ import annotations
@@ -34,12 +35,16 @@ _log = logging.getLogger("neuro.learning")
 
 FILE_NAME: Final = "counts"
 URLS_MAX: Final = 65_536
-"""Only the most visited URLs of a larger table are saved."""
+"""The number of URLs whose click counts are saved to disk. If the predictor knows more, only the
+most visited ones are saved.
+"""
 BYTES_MAX: Final = 256 << 20
 SAVE_S_MIN: Final = 2.0
 SAVE_S_MAX: Final = 600.0
 SAVED_BYTES_PER_S: Final = 2_000
-"""Write rate that determines the interval between saves, and thus what a crash can lose."""
+"""The average disk write rate for saving the predictor's click counts. For example, a file of 200
+kB is saved every 100 s, so a crash loses at most the counts of that time.
+"""
 URLS_AT_ONCE: Final = 128
 _TAG: Final = b"neurocache-counts-1\n"
 _TIME_STEP_S: Final = 600
@@ -48,20 +53,26 @@ _ITEMS_MAX: Final = 128
 
 
 class TableFile(Service):
-    """Loads and saves a node's table of counts. Without a directory, it does nothing."""
+    """Loads and saves the predictor's counts of which URLs follow each other. Without a directory,
+    it does nothing.
+    """
 
     def __init__(self, directory: Path | None, urls: UrlTable, reader: ObjectReader) -> None:
         self.is_loaded = directory is None
         self.is_unsaved = False
         self.wait_s = SAVE_S_MIN
-        """The time to wait before the next save."""
+        """How long to wait before the click counts are saved again. It grows with the size of the
+        file.
+        """
         self._file = directory / FILE_NAME if directory else None
         self._urls = urls
         self._reader = reader
         self._lock = asyncio.Lock()
 
     async def load(self) -> None:
-        """Restore the saved counts, once. An unusable file is logged and later replaced."""
+        """Load the predictor's click counts from disk, unless that has been done. An unusable file
+        is logged, and replaced at the next save.
+        """
         async with self._lock:
             if self._file is None or self.is_loaded:
                 return
@@ -76,7 +87,9 @@ class TableFile(Service):
             self.is_loaded = True
 
     async def save(self) -> bool:
-        """Write the table if it has changed. Returns False after a failure, which is logged."""
+        """Write the predictor's click counts to disk if they have changed. Returns False after a
+        failure, which is logged.
+        """
         async with self._lock:
             if self._file is None or not self.is_loaded or not self.is_unsaved:
                 return True
@@ -100,7 +113,8 @@ class TableFile(Service):
         self._file = None  # It may now belong to the node's next process.
 
     async def erase(self, prefixes: tuple[bytes, ...]) -> int:
-        """Remove the URLs with these prefixes from the table and the file; return their number.
+        """Remove the URLs with these prefixes from the predictor's click counts, in memory and on
+        disk, and return their number.
 
         Raises:
             OSError: The file can be neither replaced nor deleted.
@@ -117,7 +131,11 @@ class TableFile(Service):
         return len(found)
 
     async def _write(self, file: Path) -> int:
-        """Write in a thread, which has the event loop encode each step. Return the size."""
+        """Write the predictor's click counts to `file`, and return their size in bytes.
+
+        A thread writes the file. It has the event loop encode each batch of URLs, because only the
+        event loop may read the counts.
+        """
         urls = self._urls.list_shared()
         if len(urls) > URLS_MAX:
             urls = await _select_most_visited(urls)
@@ -145,7 +163,11 @@ class TableFile(Service):
         return url.key, url.is_document, url.size_bytes, ttl_s, url_id, numbers, relations
 
     async def _restore(self, body: bytes) -> None:
-        """Read the rows twice, because counts refer to URLs in later rows."""
+        """Fill the predictor's URL table from the content of the saved file.
+
+        The rows are read twice, first for the URLs and then for the click counts, because counts
+        refer to URLs in later rows.
+        """
         by_saved_id: dict[int, Url] = {}
         for restore in (self._restore_url, self._restore_counts):
             rows = msgpack.Unpacker(
@@ -176,7 +198,9 @@ class TableFile(Service):
 
 
 async def _select_most_visited(urls: list[Url]) -> list[Url]:
-    """Return `URLS_MAX` of the URLs. One sort of a large table would delay the event loop."""
+    """Return the `URLS_MAX` most visited URLs. They are grouped by visits in small steps, because
+    one sort of a large table would block the event loop.
+    """
     by_visits = defaultdict[int, list["Url"]](list)
 
     def group() -> Iterator[None]:
