@@ -1,8 +1,8 @@
-"""Reads cached pages and manifests for their links, subresources and successors.
+"""Extracts the URLs that cached pages and video manifests refer to, as candidates for prefetching.
 
-A link only makes a URL a candidate that has been served as a public, cacheable page. A subresource
-or a successor may be unknown, so it counts only if a client was served the current version of the
-document that names it.
+A link is a candidate only if its target has already been served as a public, cacheable page. A
+subresource, or the next item of a playlist, may never have been requested. It therefore counts only
+if a client was served the current version of the document that names it.
 """
 
 from __future__ import annotations
@@ -42,13 +42,19 @@ if TYPE_CHECKING:
 NEW_SUBRESOURCES_MAX: Final = 512
 KNOWN_VISITS: Final = 4
 COUNTED_LINKS_MAX: Final = 128
-"""The links of a page that `UrlTable.set_links` uses."""
+"""How many of a page's links, from the top of its HTML, are considered as next pages. This is the
+number that `UrlTable.set_links` uses.
+"""
 LINK_MEMORY_SHARE: Final = 1 / 6
-"""Memory for the links of recent pages as text, relative to the initial limit of the counts."""
+"""The memory for the link URLs of recently parsed pages, as a fraction of the initial memory limit
+of the predictor's URL table.
+"""
 FULL_LINK_MEMORY_SHARE: Final = 1 / 3
-"""The most memory for those links in a full cache, relative to the present limit of the counts.
+"""Once the cache is full, the most memory for the link URLs of parsed pages, as a fraction of the
+current memory limit of the predictor's URL table.
 
-That limit follows the number of cached responses, and the share allows about 230 bytes for each.
+That limit follows the number of cached responses, and this fraction allows about 230 bytes for
+each.
 """
 _PAGE_OVERHEAD_BYTES: Final = 400
 _PARSED_HEADERS: Final = re.compile(rb"\n(content-encoding|link):[ \t]*([^\r]*)", re.IGNORECASE)
@@ -56,14 +62,18 @@ _PARSED_HEADERS: Final = re.compile(rb"\n(content-encoding|link):[ \t]*([^\r]*)"
 
 @dataclass(slots=True)
 class _Version:
-    """The content of a document, and the cached object in which it was seen last."""
+    """Identifies the parsed version of a document: a hash of its content, the cached object that
+    last had this content, and whether a client has received it.
+    """
 
     digest: int
     handle: int
     was_served: bool
 
     def confirm(self, handle: int, *, was_served: bool) -> None:
-        """Record that a cached object has the same content."""
+        """Record that another cached object has the same content as the parsed document, for
+        example after a revalidation, so that it need not be parsed again.
+        """
         self.handle = handle
         if was_served:
             self.was_served = True
@@ -71,7 +81,9 @@ class _Version:
 
 @dataclass(slots=True)
 class _Job:
-    """A document that has been passed to the parser, and the functions to call afterward."""
+    """A page or manifest that is being parsed for its links, and the callbacks to run once that
+    ends.
+    """
 
     key: bytes
     version: _Version
@@ -88,7 +100,9 @@ class Links:
     ) -> None:
         self.version = version
         self.others = others
-        """The page's subresources, chains and main image in MessagePack, which is compact."""
+        """The page's subresources, its sequences of URLs (such as `rel=next`) and its main image,
+        packed with MessagePack to save memory.
+        """
         self._origin = split_key(page_key).base
         targets = (key.removeprefix(self._origin) for key in keys)
         self._targets = b" %b " % b" ".join(targets)  # Each one has a space on both sides.
@@ -99,21 +113,27 @@ class Links:
 
     @property
     def size_bytes(self) -> int:
-        """The memory that the links take, including their entry in a table."""
+        """The memory that this page's list of links takes, including the overhead of its table
+        entry.
+        """
         return len(self._targets) + len(self.others) + _PAGE_OVERHEAD_BYTES
 
     def read_main_image(self) -> MainImage | None:
-        """Return the page's main image, if it has one."""
+        """Return the image that the parser has identified as the page's main one, or None. Browsers
+        preload it if this page is likely to be opened next.
+        """
         *_, fields = msgpack.unpackb(self.others)
         return MainImage.from_fields(fields) if fields else None
 
     def list_first(self, count: int) -> list[bytes]:
-        """Return the first `count` keys."""
+        """Return the cache keys of the page's first `count` links, in document order."""
         return [self._origin + each for each in self._targets.split(None, count)[:count]]
 
 
 class PageReader:
-    """Passes cached documents to the parser, and remembers the links of recent pages."""
+    """Has cached pages and video manifests parsed for the URLs that they refer to, and remembers
+    the links of recent pages for prediction.
+    """
 
     def __init__(
         self,
@@ -133,20 +153,29 @@ class PageReader:
         self._new_subresources: list[str] = []
         self._jobs: dict[bytes, _Job] = {}  # The newest one, by the cache key of its variant.
         self._links: OrderedDict[bytes, Links] = OrderedDict()
-        """By the cache key of the variant, least recently used first."""
+        """The links of recently parsed pages, by the cache key of the page's variant, least
+        recently used first.
+        """
         self._link_bytes = 0
         self._initial_link_bytes_max = LINK_MEMORY_SHARE * self._urls.bytes_max
         self._link_bytes_max = self._initial_link_bytes_max
         self._packer = msgpack.Packer(buf_size=URL_LENGTH_MAX)
 
     def limit_growth(self) -> None:
-        """Follow the limit of the counts, so that links of evicted pages do not accumulate."""
+        """Reduce the memory limit for parsed links in proportion to that of the predictor's URL
+        table, so that the links of pages that the cache has evicted do not accumulate.
+        """
         self._link_bytes_max = min(
             self._initial_link_bytes_max, FULL_LINK_MEMORY_SHARE * self._urls.bytes_max
         )
 
     def classify(self, url: Url, header_lines: bytes) -> None:
-        """Mark what a newly cached object of a URL needs, before the URL is updated from it."""
+        """Note whether a newly cached response must be parsed for links, and whether its URL may be
+        part of a sequence, such as video segments.
+
+        Call this before `url` is updated from the response, since it detects a new URL by
+        `url.born_s`.
+        """
         url.needs_parsing = is_html(header_lines) or is_manifest(url.key, header_lines)
         if not url.born_s:
             url.is_numbered = is_numbered(url.key.decode("latin-1"))
@@ -154,11 +183,14 @@ class PageReader:
                 url.has_successor = True
 
     def parse(self, url: Url, handle: int, *, was_served: bool) -> None:
-        """Start parsing a cached page or manifest, unless it would have to be read from disk.
+        """Start parsing a cached page or video manifest for the URLs that it refers to.
+
+        Nothing is parsed if the same content has been parsed before, or would have to be read from
+        disk.
 
         Args:
-            was_served: Whether a client received the object. If not, only subresources that several
-                clients have requested are queued.
+            was_served: Whether a client received the object. If not, only the subresources that
+                several clients have requested are proposed for prefetching.
         """
         key = self._find_key(handle)
         links = self._links.get(key)
@@ -184,19 +216,25 @@ class PageReader:
             self._submit(url, document, _Job(key, _Version(digest, handle, was_served), callbacks))
 
     def call_when_parsed(self, handle: int, callback: Callable[[], None]) -> bool:
-        """Call a function when parsing ends or fails. Returns False if it is not in progress."""
+        """Call `callback` once the cached page with this handle has been parsed, or parsing has
+        failed.
+
+        Returns False, and never calls it, if the page is not being parsed.
+        """
         if (job := self._jobs.get(self._find_key(handle))) is not None:
             job.callbacks.append(callback)
         return job is not None
 
     def get_links(self, handle: int, stored_key: bytes = b"") -> Links | None:
-        """Return the links of exactly this cached object, or None if they are not known.
+        """Return the links in the HTML of exactly this cached page, or None if it has not been
+        parsed.
 
-        Those of another variant or of an earlier version could name an unlisted page. The lookup
-        counts as a use of the links, so they are evicted later.
+        The links of another variant or of an earlier version are never returned, because they could
+        reveal a URL that this page does not. The lookup marks the links as recently used, so they
+        stay in memory longer.
 
         Args:
-            stored_key: The object's key in the slab, if the caller knows it.
+            stored_key: The object's cache key, including its variant, if the caller knows it.
         """
         key = stored_key or self._find_key(handle)
         links = self._links.get(key)
@@ -206,13 +244,15 @@ class PageReader:
         return links
 
     def pop_new_subresources(self) -> list[str]:
-        """Return and clear the subresource URLs discovered since the last call."""
+        """Return and clear the URLs of the stylesheets, scripts and images that were found in
+        parsed pages since the last call, for prefetching.
+        """
         distinct = list(dict.fromkeys(self._new_subresources))
         self._new_subresources.clear()
         return distinct
 
     def forget(self, prefixes: tuple[bytes, ...]) -> None:
-        """Remove what is remembered about the URLs with these prefixes."""
+        """Discard the parsed links and the known sequences of the URLs with these prefixes."""
         self.sequences.forget(tuple(prefix.decode("latin-1") for prefix in prefixes))
         keys = [key for key in self._links if primary_of(key).startswith(prefixes)]
         for key in keys:
@@ -227,7 +267,11 @@ class PageReader:
         return key
 
     def _read(self, url: Url, handle: int) -> Document | None:
-        """Copy a cached document for the parser. A personal variant clears `url.needs_parsing`."""
+        """Copy the start of a cached page or manifest for the parser.
+
+        Returns None if it is not complete and in memory, or is a variant for one particular client.
+        In the latter case, the URL is also marked as not needing to be parsed.
+        """
         if (pinned := self._slab.pin(handle)) is None:
             return None
         try:
@@ -251,8 +295,10 @@ class PageReader:
             pinned.release()
 
     def _confirm_links(self, page: Url, links: Links, handle: int, *, was_served: bool) -> None:
-        """Use the known links and references for a cached object with the same content."""
-        # The counts know the subresources of a popular page that has not changed.
+        """Reuse the links and subresources from an earlier parse of a page for a newly cached copy
+        with the same content.
+        """
+        # If a popular page has not changed, the predictor already knows its subresources.
         is_known = links.version.was_served and page.visits >= KNOWN_VISITS
         links.version.confirm(handle, was_served=was_served)
         if not page.link_count:  # The table of counts may have evicted the URL in between.
@@ -283,7 +329,9 @@ class PageReader:
     def _use_references(
         self, page: Url, subresources: list[str], chains: list[list[str]], *, was_served: bool
     ) -> None:
-        """Record the sequences that a document names, and queue its uncached subresources."""
+        """Use the URLs that a parsed document refers to: record their order if they form a
+        sequence, such as a playlist, and queue the uncached subresources for prefetching.
+        """
         if was_served:
             for chain in chains:
                 self.sequences.add_chain(chain)
@@ -300,7 +348,8 @@ class PageReader:
                 self._new_subresources.append(subresource)
 
     def _set_links(self, page: Url, found: References, job: _Job) -> None:
-        # A link is used as it is written. An ignored parameter might make it an action.
+        # A link is not normalized, because a parameter that the cache key ignores might make it an
+        # action.
         keys = [url.encode("latin-1") for url in found.links]
         other_keys = [key for key in keys if key != page.key]
         self._drop_links(job.key)

@@ -17,13 +17,19 @@ from neuro.util.bounded_table import BoundedTable
 from neuro.util.key_parts import split_key
 
 NAMED_MAX: Final = 16_384
-"""Entries in each table; about 5 MB for declared successors."""
+"""The number of entries in each table of the predictor for URL sequences. The largest table, which
+maps a URL to the next one in its playlist, then takes about 5 MB.
+"""
 URL_LENGTH_MAX: Final = 512
 HORIZON_S: Final = 300.0
-"""Time after which an unrequested successor counts as a wrong prediction."""
+"""If the predicted next URL of a sequence is not requested within this time, the prediction counts
+as wrong.
+"""
 _PRIOR_WEIGHT: Final = 4
 _PRIORS: Final = {False: 0.85, True: 0.4}
-"""Prior probability, keyed by `is_document`: a player continues, but a reader may not."""
+"""The initial probability that the next URL of a sequence is requested, by whether it is a page. A
+video player usually continues, but the reader of a paginated list often does not.
+"""
 _SEEN_MAX: Final = 256
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
 _SEGMENT: Final = re.compile(
@@ -34,11 +40,15 @@ _PAGE: Final = re.compile(r"/page[/-]?([0-9]+)(?:/|\.html)?(?=\?|\Z)|[?&]paged?=
 
 
 class _Prediction(NamedTuple):
-    """A predicted URL that has not been requested yet."""
+    """The predicted next URL of a sequence, while it awaits a request. Without one by `deadline_s`,
+    the prediction counts as wrong.
+    """
 
     deadline_s: float
     group: int
-    """A hash of the host and the kind of URL, which share one probability."""
+    """A hash of the URL's host, its file extension and whether it is a page. Predictions with the
+    same hash share one learned probability of being correct.
+    """
 
 
 class SequencePredictor:
@@ -48,7 +58,9 @@ class SequencePredictor:
         self._named: BoundedTable[str, str] = BoundedTable(NAMED_MAX)
         self._expected: BoundedTable[int, _Prediction] = BoundedTable(NAMED_MAX)  # By URL hash.
         self._counts: BoundedTable[int, tuple[float, float]] = BoundedTable(NAMED_MAX)
-        """The numbers of correct predictions and of all predictions, by group."""
+        """How many predictions of the next URL in a sequence were correct, and how many were made,
+        for each combination of host and kind of URL.
+        """
 
     def add_chain(self, chain: list[str]) -> None:
         """Record that each URL in `chain` is followed by the next one."""
@@ -57,7 +69,9 @@ class SequencePredictor:
                 self._named[url] = successor
 
     def record_request(self, url: bytes, now_s: float) -> None:
-        """Record that a client has requested a URL, which may have been predicted."""
+        """Record that a client has requested a URL. If it was predicted as the next one of a
+        sequence, that prediction counts as correct.
+        """
         self._expire_predictions(now_s)
         prediction = self._expected.pop(hash(url), None)
         if prediction is not None:
@@ -86,7 +100,9 @@ class SequencePredictor:
         return (requested + _PRIORS[is_document] * _PRIOR_WEIGHT) / (seen + _PRIOR_WEIGHT)
 
     def forget(self, prefixes: tuple[str, ...]) -> None:
-        """Remove the declared successors from or to URLs with these prefixes."""
+        """Forget the order of URLs that playlists and pages have declared, wherever the earlier or
+        the later URL has one of these prefixes.
+        """
         for url, successor in list(self._named.items()):
             if url.startswith(prefixes) or successor.startswith(prefixes):
                 del self._named[url]
@@ -110,7 +126,9 @@ class SequencePredictor:
 
 
 def is_numbered(url: str) -> bool:
-    """Whether a URL has a number that may be counted up."""
+    """Whether a URL has a number that may be incremented to predict the next request, as in a video
+    segment, a numbered image or `?page=2`.
+    """
     return len(url) <= URL_LENGTH_MAX and any(_may_count(url, each) for each in _find_numbers(url))
 
 
@@ -137,7 +155,11 @@ def _find_numbers(url: str) -> list[re.Match[str]]:
 
 
 def _count_up(url: str, previous: str) -> str:
-    """Return the URL with the next number if exactly one has advanced by 1, or ""."""
+    """Predict the next URL of a numbered series: after `seg6.ts` and `seg7.ts`, return `seg8.ts`.
+
+    Returns "" unless exactly one number has risen by 1 from `previous` to `url`, and it is one that
+    is safe to increment.
+    """
     pairs = zip(_find_numbers(url), _find_numbers(previous), strict=False)
     changed = [(number, before) for number, before in pairs if number.group() != before.group()]
     if len(changed) != 1:
@@ -151,7 +173,9 @@ def _count_up(url: str, previous: str) -> str:
 
 
 def _may_count(url: str, number: re.Match[str]) -> bool:
-    """Whether the number is in the path of a segment or image, or is a page number."""
+    """Whether a number in a URL is safe to increment for a prefetch: it must be in the path of a
+    media segment or image, or be a page number. Any other may be an ID, as in `/delete/4`.
+    """
     if (media := MEDIA_URL.match(url)) is not None:
         return number.end() < media.end()
     return any(number.span() in (page.span(1), page.span(2)) for page in _PAGE.finditer(url))
