@@ -20,12 +20,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 LINE_BYTES_MAX: Final = 65_536
-"""Maximum line length. Servers limit headers to 8 to 32 KiB, and escaping adds to that."""
+"""The longest access log line that is parsed. Servers limit headers to 8 to 32 KiB, and escaping
+adds to that.
+"""
 URL_LENGTH_MAX: Final = 8_192
-"""Maximum URL length. Longer URLs are attacks or data, and are never requested twice."""
+"""The longest URL that is accepted from an access log. Longer URLs are attacks or carry data, and
+are never requested twice.
+"""
 TIME_MAX_S: Final = 1 << 33
 SIZE_BYTES_MAX: Final = 1 << 40
-"""Maximum response size. A larger value is corrupt and would dominate all statistics."""
+"""The largest response size that is accepted from an access log. A larger value is corrupt, and
+would dominate all statistics.
+"""
 _CHUNK_BYTES: Final = 262_144
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 
@@ -66,7 +72,9 @@ _JSON_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "referer": ("referer", "http_referer"),
     "agent": ("user_agent", "http_user_agent"),
 }
-"""Accepted JSON keys for each field: NeuroCache's, then nginx's variable names and Caddy's."""
+"""The keys under which a JSON access log may have each field of a request: NeuroCache's own, then
+nginx's variable names and Caddy's.
+"""
 
 
 class AccessRecord(NamedTuple):
@@ -197,7 +205,9 @@ class AccessLogReader:
         )
 
     def _read_time(self, text: str) -> float:
-        """Parse a time. Consecutive lines often have the same one, so the last result is kept."""
+        """Convert the timestamp of a log line to Unix time. Consecutive lines often have the same
+        one, so the last result is cached.
+        """
         if text != self._last_time_text:
             self._last_time_s = _parse_time(text)
             self._last_time_text = text
@@ -205,7 +215,9 @@ class AccessLogReader:
 
 
 class _PrefixedStream:
-    """Reader that restores the bytes already read from a non-seekable stream."""
+    """A stream that first returns the bytes that were already read from a non-seekable stream, and
+    then the rest of it. This allows detecting gzip by its first bytes.
+    """
 
     def __init__(self, start: bytes, stream: BinaryIO) -> None:
         self._start = start
@@ -249,7 +261,9 @@ def _parse_common_log_time(text: str) -> float:
 
 
 def _normalize(record: AccessRecord) -> AccessRecord:
-    """Normalize a record from any log format. Raises ValueError for impossible values."""
+    """Normalize a parsed access log record: split an absolute URL into host and path, lowercase the
+    host, and replace `-` by an empty string. Raises ValueError for impossible values.
+    """
     host, url = record.host, record.url
     absolute = _ABSOLUTE.match(url)
     if absolute is not None:  # Absolute form, RFC 9112 section 3.2.2.
@@ -274,9 +288,10 @@ def _normalize(record: AccessRecord) -> AccessRecord:
 
 
 def is_bot(agent: str) -> bool:
-    """Whether a node would not learn from a user agent (prefetch_training_flags.zig).
+    """Whether a `User-Agent` is that of a bot, whose requests are not used for training.
 
-    An empty one is no bot here, because many logs do not record it.
+    This follows the engine's test in prefetch_training_flags.zig, except that an empty value is not
+    a bot, because many logs do not record the header.
     """
     return _BOT.search(agent) is not None
 
@@ -286,7 +301,9 @@ def _undash(text: str) -> str:
 
 
 def _find_value(fields: dict[str, Any], keys: tuple[str, ...]) -> Any:
-    """Return the first string or number that one of the keys has, or ""."""
+    """Return the value of the first of `keys` that is a string or a number in a JSON log line, or
+    "" if there is none.
+    """
     for key in keys:
         value = fields.get(key)
         if isinstance(value, str | int | float):
@@ -306,7 +323,9 @@ def _read_headers(headers: object) -> dict[str, Any]:
 
 
 def _split_names(text: str) -> tuple[str, str]:
-    """Return host and client from `[host] client ident user`. The user may contain spaces."""
+    """Return the virtual host and the client from the start of a Common Log Format line, `[host]
+    client ident user`. The host is optional, and the user may contain spaces.
+    """
     names = text.split(" ")
     if len(names) >= 4 and names[2] == "-" and names[1] != "-":
         return names[0], names[1]

@@ -35,19 +35,27 @@ if TYPE_CHECKING:
     from neuro.util.clock import Clock
 
 PUBLISH_INTERVAL_S: Final = 30.0
-"""Interval between published batches, which limits each node to 8 MB of Raft log per hour."""
+"""The interval at which a node publishes a batch of client sessions to the cluster, as training
+data. It limits each node to 8 MB of Raft log per hour.
+"""
 VIEWS_MAX: Final = 1_000
-"""Page views per batch. A node that has more publishes those of a sample of its clients."""
+"""The most page views that a node publishes to the cluster in one batch of training data. If it has
+more, it publishes those of a sample of its clients.
+"""
 SESSION_VIEWS_MAX: Final = 64
-"""Page views after which no further part of a session is published."""
+"""Once this many page views of a client's session have been published as training data, the rest of
+the session is left out.
+"""
 CLIENTS_MIN: Final = 3
-"""Different clients that must have requested a URL before it is published.
+"""How many different clients must have requested a URL before it may appear in the sessions that
+are published to the cluster as training data.
 
 Two would not rule out a personal link, which is opened by its recipient and perhaps by a bot.
 """
 EARLY_VIEWS_MIN: Final = 200
 EARLY_AGE_S: Final = 20
-"""When sessions are published before they end, so that training need not wait for them.
+"""Client sessions are normally published as training data once they end. These two constants say
+when they are published earlier, so that training need not wait.
 
 The sessions must be at least `EARLY_AGE_S` old, which gives the bot filters time to apply.
 Together, they must have at least `EARLY_VIEWS_MIN` unpublished page views.
@@ -58,14 +66,18 @@ _SAMPLE_STEPS: Final = 1 << 16
 
 
 class Pseudonyms:
-    """The IDs under which clients appear outside this node. Their key changes daily."""
+    """Makes the IDs under which clients appear in the data that is sent to other nodes.
+
+    An ID is a keyed hash of the client's address. The key changes daily, so a client cannot be
+    followed from one day to the next.
+    """
 
     def __init__(self) -> None:
         self._secret = b""
         self._day_ends_s = 0.0
 
     def make(self, client: int) -> bytes:
-        """Return today's ID for the engine's hash of a client address."""
+        """Return today's pseudonym of a client, given the engine's hash of its IP address."""
         now_s = monotonic()
         if now_s >= self._day_ends_s:
             self._secret = secrets.token_bytes(32)
@@ -74,7 +86,9 @@ class Pseudonyms:
 
 
 class PatternPublisher(Service):
-    """Background service that turns sessions into access patterns for the cluster."""
+    """Background service that anonymizes this node's client sessions, and publishes them to the
+    cluster as training data for the next-page model.
+    """
 
     def __init__(
         self,
@@ -99,7 +113,9 @@ class PatternPublisher(Service):
             yield
 
     def stats(self) -> PatternSampling:
-        """Return the counters, and the fraction of the clients in the last batch."""
+        """Return how many client sessions were published as training data or excluded, and the
+        fraction of the clients that the last batch has sampled.
+        """
         return {
             "sampled": self._share,
             "clients": self._navigation.session_count,
@@ -108,7 +124,9 @@ class PatternPublisher(Service):
         }
 
     async def collect(self, now_s: float) -> list[AccessPattern]:
-        """Return the patterns of the page views that are due. Each view is returned only once."""
+        """Return the anonymized client sessions that are ready to be published as training data.
+        Each page view is returned only once.
+        """
         patterns: list[AccessPattern] = []
         await run_in_slices(self._collect_in_steps(now_s, patterns), self._cpu)
         self._published_count += len(patterns)
@@ -140,7 +158,10 @@ class PatternPublisher(Service):
     def _sample_in_steps(
         self, sessions: list[native.Session], patterns: list[AccessPattern]
     ) -> Iterator[None]:
-        """Add the patterns of a sample of the sessions, and mark all of them as published."""
+        """Anonymize a sample of the client sessions, and append them to `patterns` for publishing.
+
+        All sessions are marked as published, so those outside the sample are not considered again.
+        """
         sampled_views = kept_views = 0
         for session in sessions:
             is_sampled = session.client % _SAMPLE_STEPS < self._share * _SAMPLE_STEPS
@@ -164,9 +185,10 @@ class PatternPublisher(Service):
             self._patterns.share(patterns)
 
     def _filter_session(self, session: native.Session) -> AccessPattern | None:
-        """Convert a session's new views to a pattern, and count what is excluded.
+        """Convert the unpublished page views of a session to an anonymized record for the cluster.
 
-        Returns None if no view may be published.
+        URLs that too few clients have requested are left out, since they may be private. Returns
+        None if no view remains.
         """
         urls: list[bytes] = []
         times_s: list[float] = []
@@ -185,7 +207,9 @@ class PatternPublisher(Service):
 
 
 def _count_waiting(session: native.Session) -> int:
-    """Return the number of a session's page views that have yet to be published."""
+    """Return how many page views of a client's session have yet to be published to the cluster as
+    training data.
+    """
     if not session.view_count or session.is_remote or session.published_count >= SESSION_VIEWS_MAX:
         return 0
     if not session.is_human:  # A bot is due only once, to be counted as excluded.

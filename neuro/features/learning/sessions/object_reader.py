@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from neuro.native import Slab, Url, UrlTable
 
 TAGS_MAX: Final = 64
-"""Tags that are remembered for each page, to fetch it again after a purge."""
+"""The number of a page's purge tags that the predictor remembers, so that it can prefetch the page
+again after a purge by tag.
+"""
 _SUBRESOURCE: Final = re.compile(
     rb"css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|xbm|woff2?|ttf|ts|m4[sav]", re.IGNORECASE
 )
@@ -46,7 +48,9 @@ def is_image(header_lines: bytes) -> bool:
 
 
 class ObjectReader:
-    """Enters the URLs of cached objects into the table of counts."""
+    """Looks up the URL of a cached object that a client has requested, and enters it in the
+    predictor's URL table. A URL that seems to contain a secret is entered only by its hash.
+    """
 
     def __init__(
         self,
@@ -56,7 +60,7 @@ class ObjectReader:
         name_site: Callable[[bytes], str],
         on_read: Callable[[Url, int, bytes], None] = lambda *_: None,
     ) -> None:
-        """Create a reader.
+        """Create the reader, which enters the URLs of cached objects in the predictor's table.
 
         Args:
             name_site: Returns the name of the configured site for a cache key.
@@ -70,14 +74,21 @@ class ObjectReader:
         self.name_site = name_site
 
     def find(self, key: bytes) -> Url | None:
-        """Return the public URL with this primary cache key, if the table has it."""
+        """Return the predictor's entry for a URL, given its cache key without a `Vary` variant.
+
+        Returns None if the URL is unknown or private.
+        """
         url = self._urls.find(self._slab.hash(key)[0])
         return url if url is not None and url.key else None
 
     def add(self, key: bytes, *, is_document: bool, is_listed: bool = False) -> Url:
-        """Return the URL with this primary cache key. Its `key` is empty if it is private.
+        """Return the predictor's entry for a URL, and create it if necessary.
+
+        If the URL seems to contain a secret or is excluded by the operator, the entry's `key` is
+        empty, so that the URL itself is not kept.
 
         Args:
+            key: The cache key, without a `Vary` variant.
             is_listed: Whether the site's sitemap has published the URL, which is then no secret.
         """
         key_hash = self._slab.hash(key)[0]
@@ -86,7 +97,7 @@ class ObjectReader:
             has_become_document = url.key and is_document and not url.is_page
             has_become_public = is_published and not url.key
             if not (has_become_document or has_become_public):
-                # A variant of another type must not cost a page its counts.
+                # A page keeps its click counts even if one of its variants is not HTML.
                 if url.is_page and is_document:
                     url.is_document = True
                 return url
@@ -106,7 +117,9 @@ class ObjectReader:
         return is_image(headers)
 
     def read(self, handle: int) -> Url | None:
-        """Return the URL of a cached object and update it, or None if the object is gone."""
+        """Return the predictor's entry for the URL of a cached object, updated with the object's
+        size, TTL and tags. Returns None if the object is no longer cached.
+        """
         if (pinned := self._slab.pin(handle)) is None:
             return None
         try:
