@@ -1,1 +1,4 @@
-"""Status types and metrics of learning. `neuro.telemetry.schemas` describes the conventions."""
+"""The API schemas and metrics that report on prediction, prefetching and the learned policies.
+
+`neuro.telemetry.schemas` describes the conventions.
+"""

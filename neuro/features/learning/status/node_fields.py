@@ -1,4 +1,6 @@
-"""The fields that prediction and training add to the documents of a node."""
+"""The fields that prediction and training add to a node's status in the admin API, and to the
+dashboard's live updates.
+"""
 
 from __future__ import annotations
 

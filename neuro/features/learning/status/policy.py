@@ -1,4 +1,6 @@
-"""Schemas of the policy endpoint: the learned policies and the staleness budgets."""
+"""Schemas of `GET /api/v1/policy`, which reports on the learned caching policies and on the limits
+for serving stale responses.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Schemas for prefetch results, predicted next requests and recorded access patterns."""
+"""Schemas of the admin API for prefetch results, predicted next requests and the client sessions
+that are recorded as training data.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,9 @@ from neuro.telemetry.stat_declarations import (
 
 PrefetchKind = Literal["next", "subresources", "sequences", "purged"]
 PREFETCH_KINDS: tuple[PrefetchKind, ...] = get_args(PrefetchKind)
-"""The fields of `Prediction` that together count every prefetch once."""
+"""The fields of the status `Prediction` that each count one kind of prefetch. Every prefetch is in
+exactly one of them, so their sum is the total.
+"""
 
 
 _RESULTS = Counter(

@@ -1,4 +1,6 @@
-"""Schemas for what the members of a cluster have learned."""
+"""Schemas of `GET /api/v1/learning`, which reports each cluster node's common click paths, recent
+predictions and learned policies.
+"""
 
 from __future__ import annotations
 
