@@ -4,10 +4,10 @@ A token describes one of the session's last 8 page views, and names no URL. The 
 pretrained once, on generated sites, and works on any site.
 
 A node runs `active_model`, which loads a `model_file` into ONNX Runtime (`inference`). `switch`
-lets the hand rule decide while the model is worse. The other modules need torch or run only
-offline: `network` is the model, `examples` replays page views through the node's own counts,
-`training` fits and runs the weights, and `pretraining` writes the shipped files from
-`generated_sites`.
+lets a hand-written formula, the *hand rule*, decide while the model is worse. The other modules
+need torch or run only offline. `network` is the model, and `examples` turns page views into
+training data with the same code as a node. `training` fits and evaluates the weights, and
+`pretraining` writes the shipped files from `generated_sites`.
 
 Source: Radford et al., "Language Models are Unsupervised Multitask Learners", 2019.
 """

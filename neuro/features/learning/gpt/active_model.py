@@ -1,8 +1,9 @@
-"""The model that a node runs: the cluster's fine-tuned one, or else the pretrained one.
+"""Loads and runs the next-page model: the cluster's fine-tuned GPT-2, or else the pretrained one.
 
-ONNX Runtime is loaded in a thread at the first page view that has candidates, so a node without
-visitors does not pay for it. If a fine-tuned model is damaged or fails, the pretrained one takes
-over. Without ONNX Runtime, the hand rule's probabilities stay in place.
+ONNX Runtime is loaded in a thread at the first page view that has possible next pages, so a node
+without visitors does not pay for it. If a fine-tuned model is damaged or fails, the pretrained one
+takes over. Without ONNX Runtime, the pages keep the probabilities that a hand-written formula has
+given them.
 """
 
 from __future__ import annotations
@@ -31,13 +32,22 @@ _log = logging.getLogger("neuro.learning")
 
 PRETRAINED: Final = "pretrained"
 SHORT_NAME_LENGTH: Final = 12
-"""Characters of a model's name that are displayed."""
+"""A trained model is named by its SHA-256 digest in hex. This many characters of it are
+displayed.
+"""
 CHECK_S: Final = 4.5
-"""Interval of checks for another model. Less than the longest sleep of an idle pipeline."""
+"""The interval at which a node checks whether another prediction model has been activated.
+
+It is shorter than the longest sleep of an idle prediction loop, so the check is due at each wakeup.
+"""
 RETRY_S: Final = 60.0
-"""Time after which loading is tried again if ONNX Runtime could not be unpacked."""
+"""If ONNX Runtime or the prediction model could not be loaded, the node tries again after this
+time.
+"""
 DISABLE_VARIABLE: Final = "NEUROCACHE_DISABLE_GPT"
-"""Set by benchmarks to measure the hand rule, as in a build without ONNX Runtime. Not a setting."""
+"""The environment variable that turns off GPT-2, as in a build without ONNX Runtime. Benchmarks use
+it to measure the hand-written formula for next pages alone. It is not a supported setting.
+"""
 
 
 class _Selection(NamedTuple):
@@ -45,7 +55,9 @@ class _Selection(NamedTuple):
 
     name: str
     mtime_ns: int
-    """Modification time of its file, which changes when a corrupt file is replaced."""
+    """The modification time of the model's file. It changes when a corrupt file is replaced, which
+    makes the node load the model again.
+    """
 
 
 _NO_SELECTION: Final = _Selection("", 0)
@@ -53,7 +65,9 @@ _UNREADABLE_SELECTION: Final = _Selection("", -1)
 
 
 class ActiveModel(Service):
-    """Holder of the loaded model, which follows the selection in the node's model directory."""
+    """Runs the GPT-2 model that predicts next pages, and loads another one in the background
+    whenever the node's model directory marks it as active.
+    """
 
     def __init__(self, model_store: ModelStore | None) -> None:
         self._model_store = model_store
@@ -69,7 +83,11 @@ class ActiveModel(Service):
         self._loading: asyncio.Task[None] | None = None
 
     def request_loading(self, predictions: list[NextPages]) -> bool:
-        """Start the first load if predictions need it, and return whether they must wait for it."""
+        """Start loading the model if it has never been loaded, and one of these page views needs
+        it.
+
+        Returns whether the caller must wait for the load to get the model's probabilities.
+        """
         if self._selected is not None or not any(each.has_inputs for each in predictions):
             return False
         self._is_needed = True
@@ -77,7 +95,10 @@ class ActiveModel(Service):
         return self._is_available
 
     def predict(self, predictions: list[NextPages]) -> None:
-        """Add the model's probabilities to the predictions, if a model is loaded."""
+        """Let GPT-2 assign a probability to each possible next page of these page views, in place.
+
+        If no model is loaded, the pages keep the probabilities of the hand-written formula.
+        """
         self.request_loading(predictions)
         if self._model is not None:
             try:
@@ -86,13 +107,18 @@ class ActiveModel(Service):
                 self._reject(str(error))
 
     def predict_in_steps(self, predictions: list[NextPages]) -> Iterator[None]:
-        """Like `predict`, but yield after each run of the model."""
+        """Let GPT-2 assign probabilities to the possible next pages of these page views, in place.
+
+        Yields after each batch, so that other work can run.
+        """
         for start in range(0, len(predictions), BATCH_MAX):
             self.predict(predictions[start : start + BATCH_MAX])
             yield
 
     def refresh(self) -> None:
-        """Start loading in the background if the selection may have changed. Call it regularly."""
+        """Check in the background whether another prediction model has been activated, and load it
+        if so. Call this regularly; it limits the frequency of the checks itself.
+        """
         is_due = time.monotonic() >= self._check_s or self._is_first_load_due
         if self._is_available and is_due and self._loading is None:
             self._loading = asyncio.create_task(self._reload(), name="load model")
@@ -103,12 +129,16 @@ class ActiveModel(Service):
             await asyncio.wait([self._loading])
 
     def describe(self) -> LoadedModel:
-        """Return the name of the model in use, and why the selected one is not."""
+        """Return the name of the prediction model in use and, if the activated model could not be
+        loaded, the reason.
+        """
         return {"name": self.name, "error": self._error}
 
     @property
     def name(self) -> str:
-        """The short name of the model in use, or "" if there is none."""
+        """The name of the prediction model in use: "pretrained", the start of a fine-tuned model's
+        hash, or "" if none can be run.
+        """
         return self._name[:SHORT_NAME_LENGTH]
 
     @property
@@ -116,7 +146,9 @@ class ActiveModel(Service):
         return self._is_needed and self._selected is None
 
     def _reject(self, reason: str) -> None:
-        """Unload a model that has failed, and make the next `refresh` load the pretrained one."""
+        """Unload a prediction model that has failed while running, and make the next `refresh` load
+        the pretrained one.
+        """
         _log.warning("model failed", extra={"model": self._name, "reason": reason})
         self._unload(reason)
         self._rejected = reason
@@ -143,7 +175,10 @@ class ActiveModel(Service):
             self._check_s = time.monotonic() + CHECK_S
 
     async def _load(self, name: str, error: str) -> None:
-        """Load a fine-tuned model, or the pretrained one if `name` is empty or fails."""
+        """Load the fine-tuned prediction model `name`, or the pretrained one if `name` is empty or
+        that model cannot be loaded. `error` is the reason to report for not using the activated
+        model.
+        """
         try:
             self._model = await asyncio.to_thread(self._open, name)
             self._name = name or PRETRAINED
@@ -159,7 +194,9 @@ class ActiveModel(Service):
                 self._retry_s = time.monotonic() + RETRY_S
 
     def _read_selection(self) -> tuple[_Selection, str]:
-        """Return the selected model, and the error if the selection cannot be read."""
+        """Return which fine-tuned model the model directory marks as active, and an error message
+        if the directory cannot be read.
+        """
         if self._model_store is None:
             return _NO_SELECTION, ""
         try:
@@ -180,7 +217,9 @@ class ActiveModel(Service):
 
 
 def _explain_unavailable() -> str:
-    """Return why this process cannot run any model, or "" if it can."""
+    """Return why this process cannot run any prediction model, for example because ONNX Runtime is
+    missing, or "" if it can.
+    """
     if os.environ.get(DISABLE_VARIABLE):
         return f"`{DISABLE_VARIABLE}` is set"
     return explain_missing("onnxruntime") or ""

@@ -1,5 +1,6 @@
-"""Training examples: page views, replayed through the same counts and candidates as on a node.
+"""Turns a list of page views into training examples for the next-page model.
 
+The views are replayed through the same code that counts clicks and proposes next pages on a node.
 The counts start empty, and each example depends only on earlier views.
 """
 
@@ -18,11 +19,15 @@ if TYPE_CHECKING:
 
 TABLE_BYTES: Final = 96 << 20
 OTHER: Final = native.CANDIDATES_MAX
-"""The label of a view that is followed by a page that is not a candidate, or by none."""
+"""The training label of a page view after which the visitor left, or opened a page that was not
+among the proposed next pages. Any other label is the index of the opened page.
+"""
 
 
 class View(NamedTuple):
-    """One page view. `client` is not 0, and `url` has a scheme and a host."""
+    """One page view in the training data: its time, a client ID that is not 0, and the URL with its
+    scheme and host.
+    """
 
     at_s: float
     client: int
@@ -30,7 +35,9 @@ class View(NamedTuple):
 
 
 class Examples(NamedTuple):
-    """The inputs and outcomes of page views, in time order."""
+    """Training data for the next-page model: for each page view, in time order, the model's inputs
+    and the page that the visitor opened next.
+    """
 
     tokens: np.ndarray  # float16 [views, HISTORY_MAX, TOKEN_SIZE]
     features: np.ndarray  # float16 [views, CANDIDATES_MAX, FEATURE_COUNT]
@@ -40,38 +47,49 @@ class Examples(NamedTuple):
     rule: np.ndarray  # float32 [views, CANDIDATES_MAX]: the hand rule's probabilities
 
     def select(self, part: slice) -> Examples:
-        """Return a range of the examples, without copying them."""
+        """Return a slice of the training examples, without copying their arrays."""
         return Examples(*(column[part] for column in self))
 
 
 class Selection(NamedTuple):
-    """The likeliest pages of one predictor after each view, scored as a node scores them."""
+    """The next pages that one predictor finds likeliest after each page view, and whether the
+    visitor opened them. It scores a model offline in the same way as a node does.
+    """
 
     probabilities: np.ndarray  # float32 [views, SENT_PAGES_MAX]; 0 if there is no such page
     is_clicked: np.ndarray  # bool [views, SENT_PAGES_MAX]
 
     @property
     def is_sent(self) -> np.ndarray:
-        """Whether a node would send each page: bool [views, SENT_PAGES_MAX]."""
+        """Whether each predicted page is likely enough that a node would advise the browser to
+        prefetch it: bool [views, SENT_PAGES_MAX].
+        """
         is_sent: np.ndarray = self.probabilities >= native.SENT_PROBABILITY_MIN
         return is_sent
 
     @property
     def is_used(self) -> np.ndarray:
-        """Whether each view was followed by a page that was sent: bool [views]."""
+        """Whether, after each page view, the visitor opened a page that the browser would have been
+        advised to prefetch: bool [views].
+        """
         is_used: np.ndarray = (self.is_sent & self.is_clicked).any(1)
         return is_used
 
     @property
     def rewards(self) -> np.ndarray:
-        """The used pages minus the price of the sent ones: float64 [views]."""
+        """The predictor's score for each page view: 1 if the visitor next opened a page that the
+        browser would have prefetched, minus `SENT_PROBABILITY_MIN` per prefetched page. float64
+        [views].
+        """
         prices = native.SENT_PROBABILITY_MIN * self.is_sent.sum(1)
         rewards: np.ndarray = self.is_used.astype(float) - prices
         return rewards
 
 
 class _Unlabeled(NamedTuple):
-    """An example whose client has not viewed another page yet."""
+    """A training example that has no label yet, because the replay has not reached its client's
+    next page view.
+    """
 
     row: int
     at_s: float
@@ -79,14 +97,20 @@ class _Unlabeled(NamedTuple):
 
 
 def hash_url(url: bytes) -> int:
-    """Return the key hash of a URL in a table that no node uses."""
+    """Return a 64-bit hash of a URL, which replaces the engine's hash of the cache key when page
+    views are replayed for training.
+    """
     return int.from_bytes(blake2b(url, digest_size=8).digest())
 
 
 def replay(
     views: Sequence[View], links: Mapping[bytes, Sequence[bytes]]
 ) -> Iterator[tuple[native.Navigation, native.NextPages | None]]:
-    """Yield the counts and the prediction after each view; None for a reload or a bot."""
+    """Replay page views through an initially empty predictor, as a node would process them.
+
+    After each view, yields the predictor's state and the possible next pages. The latter are None
+    for a reload or a bot.
+    """
     navigation = native.Navigation(TABLE_BYTES)
     navigation.predicts_requests = False
     for at_s, client, key in views:
@@ -106,7 +130,14 @@ def make_examples(
     links: Mapping[bytes, Sequence[bytes]],
     is_wanted: Callable[[int], bool] = lambda _: True,
 ) -> Examples:
-    """Return the examples of the views with the wanted indexes. The others are only counted."""
+    """Turn page views into training examples, each labeled with the page that its client opened
+    next.
+
+    Args:
+        links: The URLs that each page links to.
+        is_wanted: Whether the view with an index becomes an example. The other views only update
+            the click counts, from which the inputs of later examples are computed.
+    """
     wanted = list(map(is_wanted, range(len(views))))
     examples = _allocate_examples(wanted.count(True))
     count = 0
@@ -131,10 +162,12 @@ def make_examples(
 
 
 def select_likeliest(probabilities: np.ndarray, labels: np.ndarray) -> Selection:
-    """Return the `SENT_PAGES_MAX` likeliest candidates of each example.
+    """Return the `SENT_PAGES_MAX` likeliest next pages of each page view, and whether each was
+    opened.
 
     Args:
-        probabilities: float32 [views, CANDIDATES_MAX].
+        probabilities: Those of the possible next pages: float32 [views, CANDIDATES_MAX].
+        labels: For each view, the index of the page that was opened next.
     """
     candidates = np.argsort(-probabilities, kind="stable")[:, : native.SENT_PAGES_MAX]
     return Selection(

@@ -16,13 +16,17 @@ from neuro.features.learning.gpt.examples import View
 
 LINK_KINDS: Final = ("children", "parent", "siblings", "next", "menu", "related")
 _BEHAVIOR_RANGES: Final = ((0.5, 5), (0.05, 0.6), (0.03, 2), (0.02, 1), (0.05, 1), (0.1, 1.5))
-"""Range of a site's weight for clicks on each kind of link."""
+"""For each kind of link in `LINK_KINDS`, the range from which a generated site draws how strongly
+its visitors prefer such links.
+"""
 _SESSION_VIEWS_MAX: Final = 100
 _SESSION_GAP_S: Final = 10.0
 
 
 class GeneratedSite(NamedTuple):
-    """Page views in time order, and the links of each page if the node could read them."""
+    """The synthetic traffic of one random website: its page views in time order, and the links of
+    each page. `links` is empty for a site whose HTML a node could not parse.
+    """
 
     views: list[View]
     links: dict[bytes, list[bytes]]
@@ -35,7 +39,9 @@ class _Link(NamedTuple):
 
 
 def generate_site(seed: int) -> GeneratedSite:
-    """Return a site with its traffic. Some consist of several unrelated sections."""
+    """Generate a random website and its page views, as pretraining data. Some sites consist of
+    several unrelated sections.
+    """
     random = Random(seed)
     section_count = random.choice((1, 1, 1, 1, 1, 1, 3, 12))
     view_count = _draw_between(random, 600, 20_000) / section_count**0.5
@@ -70,7 +76,9 @@ def _draw_word(random: Random) -> str:
 
 
 class _Section:
-    """A tree of pages. The URLs reveal it fully, partly or not at all."""
+    """A random tree of pages that forms a generated website, or a part of one. The URLs reflect the
+    tree fully, partly or not at all, as on real sites.
+    """
 
     def __init__(self, random: Random, prefix: str) -> None:
         self._random = random
@@ -89,17 +97,22 @@ class _Section:
         self._links: dict[int, list[_Link]] = {}
 
     def draw_pages(self, count: int) -> list[int]:
-        """Draw pages by their appeal."""
+        """Pick `count` random pages of the generated site, the more popular ones more often."""
         return self._random.choices(self.pages, cum_weights=self._cumulative, k=count)
 
     def draw_links_once(self, page: int) -> list[_Link]:
-        """Return a page's links in document order. The first call for a page draws them."""
+        """Return the links of a generated page, in document order. They are chosen at random at the
+        first call for the page, and stay the same afterward.
+        """
         if page not in self._links:
             self._links[page] = self._draw_links(page)
         return self._links[page]
 
     def draw_visible_links(self) -> dict[bytes, list[bytes]]:
-        """Return the links in the HTML of each page. Scripts add some kinds of link."""
+        """Return the links that a parser would find in the HTML of each generated page.
+
+        Some kinds of link are left out at random, as if scripts added them in the browser.
+        """
         visible_kinds = {kind for kind in self._layout if self._random.random() < 0.9}
         visible_links = {}
         for page in self.pages:
@@ -109,7 +122,9 @@ class _Section:
         return visible_links
 
     def _draw_links(self, page: int) -> list[_Link]:
-        """Draw a page's links. Early ones of each kind get more clicks."""
+        """Choose the links of a generated page at random, each with a weight for how often it is
+        clicked. Among links of one kind, such as the menu, earlier ones get more clicks.
+        """
         random = self._random
         parent = self._parents[page]
         siblings = self.children[parent]
@@ -134,7 +149,9 @@ class _Section:
         return links
 
     def _grow_tree(self) -> list[str]:
-        """Add the pages to the tree, and return their paths without a suffix."""
+        """Generate the site's random tree of pages, and return the URL path of each page, without
+        an ending such as `.html`.
+        """
         random = self._random
         stems = [""]
         count = _draw_between(random, 40, 2_000)
@@ -152,7 +169,9 @@ class _Section:
         return stems
 
     def _draw_paths(self, stems: list[str]) -> list[str]:
-        """Draw a URL style, and return the path of each page in that style."""
+        """Choose a random URL style for the generated site, such as nested directories or numbered
+        items, and return the path of each page in that style.
+        """
         random = self._random
         index, suffix = random.choice(
             (("/", "/"), ("/", ".html"), ("/index.html", ".html"), ("", ""))
@@ -170,7 +189,9 @@ class _Section:
 
 
 class _Visitors:
-    """The visitors of one section. Each one varies the behavior of the site."""
+    """Simulates the visitors of a generated website. The site has typical odds of leaving, going
+    back and so on, and each visitor deviates from them at random.
+    """
 
     def __init__(self, random: Random, behavior: Random, section: _Section) -> None:
         self._random = random
@@ -191,7 +212,10 @@ class _Visitors:
         self._entries = section.draw_pages(6)
 
     def visit(self) -> list[int]:
-        """Return the pages that the server sees of one visit."""
+        """Simulate one visit, and return the numbers of the pages that it requests from the server.
+
+        Pages that the browser shows from its own cache after going back are left out.
+        """
         random = self._random
         kinds = [weight * random.lognormvariate(0, 0.9) for weight in self._kinds]
         leaving, going_back, repeating, searching = (

@@ -9,15 +9,16 @@ from neuro.features.learning.gpt.model_file import GRAPH_FILE, WEIGHTS_LOCATION,
 from neuro.features.learning.gpt.onnx_runtime import OnnxError, Session
 
 BATCH_MAX: Final = 32
-"""Page views per run, which bounds the working memory."""
+"""The most page views that one run of GPT-2 processes, which bounds its working memory."""
 _ERROR_CHARS_MAX: Final = 200
 
 
 class OnnxModel:
-    """A loaded model. It runs on the calling thread."""
+    """The next-page model, loaded into ONNX Runtime. Inference runs on the calling thread."""
 
     def __init__(self, model: Model) -> None:
-        """Load a model. The first call takes 0.1 to 1 s, so do not make it on an event loop.
+        """Load the next-page model into ONNX Runtime. The first load in a process takes 0.1 to 1 s,
+        so do not call this on an event loop.
 
         Raises:
             ModelInvalid: ONNX Runtime rejects the graph or the weights.
@@ -29,7 +30,9 @@ class OnnxModel:
             raise _describe_failure(error) from error
 
     def predict(self, predictions: list[native.NextPages]) -> None:
-        """Add the model's probabilities to the predictions that have inputs.
+        """Run GPT-2 on page views, and store the probability of each possible next page in place.
+
+        Views for which no model inputs were computed are skipped.
 
         Raises:
             ModelInvalid: The network fails, or its output is not a probability.

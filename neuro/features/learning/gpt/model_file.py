@@ -20,10 +20,14 @@ from neuro.errors import NeuroCacheError
 SUFFIX: Final = ".model"
 PRETRAINED_FILE: Final = Path(__file__).with_name("pretrained") / f"next_page{SUFFIX}"
 EXAMPLES_MAX: Final = 24_000
-"""The latest page views, on which a model is fine-tuned and tested. Each takes about 3 kB."""
+"""The number of the latest page views on which the next-page model is fine-tuned and tested. Each
+takes about 3 kB of memory.
+"""
 GRAPH_FILE: Final = PRETRAINED_FILE.with_suffix(".onnx")
 WEIGHTS_LOCATION: Final = "weights"
-"""The name under which the graph refers to the weights, as ONNX external data."""
+"""The file name under which the model's ONNX graph refers to its weights (ONNX external data). No
+such file exists: the weights are passed from memory.
+"""
 MODEL_BYTES_MAX: Final = 1 << 20
 _TAG: Final = b"neurocache-gpt2"
 
@@ -35,7 +39,9 @@ class ModelInvalid(NeuroCacheError):
 
 
 class Model(NamedTuple):
-    """The content of a model file."""
+    """The content of a file with a trained next-page model: its weights, and a report of its
+    training.
+    """
 
     weights: bytes
     """All parameters of `network.NextPageGpt2` in their order, as little-endian float32."""
@@ -48,13 +54,16 @@ def hash_model(data: bytes) -> str:
 
 
 def encode_model(model: Model) -> bytes:
-    """Return the file: a line with the tag, version and CRC-32, a line of JSON, and the weights."""
+    """Serialize a trained model as a file: a line with the format tag, version and CRC-32, a line
+    with the training report as JSON, and then the weights.
+    """
     body = json.dumps(model.report).encode() + b"\n" + model.weights
     return b"%b %d %08x\n%b" % (_TAG, native.INPUT_VERSION, zlib.crc32(body), body)
 
 
 def decode_model(data: bytes) -> Model:
-    """Parse a model file that must fit the shipped graph.
+    """Parse the file of a trained next-page model, and check that its weights fit the network of
+    this version of the program.
 
     Raises:
         ModelInvalid: The file is corrupt, or is for another version of the program.
@@ -71,7 +80,7 @@ def decode_model(data: bytes) -> Model:
 
 
 def read_pretrained() -> Model:
-    """Return the shipped model.
+    """Read the pretrained next-page model that ships with the program.
 
     Raises:
         ModelInvalid: The installation is damaged.

@@ -23,7 +23,9 @@ from neuro.util.atomic_files import replace_file
 _ACTIVE: Final = "active"
 _NAME: Final = re.compile(r"[0-9a-f]{64}")
 FILES_MAX: Final = 8
-"""Files kept, twice the size of the cluster's registry. The oldest inactive ones are deleted."""
+"""The number of trained model files that a node keeps on disk, twice as many as the cluster keeps.
+The oldest ones are deleted, except for the active model.
+"""
 
 
 class ModelStore:
@@ -69,7 +71,9 @@ class ModelStore:
             return 0
 
     def find_active(self) -> str:
-        """Return the name of the active model, or "" if there is none."""
+        """Return the hash of the fine-tuned model that the directory marks as active, or "" if
+        there is none, so that the pretrained model applies.
+        """
         try:
             name = (self.directory / _ACTIVE).read_text("ascii").strip()
         except FileNotFoundError, UnicodeDecodeError:
@@ -77,7 +81,10 @@ class ModelStore:
         return name if _NAME.fullmatch(name) else ""
 
     def activate(self, name: str) -> None:
-        """Verify a model and mark it as active. An empty name deactivates the current one.
+        """Verify the stored model with the hash `name`, and mark it as the one for this node to
+        run.
+
+        An empty name returns to the pretrained model.
 
         Raises:
             ModelInvalid: The model is corrupt.

@@ -2,8 +2,9 @@
 
 The transformer has the blocks, shapes and parameter names of Hugging Face's `GPT2Model`, and a test
 compares it with values from `transformers`. A linear layer replaces the token embedding, because a
-token is a vector of features. The last hidden state defines a small network that scores each
-candidate, so it can weigh the features differently on each site and for each visitor.
+token is a vector of features that describe one page view. The last hidden state defines a small
+network that scores each possible next page, so it can weigh the features differently on each site
+and for each visitor.
 
 Source: Radford et al., "Language Models are Unsupervised Multitask Learners", 2019, section 2.3;
 huggingface/transformers, models/gpt2/modeling_gpt2.py.
@@ -120,7 +121,9 @@ class Transformer(nn.Module):
 
 
 class NextPageGpt2(nn.Module):
-    """Scores the candidates for the next page, given the session's last views."""
+    """A GPT-2 that scores the pages which a visitor may open next, given the visitor's last page
+    views.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -133,13 +136,15 @@ class NextPageGpt2(nn.Module):
         nn.init.normal_(self.head.weight, std=_INIT_STD / 10)
 
     def forward(self, tokens: Tensor, features: Tensor) -> Tensor:
-        """Return the logits of the candidates, followed by that of "another page, or none".
+        """Return a logit for each possible next page, followed by one for "another page, or none".
 
         `_core/parts/navigation_model_inputs.pxi` names the values on the last axis of each input.
 
         Args:
-            tokens: float32 [batch, HISTORY_MAX, TOKEN_SIZE], with the newest view last.
-            features: float32 [batch, CANDIDATES_MAX, FEATURE_COUNT]. The first is 0 for padding.
+            tokens: The visitor's last page views, newest last: float32 [batch, HISTORY_MAX,
+                TOKEN_SIZE].
+            features: The possible next pages: float32 [batch, CANDIDATES_MAX, FEATURE_COUNT]. A row
+                whose first feature is 0 is padding.
 
         Returns:
             float32 [batch, CANDIDATES_MAX + 1].

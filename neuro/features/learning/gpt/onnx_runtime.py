@@ -46,7 +46,9 @@ _FUNCTIONS: Final = {
     "ReleaseSessionOptions": (100, "p"),
     "AddExternalInitializersFromFilesInMemory": (279, "ppppn"),
 }
-"""The position of each function in `OrtApi`, and its parameters as keys of `_TYPES`."""
+"""For each function of ONNX Runtime's C API that is used: its position in the function table
+`OrtApi`, and its parameter types, one letter of `_TYPES` each.
+"""
 
 
 class OnnxError(Exception):
@@ -54,7 +56,9 @@ class OnnxError(Exception):
 
 
 class _Api:
-    """The loaded library with its environment, which last until the process exits."""
+    """The ONNX Runtime shared library, loaded with ctypes, and its global environment object. Both
+    last until the process exits.
+    """
 
     def __init__(self) -> None:
         try:
@@ -95,10 +99,13 @@ def _make_array(kind: Any, *items: object) -> object:
 
 
 class Session:
-    """A graph with its weights. It runs on the calling thread, without the GIL."""
+    """An ONNX Runtime inference session: a network with its weights. It runs on the calling thread,
+    and releases the GIL meanwhile.
+    """
 
     def __init__(self, graph: bytes, weights_location: str, weights: bytes) -> None:
-        """Load a graph whose initializers refer to an external file with these weights.
+        """Load an ONNX graph whose weights are stored externally, under the file name
+        `weights_location`. `weights` is the content of that file.
 
         Raises:
             OnnxError: The graph or the weights are invalid.
@@ -132,10 +139,13 @@ class Session:
     def run(
         self, inputs: Mapping[bytes, tuple[bytes, Sequence[int]]], name: bytes, shape: Sequence[int]
     ) -> bytes:
-        """Return the output with this name and shape, or raise `OnnxError`.
+        """Run the network, and return the float32 data of the output with this name and shape.
 
         Args:
             inputs: The data and the shape of each input, by name.
+
+        Raises:
+            OnnxError: ONNX Runtime has failed.
         """
         output = ctypes.create_string_buffer(_FLOAT_BYTES * math.prod(shape))
         with contextlib.ExitStack() as stack:
@@ -155,7 +165,9 @@ class Session:
         return output.raw
 
     def _wrap(self, stack: contextlib.ExitStack, data: Any, shape: Sequence[int]) -> c_void_p:
-        """Return a tensor that borrows `data` until the stack is closed."""
+        """Wrap `data` in an ONNX Runtime tensor without copying it. The tensor is released when
+        `stack` is closed.
+        """
         api = self._api
         layout = (_make_array(c_int64, *shape), len(shape), _FLOAT)
         tensor = api.create(

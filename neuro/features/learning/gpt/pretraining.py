@@ -35,7 +35,9 @@ LEARNING_RATE: Final = 0.004
 
 
 class _Probabilities(torch.nn.Module):
-    """The function that a node runs."""
+    """The next-page network followed by a softmax, as it is exported to ONNX for nodes to run. It
+    returns the probability of each possible next page.
+    """
 
     def __init__(self, network: NextPageGpt2) -> None:
         super().__init__()
@@ -46,14 +48,20 @@ class _Probabilities(torch.nn.Module):
 
 
 def sample_site(seed: int) -> Examples:
-    """Return a random sample of the examples of one generated site."""
+    """Generate a random website from `seed`, and return a sample of its page views as training
+    examples.
+    """
     views, links = generate_site(seed)
     wanted = set(Random(seed).sample(range(len(views)), min(len(views), EXAMPLES_PER_SITE)))
     return make_examples(views, links, wanted.__contains__)
 
 
 def export_graph(network: NextPageGpt2) -> bytes:
-    """Return the ONNX graph, whose initializers point into the result of `dump_weights`."""
+    """Export the next-page network as an ONNX graph without its weights.
+
+    The graph refers to them by their offsets in the result of `dump_weights`, so all trained models
+    can share it.
+    """
     inputs = {
         "tokens": torch.zeros(2, native.HISTORY_MAX, native.TOKEN_SIZE),
         "features": torch.zeros(2, native.CANDIDATES_MAX, native.FEATURE_COUNT),
@@ -86,7 +94,9 @@ def export_graph(network: NextPageGpt2) -> bytes:
 
 
 def main() -> None:
-    """Pretrain the model, and replace the shipped files."""
+    """Pretrain the next-page model on generated websites, and overwrite the graph and the weights
+    that ship with the program.
+    """
     torch.set_num_threads(1)
     torch.manual_seed(0)
     columns = zip(*map(sample_site, range(SITE_COUNT)), strict=True)

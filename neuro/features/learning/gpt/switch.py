@@ -1,8 +1,9 @@
-"""The choice between GPT-2 and the hand rule, by their recent reward on this node.
+"""Chooses whether GPT-2 or a hand-written formula predicts next pages, by their recent scores.
 
-The reward is 1 for each sent page that is opened next, minus `native.SENT_PROBABILITY_MIN` for each
-sent page (_core/parts/navigation_scores.pxi). GPT-2 keeps running while the hand rule decides, so
-both are always scored on the same page views.
+The formula is called the *hand rule*. Each predictor selects pages for the browser to prefetch. Its
+reward is 1 for each such page that is opened next, minus `native.SENT_PROBABILITY_MIN` for each
+selected page (_core/parts/navigation_scores.pxi). GPT-2 keeps running while the hand rule decides,
+so both are always scored on the same page views.
 """
 
 from __future__ import annotations
@@ -18,13 +19,16 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.learning")
 
 TOLERANCE: Final = 5.0
-"""Recent reward, in opened pages, by which GPT-2 may trail the hand rule and still decide. It
-returns only once it leads, so that two equal predictors do not alternate at every click.
+"""By how many correctly predicted pages GPT-2's recent score may trail that of the hand-written
+formula before the formula takes over. GPT-2 returns only once it leads, so that two equal
+predictors do not alternate at every click.
 """
 
 
 class ModelSwitch:
-    """Controller of `Navigation.may_model_decide`."""
+    """Lets GPT-2 predict the next pages while it scores about as well as the hand-written formula
+    or better, and otherwise the formula. It sets `Navigation.may_model_decide`.
+    """
 
     def __init__(self, navigation: Navigation, model_name: str) -> None:
         self._navigation = navigation
@@ -33,15 +37,18 @@ class ModelSwitch:
 
     @property
     def recent_gain(self) -> float:
-        """GPT-2's recent reward minus that of the hand rule, per page view."""
+        """How much better GPT-2 has recently predicted next pages than the hand-written formula:
+        the difference in their rewards, per page view.
+        """
         return self._gain.mean
 
     def review(self, model_name: str) -> None:
-        """Add the new outcomes to the score, and switch if necessary. Call it regularly.
+        """Score GPT-2 and the hand-written formula on the latest clicks, and switch which of them
+        predicts the next pages if necessary. Call this regularly.
 
         Args:
-            model_name: The loaded model, or "" if there is none. Another model starts without the
-                score of its predecessor.
+            model_name: The loaded model, or "" if there is none. A newly loaded model starts
+                without the score of its predecessor.
         """
         self._gain.add(*self._navigation.scores.pop_gain())
         if model_name and model_name != self._model_name:

@@ -1,4 +1,4 @@
-"""Fits GPT-2 to examples, and runs it on held-out ones."""
+"""Trains the GPT-2 that predicts next pages, and runs it on test examples, with PyTorch."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _WARM_UP_SHARE: Final = 0.1
 
 
 def load_network(weights: bytes) -> NextPageGpt2:
-    """Return a network with the weights of a model file."""
+    """Create the next-page network in PyTorch, with the weights from a model file."""
     network = NextPageGpt2()
     vector = torch.frombuffer(bytearray(weights), dtype=torch.float32)
     torch.nn.utils.vector_to_parameters(vector, network.parameters())
@@ -31,7 +31,7 @@ def load_network(weights: bytes) -> NextPageGpt2:
 
 
 def dump_weights(network: NextPageGpt2) -> bytes:
-    """Return a network's weights for a model file."""
+    """Serialize the weights of the next-page network as float32 values, for a model file."""
     return torch.nn.utils.parameters_to_vector(network.parameters()).detach().numpy().tobytes()
 
 
@@ -44,7 +44,8 @@ def fit(
     seed: int = 0,
     on_progress: Callable[[float, float], None] = lambda *_: None,
 ) -> None:
-    """Minimize the cross-entropy of the next view, in place.
+    """Train the network in place to predict the page that follows each page view, by minimizing the
+    cross-entropy.
 
     Args:
         on_progress: Receives the completed fraction of the steps, and the loss in nats.
@@ -68,7 +69,9 @@ def fit(
 
 @torch.no_grad()
 def predict(network: torch.nn.Module, examples: Examples) -> Selection:
-    """Return the network's likeliest pages after each example."""
+    """Run the network on test page views, and return its likeliest next pages for each, with
+    whether the visitor opened them.
+    """
     count = len(examples.labels)
     batches = np.array_split(np.arange(count), count // BATCH + 1)
     logits = torch.cat([_compute_logits(network, examples, rows) for rows in batches])
