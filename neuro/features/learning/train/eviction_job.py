@@ -22,14 +22,18 @@ if TYPE_CHECKING:
 REQUESTS_MIN: Final = 10_000
 HELD_OUT_SHARE: Final = 0.3
 BLOCKS: Final = 10
-"""Consecutive parts of the held-out requests, which count as independent."""
+"""The test requests for a fine-tuned eviction policy are split into this many consecutive blocks.
+The confidence interval of the improvement treats the blocks as independent samples.
+"""
 ITERATIONS: Final = 40
 GAIN_MIN: Final = 0.005
-"""Relative reduction of the miss cost that justifies a change of the weights."""
+"""A fine-tuned eviction policy replaces the current one only if it lowers the cost of misses by at
+least this fraction.
+"""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the training process with command-line arguments, and return the exit code."""
+    """Run the process that fine-tunes the eviction policy, and return its exit code."""
     parser = argparse.ArgumentParser(prog="neurocache train-job eviction", description=__doc__)
     parser.add_argument("--goal", choices=("latency", "hits", "bytes"), required=True)
     parser.add_argument("--capacity", type=int, required=True, help="cache size in bytes")
@@ -40,7 +44,10 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
-    """Fine-tune and evaluate the actor. Return its `weights` in hex, `is_won` and a `summary`.
+    """Fine-tune the eviction policy on the older sampled requests, and test it on the newer ones.
+
+    Returns:
+        The new `weights` in hex, whether they beat the current policy (`is_won`), and a `summary`.
 
     Raises:
         NotEnoughData: There are too few requests.
@@ -73,7 +80,12 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def evaluate(scenario: Scenario, first: int, weights: bytes, rival: bytes | None) -> dict[str, Any]:
-    """Compare two policies and the formula by the cost of their misses from request `first` on."""
+    """Simulate a cache with new eviction weights, with the current ones (`rival`) and with the
+    fixed formula, and compare the cost of their misses.
+
+    The requests before index `first` only warm the caches. Returns a `summary`, and in `is_won`
+    whether the new weights are significantly better than the current ones.
+    """
     import numpy as np  # noqa: PLC0415
 
     from neuro.features.learning.eviction import traces  # noqa: PLC0415

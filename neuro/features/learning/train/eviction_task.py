@@ -1,6 +1,6 @@
-"""Automatic fine-tuning of the eviction actor on a sample of the node's own requests.
+"""Automatic fine-tuning of the learned eviction policy on a sample of the requests to this node.
 
-Each node trains for itself, because its cache size and its share of the traffic are its own.
+Each node trains for itself, because nodes differ in cache size and in the traffic that they get.
 """
 
 from __future__ import annotations
@@ -17,11 +17,15 @@ if TYPE_CHECKING:
     from neuro.features.learning.eviction.service import EvictionService
 
 REQUESTS_MIN: Final = 60_000
-"""Newly sampled requests from which a job starts."""
+"""The number of newly sampled requests that a node needs to start fine-tuning its eviction
+policy.
+"""
 
 
 class EvictionTask:
-    """The `TrainingTask` of the eviction actor."""
+    """Supplies the data for fine-tuning the eviction policy in a child process, and activates the
+    result if it is better. It implements `TrainingTask`.
+    """
 
     name = "eviction"
     title = "Eviction policy fine-tuning"
@@ -33,7 +37,9 @@ class EvictionTask:
         self._used_count = 0
 
     def status(self) -> TaskStatus:
-        """Return the number of requests that no job has used."""
+        """Return how many sampled requests are available that no earlier fine-tuning of the
+        eviction policy has used, and whether fine-tuned weights are in use.
+        """
         eviction = self._eviction
         unused_count = eviction.sampled.stop - self._used_count
         return TaskStatus(
@@ -45,7 +51,9 @@ class EvictionTask:
         )
 
     async def prepare(self, directory: Path) -> Sequence[str]:
-        """Write the sample and the active weights, and return the job's arguments."""
+        """Write the sampled requests and the current eviction weights to `directory`, and return
+        the command-line arguments of the training process.
+        """
         requests, capacity_bytes = self._eviction.read_sample()
         weights = self._eviction.weights
 
@@ -60,7 +68,9 @@ class EvictionTask:
         ]
 
     async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:  # noqa: ARG002
-        """Activate a winner."""
+        """Activate the fine-tuned eviction weights if they have beaten the current policy in the
+        test.
+        """
         self._used_count = self._eviction.sampled.stop
         if result["is_won"]:
             await self._eviction.activate(bytes.fromhex(result["weights"]))

@@ -36,13 +36,17 @@ if TYPE_CHECKING:
     from neuro.features.learning.sessions.access_log_parser import AccessRecord
 
 VIEWS_MAX: Final = 200_000
-"""The latest page views, which are replayed to build the counts."""
+"""The number of the latest page views that a training job replays to rebuild the click counts, from
+which the model's inputs are computed.
+"""
 EXAMPLES_MIN: Final = 1_000
 HELD_OUT_SHARE: Final = 0.25
 EPOCHS: Final = 8
 LEARNING_RATE: Final = 0.001
 GAIN_MIN: Final = 0.005
-"""Gain in reward per click that justifies a change of the model."""
+"""A fine-tuned next-page model replaces the current one only if its reward per click is higher by
+at least this much. A correctly predicted click has a reward of about 1.
+"""
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -58,10 +62,13 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
-    """Fine-tune, evaluate and store a model, and return its `name` and training `report`.
+    """Fine-tune the next-page model on access logs, test it against the current one, and store it.
+
+    Returns:
+        The new model's `name` and its training `report`.
 
     Raises:
-        NotEnoughData: Too few page views have a candidate.
+        NotEnoughData: Too few page views have a possible next page.
     """
     progress = ProgressReporter()
     views, log_stats = read_views(options.logs, progress)
@@ -91,20 +98,24 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def make_latest_examples(views: Sequence[View], links: Mapping[bytes, Sequence[bytes]]) -> Examples:
-    """Return the examples of the last `EXAMPLES_MAX` views. Earlier ones only build the counts."""
+    """Turn the last `EXAMPLES_MAX` page views into training examples. Earlier views only contribute
+    to the click counts, from which the model's inputs are computed.
+    """
     from neuro.features.learning.gpt.examples import make_examples  # noqa: PLC0415
 
     return make_examples(views, links, lambda index: index >= len(views) - EXAMPLES_MAX)
 
 
 def split_examples(examples: Examples) -> tuple[Examples, Examples]:
-    """Return the older examples for `fine_tune`, and the newer ones for `evaluate`."""
+    """Split the examples by time into an older training set and a newer test set."""
     split = int(len(examples.labels) * (1 - HELD_OUT_SHARE))
     return examples.select(slice(split)), examples.select(slice(split, None))
 
 
 def fine_tune(examples: Examples, seed: int, on_progress: Callable[[float, float], None]) -> bytes:
-    """Return the pretrained weights after training on `examples`."""
+    """Train the next-page model on `examples`, starting from the pretrained weights, and return the
+    new weights.
+    """
     from neuro.features.learning.gpt import training  # noqa: PLC0415
 
     network = training.load_network(read_pretrained().weights)
@@ -121,9 +132,11 @@ def fine_tune(examples: Examples, seed: int, on_progress: Callable[[float, float
 
 
 def evaluate(examples: Examples, weights: bytes, rival_weights: bytes) -> dict[str, Any]:
-    """Compare two models and the hand rule by the reward of the pages that a node would send.
+    """Compare a new next-page model with the current one and with the hand-written formula.
 
-    The new model wins if it is significantly better than its rival, and not worse than the rule.
+    Each is scored on the test examples by whether visitors opened the pages that it would have had
+    browsers prefetch. The result's `is_won` is true if the new model is significantly better than
+    the current one, and not worse than the formula.
     """
     from neuro.features.learning.gpt import training  # noqa: PLC0415
     from neuro.features.learning.gpt.examples import select_likeliest  # noqa: PLC0415
@@ -156,7 +169,8 @@ def evaluate(examples: Examples, weights: bytes, rival_weights: bytes) -> dict[s
 
 
 def _find_gain_bounds(clients: list[int], gains: list[float], clicks: int) -> tuple[float, float]:
-    """Return the 95% confidence interval of the gain in reward per click, within -1 to 1.
+    """Return the 95% confidence interval of how much higher the new model's reward per click is
+    than the previous model's, clamped to -1 to 1.
 
     The sample consists of clients, because the clicks of one client are not independent.
 
@@ -183,7 +197,9 @@ def _read_links(file: Path | None) -> dict[bytes, list[bytes]]:
 
 
 def _read_rival(active_file: Path | None) -> Model:
-    """Return the model to beat: the active one if it is usable, or else the pretrained one."""
+    """Return the model that a newly trained one must beat: the active one if its file is usable, or
+    else the pretrained one.
+    """
     pretrained = read_pretrained()
     if active_file is None:
         return pretrained
@@ -194,7 +210,8 @@ def _read_rival(active_file: Path | None) -> Model:
 
 
 def read_views(files: list[Path], progress: ProgressReporter) -> tuple[list[View], dict[str, Any]]:
-    """Return the latest page views in access logs in time order, and counts of the other lines.
+    """Read access logs, and return their latest page views in time order, with statistics on the
+    lines that were read, unparsable or excluded.
 
     Clients are reduced to hashes that are meaningless outside this process.
     """

@@ -1,11 +1,11 @@
 """Automatic fine-tuning of GPT-2 on the sessions that the cluster has recorded.
 
-Once there is enough data, a node that can train claims the role of trainer. The claim ends with the
-node's lease, or when it can no longer train, and another node then takes over. A node without peers
-has no lease, and is the trainer without a claim. The trainer publishes its state through the
-replicated store, and the other nodes display that state. A finished job is repeated only when there
-are enough new page views. `neuro.features.learning.train.service` runs the job, and `model_sync`
-distributes a winner.
+Once there is enough data, a node that can train claims the role of *trainer*. The claim ends with
+the node's membership lease, or when it can no longer train, and another node then takes over. A
+node without peers has no lease, and is the trainer without a claim. The trainer publishes its state
+through the replicated store, and the other nodes display that state. A finished job is repeated
+only when there are enough new page views. `neuro.features.learning.train.service` runs the job, and
+`model_sync` distributes the new model if it is better.
 """
 
 from __future__ import annotations
@@ -44,9 +44,12 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.learning")
 
 PAGE_VIEWS_MIN: Final = 2_000
-"""New page views from which a job starts. Sessions without a click do not count."""
+"""The number of new page views that the cluster must record before GPT-2 is fine-tuned. Sessions
+with only one page view do not count.
+"""
 NEW_SHARE_MIN: Final = 0.25
-"""The new page views that another job requires, as a fraction of the last job's page views.
+"""The new page views that are needed to fine-tune GPT-2 again, as a fraction of those that the last
+training job used.
 
 For example, after a job with 40,000 page views, the next one needs 10,000 new ones instead of
 `PAGE_VIEWS_MIN`.
@@ -58,21 +61,30 @@ _LINKED_PAGES_MAX: Final = 4_096
 _NAME: Final = "models/training"
 _TRAINER: Final = "models/trainer"
 _CONSTANT_DETAILS: Final = {"collecting": "", "training": "in progress"}
-"""Replacements for the details that change all the time, which would fill the replicated log."""
+"""The status texts that the training node publishes to the cluster in these states, instead of its
+progress. That changes all the time, and would fill the replicated log.
+"""
 
 
 class _Shared(NamedTuple):
-    """The replicated state of training."""
+    """The state of GPT-2 fine-tuning that the training node publishes to the other cluster
+    nodes.
+    """
 
     state: TrainingState = "collecting"
     detail: str = ""
     sequence: int = 0
-    """Last batch of sessions that a finished job has used."""
+    """The sequence number of the last batch of recorded sessions that a finished training job has
+    used. Only later batches count as new data.
+    """
     required: int = PAGE_VIEWS_MIN
 
 
 class GptTask(Service):
-    """The `TrainingTask` of the next-page model."""
+    """Supplies the recorded sessions for fine-tuning GPT-2 in a child process, and activates the
+    result on all nodes if it is better. It also elects the one node that trains. It implements
+    `TrainingTask`.
+    """
 
     name = "gpt"
     title = "GPT-2 fine-tuning"
@@ -86,7 +98,9 @@ class GptTask(Service):
         models: ModelSync,
         plane: ClusterControlPlane | None,
     ) -> None:
-        """Create the task. `plane` is None if sessions are not recorded."""
+        """Create the task that fine-tunes GPT-2. `plane` gives access to the sessions that the
+        cluster has recorded, and is None if there are none.
+        """
         self._service = service
         self._predictor = predictor
         self._models = models
@@ -97,18 +111,24 @@ class GptTask(Service):
         self._collected = 0
         self._counted_after = 0
         self._counted_until = 0
-        """`_collected` covers the batches between these two sequence numbers."""
+        """The sequence number of the last batch of recorded sessions whose page views are counted
+        in `_collected`. The count starts after the batch `_counted_after`.
+        """
         self._job_sequence = 0
         self._job_rival = ""
         self._writing = asyncio.Lock()
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        """Count the recorded page views, and publish the state of training."""
+        """While the service runs, count the page views that are available for fine-tuning GPT-2. If
+        this node is the one that trains, publish its state to the cluster.
+        """
         async with run_tasks(self._run):
             yield
 
     def status(self) -> TaskStatus:
-        """Return the amount of new data, and the trainer's state if that is another node."""
+        """Return how many new page views are available for fine-tuning GPT-2. If another node
+        trains for the cluster, the result also has that node's state.
+        """
         shared = self._read_shared()
         error = self._missing or self._predictor.model.describe()["error"]
         collected = self._collected if self._counted_after == shared.sequence else 0
@@ -134,7 +154,9 @@ class GptTask(Service):
         )
 
     async def prepare(self, directory: Path) -> Sequence[str]:
-        """Write the recorded page views as a JSON access log, and return the job's arguments."""
+        """Write the recorded page views to `directory` as a JSON access log, together with the
+        pages' links, and return the command-line arguments of the process that fine-tunes GPT-2.
+        """
         self._job_sequence, views = self._read_views(0, views_min=1)
         self._job_rival = self._models.active_name
         log = directory / "sessions"
@@ -154,7 +176,10 @@ class GptTask(Service):
         return ["--models", str(directory), "--links", str(directory / "links"), *rival, str(log)]
 
     async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:
-        """Activate a winner on all nodes, unless another model was activated in the meantime."""
+        """Add a fine-tuned GPT-2 to the cluster if it has beaten the current model in the test.
+
+        It is also activated on all nodes, unless another model was activated during the training.
+        """
         report = result["report"]
         if report["is_won"]:
             data = await asyncio.to_thread(ModelStore(directory).read, result["name"])
@@ -186,7 +211,11 @@ class GptTask(Service):
         await self._publish(state=own["state"], detail=detail)
 
     async def _read_links(self, pages: list[str]) -> dict[str, list[str]]:
-        """Return the links of pages, which access patterns lack. Unknown targets are empty."""
+        """Return the links of each page as this node's predictor knows them, for training.
+
+        The recorded sessions do not include links. A link to a URL that the predictor does not know
+        is an empty string.
+        """
         links = {}
         urls = self._predictor.navigation.urls
         for count, name in enumerate(pages, 1):
@@ -199,7 +228,9 @@ class GptTask(Service):
         return links
 
     def _find_trainer(self) -> int | None:
-        """Return the ID of the node that holds the role, or None if it is vacant."""
+        """Return the ID of the node that fine-tunes GPT-2 for the cluster, or None if no live node
+        has claimed that role.
+        """
         if self._plane is None:
             return None
         if not self._plane.has_peers:
@@ -211,7 +242,8 @@ class GptTask(Service):
         return next((node.id for node in nodes if _make_claim(node) == claim), None)
 
     async def _claim(self) -> bool:
-        """Claim the vacant role of trainer or give it up, and return whether this node holds it.
+        """Claim the role of the one node that fine-tunes GPT-2 if it is vacant, or give it up if
+        this node can no longer train. Returns whether this node holds the role.
 
         Several nodes may write their claims at the same time, and the last write wins. A node that
         has just written one therefore returns False, and reads the winner at its next call.
@@ -236,7 +268,11 @@ class GptTask(Service):
         return True
 
     async def _count(self, shared: _Shared) -> None:
-        """Add the page views of new sessions with a click, until there are enough."""
+        """Count the page views in newly recorded sessions, until there are enough to fine-tune
+        GPT-2.
+
+        Sessions with only one page view do not count.
+        """
         if self._counted_after != shared.sequence:
             self._collected = 0
             self._counted_after = self._counted_until = shared.sequence
@@ -252,10 +288,15 @@ class GptTask(Service):
     def _read_views(
         self, after: int, *, views_min: int
     ) -> tuple[int, Iterator[tuple[bytes, float, str]]]:
-        """Return the last batch's sequence number, and an iterator for use in another thread.
+        """Read the page views that the cluster has recorded as training data.
 
         Args:
+            after: Only batches of sessions with a higher sequence number are read.
             views_min: Sessions with fewer page views are skipped.
+
+        Returns:
+            The last batch's sequence number, and an iterator over the views that may be consumed in
+            another thread.
         """
         if self._patterns is None:
             return after, iter(())
@@ -292,7 +333,8 @@ def _make_claim(node: NodeInfo) -> bytes:
 def find_page_views(
     sessions: Iterable[AccessPattern], erasures: Sequence[Erasure]
 ) -> Iterator[tuple[bytes, float, str]]:
-    """Yield the client ID, Unix time and URL of each page view that has not been erased.
+    """Yield the client ID, Unix time and URL of each page view in recorded sessions, except for the
+    URLs that an operator has erased since.
 
     The iterator sleeps regularly, to release the GIL for the event loop.
     """

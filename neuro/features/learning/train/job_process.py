@@ -1,4 +1,4 @@
-"""The parent's side of a training process, shared by the node and by `ctl`.
+"""Starts a training process and reads its messages, for both the node and `neurocache ctl`.
 
 `job_reporting` is the child's side, and describes the messages.
 """
@@ -17,16 +17,20 @@ if TYPE_CHECKING:
 
 NICE_MAX: Final = 19
 MESSAGE_BYTES_MAX: Final = 4 << 20
-"""Longest message. The largest ones contain the weights of a policy, which are below 1 MiB."""
+"""The longest JSON line that is read from a training process. The largest ones contain the weights
+of a policy, which are below 1 MiB.
+"""
 
 
 class JobProcess:
-    """A running `neurocache train-job`. The kernel kills it when the creating thread exits."""
+    """A child process that trains a model (`neurocache train-job`). The kernel kills it when the
+    thread that has started it exits.
+    """
 
     def __init__(
         self, job: str, args: Sequence[str], nice: int, stderr: IO[bytes] | None = None
     ) -> None:
-        """Start a job, with its CPU priority lowered by `nice`.
+        """Start the training process named `job`, with its CPU priority lowered by `nice`.
 
         Raises:
             OSError: The process cannot be created.
@@ -39,7 +43,8 @@ class JobProcess:
             os.setpriority(os.PRIO_PROCESS, self.pid, min(os.nice(0) + nice, NICE_MAX))
 
     def wait(self, on_message: Callable[[dict[str, Any]], None]) -> dict[str, Any]:
-        """Pass on the job's messages until it exits. Other output is ignored.
+        """Wait for the training process to exit, and pass each JSON object that it prints to
+        `on_message`. Other output is ignored.
 
         Returns:
             The last message, which has the result or an `error` unless the job has crashed. Its
@@ -59,5 +64,7 @@ class JobProcess:
         return {**last, "status": child.returncode}
 
     def kill(self) -> None:
-        """Kill the job if it is still running. May be called while another thread waits."""
+        """Kill the training process if it is still running. This may be called while another thread
+        is in `wait`.
+        """
         self._child.kill()

@@ -21,7 +21,9 @@ STATUSES: Final = frozenset((200, 206, 304))
 def read_logs(
     files: Sequence[Path], consume: Callable[[list[AccessRecord]], None], progress: ProgressReporter
 ) -> dict[str, int]:
-    """Pass the records of all log files to `consume` in batches, and return line counts."""
+    """Parse access log files, and pass their records to `consume` in batches. Returns the numbers
+    of files, of lines and of unparsable lines.
+    """
     line_count = bad_count = 0
     size_bytes = sum(file.stat().st_size for file in files) or 1
     read_bytes = 0

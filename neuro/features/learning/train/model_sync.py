@@ -1,8 +1,9 @@
 """Distribution of trained prediction models across the cluster.
 
-The system table holds the last few models, and the name of the active one. Each node copies the
-active model to a file, from which it is loaded without waiting for the cluster. As with revisions,
-a model is listed before its parts are written, so parts of an unlisted model are garbage.
+The replicated system table holds the last few models, and the name of the active one. Each node
+copies the active model to a file, from which it is loaded without waiting for the cluster. A model
+is stored in several parts. It is added to the list of models before its parts are written, so the
+parts of a model that is not listed can always be deleted.
 """
 
 from __future__ import annotations
@@ -37,17 +38,22 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.server")
 
 CHECK_INTERVAL_S: Final = 30.0
-"""Interval between checks that the file of the active model is intact."""
+"""The interval at which a node checks that its file of the active prediction model is intact, and
+restores it from the cluster if not.
+"""
 _KNOWN: Final = "models/catalog/"
 _IN_USE: Final = "models/in-use"
 _PARTS: Final = "models/part/"
 MODELS_MAX: Final = 4
-"""Newest models kept in the registry. An older one is kept while it is active."""
+"""The number of the newest trained models that the cluster keeps. An older one is also kept while
+it is active.
+"""
 REPORT_BYTES_MAX: Final = 16_384
 
 
 class ModelSync(Service):
-    """Service that manages trained models and keeps this node on the cluster's active one.
+    """Service that stores trained prediction models in the cluster, and keeps a local file of the
+    one that is active for this node to run.
 
     All methods must be called on the event loop.
     """
@@ -63,12 +69,14 @@ class ModelSync(Service):
 
     @property
     def active_name(self) -> str:
-        """Name of the cluster's active model, or "" if there is none."""
+        """The hash of the fine-tuned model that all nodes should run, or "" for the pretrained
+        one.
+        """
         return self._registry.active_name
 
     @property
     def active_file(self) -> Path:
-        """Where this node keeps the active model."""
+        """The path of this node's file of the prediction model that is active in the cluster."""
         return self._model_store.locate(self.active_name)
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -80,14 +88,17 @@ class ModelSync(Service):
     # ----------------------------------------------------------- admin API
 
     async def describe(self) -> ModelList:
-        """Return all known models, newest first, and the last sync error, as JSON data."""
+        """Return the cluster's trained prediction models, newest first, as JSON data. It includes
+        the error if this node could not install the active one.
+        """
         return {
             "error": self._sync_error,
             "models": [self._describe(model) for model in self._registry.list_all()],
         }
 
     async def add(self, data: bytes, *, should_activate: bool) -> KnownModelDocument:
-        """Register a model with the cluster, optionally activate it, and describe it.
+        """Store the file of a trained prediction model in the cluster, optionally activate it on
+        all nodes, and return its description as JSON data.
 
         Raises:
             ModelInvalid: `data` is not a valid model.
@@ -144,7 +155,9 @@ class ModelSync(Service):
                     await self._has_changed.wait()
 
     async def _install(self, name: str) -> None:
-        """Activate a model on this node, and first write its file if that is missing or corrupt."""
+        """Make this node run the prediction model with the hash `name`. If its local file is
+        missing or corrupt, first restore that from the cluster's copy.
+        """
         try:
             await asyncio.to_thread(self._model_store.activate, name)
         except ModelInvalid, FileNotFoundError:
@@ -152,7 +165,11 @@ class ModelSync(Service):
             await asyncio.to_thread(self._model_store.activate, name)
 
     async def _restore_active(self) -> None:
-        """Upload the active model again if another upload dropped it during its activation."""
+        """Upload this node's file of the active model again if the cluster's copy is missing.
+
+        That happens if the upload of another model has deleted it as too old just while it was
+        being activated.
+        """
         try:
             if self.active_name:
                 self._registry.read(self.active_name)
@@ -167,7 +184,9 @@ class ModelSync(Service):
 
 
 class KnownModel(NamedTuple):
-    """Registry entry for a trained prediction model."""
+    """An entry in the cluster's list of trained prediction models. `name` is the SHA-256 digest of
+    the model's file.
+    """
 
     name: str
     created_s: int  # Unix time at which it was registered.
@@ -176,7 +195,8 @@ class KnownModel(NamedTuple):
 
 
 class ModelRegistry:
-    """The trained models in the system table, and the name of the active one.
+    """The cluster's trained prediction models and the name of the active one, as stored in the
+    replicated system table.
 
     Reads never block. Writes raise the errors of the underlying store.
     """
@@ -185,13 +205,15 @@ class ModelRegistry:
         self._table = table
 
     def list_all(self) -> list[KnownModel]:
-        """Return all registered models, newest first."""
+        """Return the entries of all trained prediction models that the cluster stores, newest
+        first.
+        """
         found = self._table.items(_KNOWN)
         models = [_decode_entry(name.removeprefix(_KNOWN), value) for name, value in found.items()]
         return sorted(models, key=lambda model: (model.created_s, model.name), reverse=True)
 
     def find(self, prefix: str) -> KnownModel:
-        """Return the model whose name starts with `prefix`.
+        """Return the entry of the trained model whose hash starts with `prefix`.
 
         Raises:
             ModelInvalid: There is not exactly one match.
@@ -204,11 +226,14 @@ class ModelRegistry:
 
     @property
     def active_name(self) -> str:
-        """Name of the active model, or "" if there is none."""
+        """The hash of the fine-tuned model that all nodes should run, or "" for the pretrained
+        one.
+        """
         return self._table.get(_IN_USE).decode("ascii")
 
     def read(self, name: str) -> bytes:
-        """Return a model's file.
+        """Return the content of a trained model's file, assembled from its parts in the replicated
+        table.
 
         Raises:
             ModelInvalid: The model is not listed, or its upload was interrupted.
@@ -220,7 +245,9 @@ class ModelRegistry:
         return data
 
     async def add(self, model: KnownModel, data: bytes) -> None:
-        """Register a model, dropping the oldest beyond `MODELS_MAX` except the active one."""
+        """Store a trained model in the replicated table. If there are then more than `MODELS_MAX`,
+        delete the oldest, except for the active one.
+        """
         entry = _encode_entry(model)
         await self._unlist_oldest(model.name)
         await self._table.put(_KNOWN + model.name, entry)
@@ -229,7 +256,9 @@ class ModelRegistry:
             await self._table.put(name, part)
 
     async def activate(self, name: str) -> None:
-        """Record `name` as the active model. An empty name deactivates the current one."""
+        """Record in the replicated table that all nodes should run the model with the hash `name`.
+        An empty name selects the pretrained model.
+        """
         if name == self.active_name:
             return
         if name:
@@ -250,7 +279,11 @@ class ModelRegistry:
 
 
 def _read_recall(report: dict[str, Any]) -> dict[str, float]:
-    """Return the valid metrics of a report, which an operator may have uploaded."""
+    """Return the shares of correctly predicted clicks from a model's training report.
+
+    Values that are not between 0 and 1 are left out, because an operator may have uploaded the
+    report.
+    """
     recall = report.get("recall")
     if not isinstance(recall, dict):
         return {}
@@ -262,7 +295,9 @@ def _is_share(value: object) -> bool:
 
 
 def _encode_entry(model: KnownModel) -> bytes:
-    """Return a model's value in the registry, or raise `ModelInvalid` if it is too large."""
+    """Serialize a model's entry for the cluster's list of trained models. Raises `ModelInvalid` if
+    its training report is too large.
+    """
     attributes = model._asdict()
     del attributes["name"]
     value = json.dumps(attributes, separators=(",", ":")).encode()

@@ -36,32 +36,50 @@ _log = logging.getLogger("neuro.learning")
 
 FILE_NAME: Final = "training.json"
 DIRECTORY_NAME: Final = "training"
-"""Holds the files of the running job."""
+"""The subdirectory of the data directory that holds the input and output files of the running
+training job.
+"""
 POLL_S: Final = 2.0
 START_DELAY_S: Final = 60.0
-"""Uptime before the first job, so that training does not compete with filling the cache."""
+"""How long after its start a node waits before the first training job, so that training does not
+compete with filling the cache.
+"""
 DEADLINE_S: Final = 3_600.0
-"""A job needs minutes of CPU time at most, but gets little of it on a busy host."""
+"""A training job is killed after this time. It needs minutes of CPU time at most, but runs at the
+lowest priority, and so gets little of it on a busy host.
+"""
 RETRAIN_S: Final = 3_600
-"""Time from a successful job to the next one."""
+"""The least time from a training job that has produced a better model to the next job for that
+model.
+"""
 BACKOFF_S: Final = (60, 300, 1_200, 3_600, 4 * 3_600, 12 * 3_600)
-"""Time to the next job, by the number of consecutive jobs that have failed or lost."""
+"""The delay before a model is trained again, after 1, 2, 3 or more consecutive training jobs that
+have failed or produced no better model.
+"""
 _DETAIL_CHARS_MAX: Final = 400
 
 _Result = Literal["", "better", "not_better", "failed", "unavailable"]
 
 
 class TaskStatus(NamedTuple):
-    """The amount of training data that a task has, and whether its model is in use."""
+    """How much training data has been collected for a model, whether this node may train it, and
+    whether a fine-tuned version is in use.
+    """
 
     collected: int
     required: int
-    """A job may start once `collected` reaches this."""
+    """The amount of training data, in the same unit as `collected`, from which a training job may
+    start.
+    """
     is_active: bool
     standby_reason: str = ""
-    """Why this node must not train, for example because another node does. Empty if it may."""
+    """Why this node must not train the model, for example because another node does. It is empty if
+    the node may train.
+    """
     standby_state: TrainingState = "standby"
-    """State to display with `standby_reason`, such as that of the node that trains."""
+    """The training state to display while this node must not train the model, such as the state of
+    the node that does.
+    """
     load_error: str = ""
     """Why this node cannot run the model that has been activated."""
 
@@ -71,30 +89,46 @@ class TrainingResult(NamedTuple):
 
     is_better: bool
     summary: str
-    """One line with the metrics. It is public, so it must not contain URLs."""
+    """One line with the test results of the trained model. It is public, so it must not contain
+    URLs.
+    """
 
 
 class TrainingTask(Protocol):
-    """A model that the node trains. Methods run on the event loop; an exception fails the job."""
+    """The interface of a model that the node trains automatically: it supplies the data for a
+    training process, and activates the result.
+
+    Its methods run on the event loop. An exception in them makes the training job fail.
+    """
 
     name: str
-    """The job's name in `neurocache train-job`."""
+    """The subcommand of `neurocache train-job` that trains this model."""
     title: str
     unit: str
-    """What `TaskStatus.collected` counts, in the plural."""
+    """The unit in which the amount of training data is displayed, in the plural, such as "page
+    views".
+    """
     memory_bytes: int
-    """Available memory without which the job does not start."""
+    """The memory that the training process needs. It is not started while the host has less
+    available.
+    """
 
     def status(self) -> TaskStatus:
-        """Return the current status. This is called often and must be fast."""
+        """Return how much training data there is, and whether this node may train the model. This
+        is called often, and must be fast.
+        """
         ...
 
     async def prepare(self, directory: Path) -> Sequence[str]:
-        """Write the job's input to an empty directory, and return the job's arguments."""
+        """Write the training data to an empty directory, and return the command-line arguments of
+        the training process.
+        """
         ...
 
     async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:
-        """Take the job's last message, and activate a winner. `directory` is deleted afterward."""
+        """Process the result of a training process, and activate the new model if it is better than
+        the current one. `directory`, which has the process's files, is deleted afterward.
+        """
         ...
 
 
@@ -104,10 +138,16 @@ class _LastJob:
     detail: str = ""
     ended_s: int = 0
     setbacks: int = 0
-    """Consecutive jobs that have failed or lost."""
+    """The number of consecutive training jobs that have failed or produced no better model. It
+    determines the backoff before the next one.
+    """
 
     def compute_wait_s(self, now_s: int) -> int:
-        """Return the time until the next job may start. A clock step cannot prolong it much."""
+        """Return the time until the model may be trained again, which grows with each unsuccessful
+        job.
+
+        If the system clock is set back, the result is still at most the full delay.
+        """
         if self.setbacks:
             step = min(self.setbacks, len(BACKOFF_S)) - 1
             delay_s = BACKOFF_S[step]
@@ -117,7 +157,9 @@ class _LastJob:
 
 
 class TrainingService(Service):
-    """Scheduler of a node's training jobs."""
+    """Trains a node's models automatically, one at a time and in a child process, whenever one has
+    enough new data.
+    """
 
     def __init__(
         self,
@@ -127,10 +169,11 @@ class TrainingService(Service):
         is_enabled: bool = True,
         missing: str | None = None,
     ) -> None:
-        """Create the service.
+        """Create the scheduler of training jobs.
 
         Args:
-            missing: Why this installation cannot train, if so.
+            missing: Why this installation cannot train, for example because it lacks PyTorch, or
+                None if it can.
         """
         self._missing = missing
         self._file = data_dir / FILE_NAME
@@ -144,27 +187,37 @@ class TrainingService(Service):
         self._progress = ""
 
     def register(self, task: TrainingTask) -> None:
-        """Add a task. If several are due, they run in the order of registration."""
+        """Add a model to train automatically. If several are due, they are trained in the order of
+        registration.
+        """
         self._tasks.append(task)
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        """Run the jobs that are due, and kill the running one at the end."""
+        """While the service runs, start the training jobs that are due. At shutdown, kill the one
+        that is running.
+        """
         loops = [self._run] if self._is_enabled and not self._missing else []
         async with run_tasks(*loops):
             yield
 
     def describe(self) -> list[Training]:
-        """Return the state of each task as JSON data."""
+        """Return the training state of each model, such as collecting data or training, as JSON
+        data.
+        """
         return [self._describe(task) for task in self._tasks]
 
     def can_run(self, task: TrainingTask) -> bool:
-        """Whether this node has the settings, packages and memory for a task's job."""
+        """Whether this node could train a model now: training is enabled, the required packages are
+        installed, and enough memory is available.
+        """
         if not self._is_enabled or self._missing:
             return False
         return task is self._running or read_available_memory_bytes() >= task.memory_bytes
 
     async def run_due_jobs(self) -> None:
-        """Run the job of each task that has enough data and memory, and is not backing off."""
+        """Train, one after the other, each model that has enough data, if the host has the memory
+        and the delay since the model's last training job has passed.
+        """
         for task in self._tasks:
             status = task.status()
             last = self._last.get(task.name, _LastJob())
@@ -231,7 +284,10 @@ class TrainingService(Service):
         return result, detail
 
     async def _run_job(self, task: TrainingTask, args: Sequence[str]) -> dict[str, Any]:
-        """Return a job's last message, which has an `error` if it did not succeed."""
+        """Run a training process until it exits or times out, and return its last JSON message.
+
+        The message has the key `error` if the process did not succeed.
+        """
         with (self._directory / "stderr").open("w+b") as stderr:
             job = JobProcess(task.name, args, NICE_MAX, stderr)
             _log.info("training started", extra={"job": task.name, "job_pid": job.pid})
@@ -307,7 +363,9 @@ class TrainingService(Service):
     def _describe_state(
         self, task: TrainingTask, status: TaskStatus, last: _LastJob
     ) -> tuple[TrainingState, str]:
-        """Return the state to display, and its detail."""
+        """Return the training state to display for a model, such as "collecting" or "failed", and a
+        line that explains it.
+        """
         if task is self._running:
             return "training", self._progress
         if status.load_error:
@@ -326,7 +384,9 @@ class TrainingService(Service):
 
 
 def _read_last_line(file: IO[bytes]) -> str:
-    """Return the end of the last line before the file's position."""
+    """Return the last line that a process has written to its stderr file, for an error message. Of
+    a long line, only the end is returned.
+    """
     file.seek(max(0, file.tell() - _DETAIL_CHARS_MAX))
     text = file.read().decode(errors="replace")
     return text.strip().rpartition("\n")[2]
