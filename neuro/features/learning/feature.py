@@ -1,6 +1,6 @@
-"""Connects prediction, prefetching and the staleness budget to the edge.
+"""Adds prediction, prefetching and the budgeted serving of stale responses to a node.
 
-`training_feature` adds what improves them over time, and reports on both.
+`training_feature` adds the training of their models, and the admin API for both features.
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ if TYPE_CHECKING:
 
 
 class PredictionFeature(Feature):
-    """The decisions that a node makes from its traffic: what to fetch early or serve stale."""
+    """The feature that learns from a node's traffic what to prefetch, what to revalidate before it
+    expires, and which expired objects to serve without waiting for the origin.
+    """
 
     schema_fields = {"Status": StatusFields}
 
@@ -56,7 +58,9 @@ class PredictionFeature(Feature):
         edge.queries.register("serve-stale", self.stale_budget.decide)
         purges.add_listener(self)
         self.pipeline: Pipeline | None = None
-        """None if prediction is disabled."""
+        """The service that predicts requests and prefetches them, or None if prediction is
+        disabled.
+        """
         if (settings := edge.settings.prediction) is None:
             return
         self.pipeline = Pipeline(edge, settings, freshness, self.agent)
@@ -69,10 +73,12 @@ class PredictionFeature(Feature):
             yield
 
     def on_purge_begun(self, purge: Purge) -> None:
-        """Do nothing until the purge has taken effect."""
+        """Ignore the start of a purge. Purged pages can be prefetched again only once it has
+        ended.
+        """
 
     def on_purge_ended(self, purge: Purge) -> None:
-        """Reconsider the purged objects for prefetching."""
+        """Let the objects that a finished purge has removed from the cache be prefetched again."""
         if self.pipeline is not None:
             self.pipeline.record_purge(purge)
 

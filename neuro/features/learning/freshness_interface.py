@@ -1,4 +1,8 @@
-"""What learning needs from the features for freshness and purging."""
+"""The interfaces through which learning uses two other features, which it may not import.
+
+The freshness feature queues and sends all background requests, and the purge feature reports
+purges.
+"""
 
 from __future__ import annotations
 
@@ -17,44 +21,67 @@ if TYPE_CHECKING:
 
 
 class Payment(Protocol):
-    """The origin time that one prefetch has cost. It is an estimate at first."""
+    """The origin response time that one prefetch has been charged to its site's prefetch budget.
+
+    The amount is an estimate until the response has arrived.
+    """
 
     def record_duration(self, duration_s: float) -> None:
-        """Replace the estimate with the time until the last byte of the response."""
+        """Correct the estimated charge for a prefetch to the time that the origin has really taken,
+        up to the last byte of the response.
+        """
 
     def cancel(self) -> None:
-        """Refund a prefetch that was not sent."""
+        """Return the estimated origin time of a prefetch to the budget, because it was not sent."""
 
     def record_use(self) -> None:
-        """Refund a prefetch that has avoided a miss."""
+        """Return the origin time of a prefetch to the budget, because it has avoided a miss. The
+        origin would have had the same work for that miss.
+        """
 
 
 class Budget(Protocol):
-    """A site's budget of origin time."""
+    """A token bucket that limits how much of its origin's response time a site may use for
+    background requests, such as prefetches.
+    """
 
     @property
     def prefetch_fill(self) -> float:
-        """The unspent fraction of what prefetches may spend, up to 1."""
+        """The fraction of the site's origin time for prefetches that is still unspent, up to 1."""
 
     def prepay(self) -> Payment | None:
-        """Deduct the usual cost of a prefetch. Returns None if the budget is spent."""
+        """Deduct the mean origin time of a prefetch from the site's budget, before it is sent.
+
+        Returns None if the budget is spent, so that the prefetch must not be sent.
+        """
 
     def record_lost_hit(self) -> None:
-        """Charge for a miss that a prefetch has caused."""
+        """Charge the site's prefetch budget for a miss that a prefetch has caused. An object that
+        is fetched early also expires early.
+        """
 
 
 class Job(Protocol):
-    """A prefetch or a refresh in a site's queue."""
+    """A prefetch, or a revalidation ahead of expiry, that waits in its site's queue of background
+    requests.
+    """
 
     def begin(self) -> Future[FetchResult] | None:
-        """Start the request. Returns None if that is not allowed."""
+        """Send the queued background request to the origin, and return a future for its result.
+
+        Returns None if the request may not be sent, for example because the URL is not public.
+        """
 
     def end(self, result: FetchResult, duration_s: float, /) -> None:
-        """Receive the result, once. Its outcome is `SKIPPED` if the request was not sent."""
+        """Receive the result of the background request. This is called exactly once, with the
+        outcome `SKIPPED` if the request was not sent.
+        """
 
 
 class Sender(Protocol):
-    """The queues and budgets of all sites."""
+    """The component that queues the background requests of all sites, and sends them within each
+    site's budget of origin time.
+    """
 
     @property
     def dropped(self) -> Mapping[str, int]: ...
@@ -68,7 +95,9 @@ class Sender(Protocol):
 
 
 class Freshness(Protocol):
-    """The feature that watches origins and sends all background requests."""
+    """The feature that polls origins for changed pages, and sends all background requests,
+    including prefetches.
+    """
 
     @property
     def fetcher(self) -> BackgroundFetcher: ...
@@ -88,13 +117,15 @@ class Freshness(Protocol):
 
 
 class PurgeListener(Protocol):
-    """A component that follows each purge, when it arrives and when it has taken effect."""
+    """A component that is notified twice of each purge: when it arrives, and when it has taken
+    effect.
+    """
 
     def on_purge_begun(self, purge: Purge) -> None: ...
     def on_purge_ended(self, purge: Purge) -> None: ...
 
 
 class Purges(Protocol):
-    """The feature that reports purges."""
+    """The feature that executes purges, and notifies its listeners of each one."""
 
     def add_listener(self, listener: PurgeListener) -> None: ...

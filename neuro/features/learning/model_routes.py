@@ -64,7 +64,9 @@ async def activate_model(body: ModelRequest, services: Services) -> Json[ActiveM
 
 @contextmanager
 def _use_models(services: FeatureServices) -> Iterator[ModelSync]:
-    """Provide the cluster's models, and convert their errors to responses."""
+    """Provide a request handler with the cluster's prediction models, and convert the errors in its
+    `with` block to HTTP error responses.
+    """
     models = services.features[TrainingFeature].models
     if models is None:
         text = "prediction is disabled on this node; enable it with `prediction.enabled`"

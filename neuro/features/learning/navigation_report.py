@@ -1,7 +1,7 @@
-"""What the Learning page shows of a node's predictor: common paths, and recent predictions.
+"""Data for the dashboard's Learning page: a graph of common click paths, and recent predictions.
 
 Both contain only pages that several clients have requested, and nothing about a client. They are
-read from the table of counts on demand, so an erased URL disappears from them at once.
+read from the predictor's click counts on demand, so an erased URL disappears from them at once.
 """
 
 from __future__ import annotations
@@ -18,12 +18,16 @@ if TYPE_CHECKING:
 
 STARTS_MAX: Final = 20
 LINKS_BY_DEPTH: Final = (6, 4, 3, 2)
-"""The links of a page that are followed, by its distance in clicks from the start."""
+"""How many of a page's most clicked links the dashboard's navigation graph shows: 6 for the start
+page, 4 for the pages one click away from it, and so on.
+"""
 _PAGES_PER_DEPTH: Final = 10
 
 
 class _Step(NamedTuple):
-    """The clicks from one page to `url`, and their share of that page's clicks."""
+    """An edge of the navigation graph: the number of clicks from one page to `url`, and their share
+    of all clicks on that page.
+    """
 
     url: Url
     clicks: int
@@ -31,14 +35,21 @@ class _Step(NamedTuple):
 
 
 def list_starts(urls: UrlTable) -> list[Url]:
-    """Return pages from which a graph can start: front pages first, then by their clicks."""
+    """Return the pages from which the dashboard's graph of click paths can start, most clicked
+    first.
+
+    These are the front pages or, if none of those has recorded clicks, the most visited pages.
+    """
     pages = urls.list_shared(only_pages=True)
     front_pages = [page for page in pages if _is_front_page(page)]
     return _rank_starts(urls, front_pages) or _rank_starts(urls, pages)
 
 
 def _rank_starts(urls: UrlTable, pages: list[Url]) -> list[Url]:
-    """Return those of the most visited pages that have confirmed clicks, most clicked first."""
+    """Sort the most visited of `pages` by the clicks on their links, in descending order.
+
+    Only links that at least two clients have followed count. Pages without any are left out.
+    """
     ranked = []
     for page in heapq.nlargest(STARTS_MAX, pages, key=attrgetter("visits")):
         clicks = sum(step.clicks for step in _list_confirmed(urls, page))
@@ -49,7 +60,9 @@ def _rank_starts(urls: UrlTable, pages: list[Url]) -> list[Url]:
 
 
 def list_links(urls: UrlTable, start: Url) -> list[NavigationLink]:
-    """Return the most clicked links within a few clicks of a page, by a beam search."""
+    """Return the edges of the dashboard's navigation graph: the most clicked links within 4 clicks
+    of the page `start`, found by a beam search.
+    """
     links: list[NavigationLink] = []
     seen = {start.key}
     pages = [start] if start.is_shared else []
@@ -67,7 +80,9 @@ def list_links(urls: UrlTable, start: Url) -> list[NavigationLink]:
 
 
 def list_predictions(navigation: Navigation) -> list[RecentPrediction]:
-    """Return GPT-2's latest selections that a click has followed, whether right or wrong."""
+    """Return GPT-2's latest predictions of a visitor's next page, each with the page that the
+    visitor then opened, whether the prediction was right or wrong.
+    """
     return [
         {
             "at_s": round(at_s, 1),
@@ -83,7 +98,7 @@ def list_predictions(navigation: Navigation) -> list[RecentPrediction]:
 
 
 def _list_confirmed(urls: UrlTable, page: Url) -> list[_Step]:
-    """Return the next pages that at least two clients have chosen, most clicked first."""
+    """Return the pages that at least two clients have opened after `page`, most clicked first."""
     steps = [_Step(*each) for each in urls.list_next_pages(page)]
     confirmed = [step for step in steps if step.url.is_shared and step.clicks > 1]
     return sorted(confirmed, key=attrgetter("clicks"), reverse=True)

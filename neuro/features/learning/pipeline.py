@@ -1,4 +1,9 @@
-"""Connects the stages of prediction on a node, and runs them. The package has the overview."""
+"""The prediction loop, which learns from a node's requests and starts prefetches.
+
+Each round of the loop, a *tick*, reads the new access log records, predicts the next requests, and
+proposes those for prefetching. It also revalidates popular objects that are about to expire. The
+package's docstring describes the stages.
+"""
 
 from __future__ import annotations
 
@@ -52,28 +57,44 @@ if TYPE_CHECKING:
 
 TICK_S: Final = 0.25
 TICK_S_MIN: Final = 0.02
-"""Shortest tick interval when a log is replayed at high speed."""
+"""The shortest interval between rounds of the prediction loop. It applies when a log is replayed at
+high speed, which shortens the normal interval.
+"""
 COMBINED_TICKS: Final = 4
-"""Ticks that are combined under load, because the first items of a batch cost the most."""
+"""Under load, the prediction loop runs only once in this many of its normal intervals. Larger
+batches need less CPU time per request, because the first items of a batch cost the most.
+"""
 BATCH_RECORDS: Final = 2_048
-"""Access records whose page views are predicted together."""
+"""The number of access log records whose page views are passed to the prediction model together."""
 STEP_RECORDS: Final = 16
-"""Access records between two checks of the time slice. One takes at most about 1 ms."""
+"""The number of access log records that are processed before the prediction loop checks whether it
+must yield to other tasks. One such step takes at most about 1 ms.
+"""
 PARSE_WAIT_S: Final = 0.05
-"""How long a tick waits for the documents that its requests have passed to the parser."""
+"""How long a round of the prediction loop waits for the HTML parser, so that it can use the links
+of the pages that were just requested.
+"""
 RECORDS_MAX: Final = 65_536
-"""Access records that may wait."""
+"""The number of access log records that may wait for the predictor. Any excess is dropped."""
 SELECTORS_MAX: Final = 1_024
-"""Selectors of purges whose popular pages are prefetched in one tick."""
+"""The number of purged URLs, prefixes and tags for which one round of the prediction loop looks for
+popular pages to prefetch again. Further ones are ignored.
+"""
 HISTORY_TABLE_BYTES: Final = 1_024
-"""Bytes of a full cache's tables for each history of refresh-ahead: one per cached response."""
+"""Once the cache is full, refresh-ahead keeps the request history of one cache key for every this
+many bytes of the prediction tables. That amounts to one history per cached response.
+"""
 _ADDRESS_BYTES: Final = 16
 _FORGOTTEN_HOSTS_MAX: Final = 64
-"""With more hosts, all pages are forgotten, because each page is compared with each host."""
+"""If a reload removes more host names than this from their sites, the parsed links of all pages are
+discarded. Finding only the affected pages would compare each page with each host.
+"""
 
 
 class Pipeline(Service):
-    """Background service that runs a node's prediction, prefetch and refresh-ahead."""
+    """Background service that predicts a node's next requests, prefetches them, and revalidates
+    popular objects before they expire.
+    """
 
     def __init__(
         self,
@@ -150,7 +171,10 @@ class Pipeline(Service):
         self._records = feed.subscribe(RECORDS_MAX, self._count_block)
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        """Read access records, and save the counts at the end. Requests in flight continue."""
+        """Run the prediction loop, and save the learned click counts regularly and at shutdown.
+
+        Prefetches that are in flight at shutdown are not canceled.
+        """
         predictor = self.predictor
         async with predictor.model, predictor.file, self.scheduler, self.speculation:
             async with run_tasks(self._run, self._save):
@@ -158,21 +182,27 @@ class Pipeline(Service):
             self._feed.unsubscribe(self._records)
 
     def record_purge(self, purge: Purge) -> None:
-        """Record a purge that has taken effect."""
+        """Make the URLs that a finished purge has removed eligible for prefetching again, and queue
+        the popular ones among them to be prefetched.
+        """
         for selector in purge.selectors:
             keys = selector.urls()
             if not keys:
                 self._navigation.prefetch.reconsider_all()
             for key in keys:
                 if url := self.predictor.objects.find(key):
-                    self._navigation.postpone(url, 0, 0, 0)  # This ends any postponement.
-        # Any client can cause an invalidation, and a site's checks fetch its own purged pages.
+                    # The URL was skipped while it was cached.
+                    self._navigation.postpone(url, 0, 0, 0)
+        # Any client can cause an invalidation, so it must not cause prefetches. A site with
+        # background checks refetches its purged pages by itself.
         if purge.actor != INVALIDATION_ACTOR and not self._freshness.watches_all_sites:
             self._purged += purge.selectors[: SELECTORS_MAX - len(self._purged)]
             self._feed.activity.notify()
 
     def describe(self) -> Prediction:
-        """Return the counters, budgets and state of all stages as JSON data."""
+        """Return the statistics of prediction and prefetching, and their use of CPU and origin
+        time, as JSON data.
+        """
         state = self.scheduler.describe()
         state["refresh"] = self.expiring.describe()
         state["hints"] = self.visitors.counts.copy()
@@ -236,13 +266,18 @@ class Pipeline(Service):
         return {"forgotten": count}
 
     def forget_links(self, hosts: Collection[str]) -> None:
-        """Forget what was parsed from the pages of host patterns that have left their site."""
+        """Forget the links that were parsed from the pages of these hosts, because a reload has
+        removed the hosts from their site. `hosts` may contain wildcards.
+        """
         is_broad = len(hosts) > _FORGOTTEN_HOSTS_MAX or any("*" in host for host in hosts)
         starts = [b""] if is_broad else [host.encode("ascii") for host in hosts]
         self._forget_pages(tuple(scheme + start for scheme in SITE_PREFIXES for start in starts))
 
     def forget_public_pages(self) -> None:
-        """Discard all rules and image lists, since pages may have been erased or made private."""
+        """Discard all cached speculation rules and image preload headers.
+
+        They name pages to browsers, and some of those may have been erased or made private since.
+        """
         self._cached.forget()
         self._images.forget_pages()
         self._learned.discard_page_files()
@@ -252,7 +287,8 @@ class Pipeline(Service):
         self.predictor.documents.forget(prefixes)
 
     async def forget_client(self, address: str) -> Forgotten | None:
-        """Erase a client's session; for IPv6, that of its network.
+        """Erase the browsing session of the client at an IP address; for IPv6, that of its /64
+        network.
 
         Returns the number of sessions under `forgotten`, or None if prediction is disabled.
 
@@ -301,7 +337,8 @@ class Pipeline(Service):
 
     @property
     def _combines_ticks(self) -> bool:
-        # In a cluster, a candidate takes one tick here and another one at its owner.
+        # In a cluster, a prefetch already waits for two ticks: one here, and one at the node that
+        # owns its key.
         return not (self.predictor.loads.is_low_for_some_site or self.scheduler.relay.has_peers)
 
     @property
@@ -328,13 +365,19 @@ class Pipeline(Service):
     # The generators below yield after each step, so that the work can be divided by time.
 
     def _catch_up(self) -> Iterator[None]:
-        """Learn from the latest requests, so that a page's rules can depend on its own view."""
+        """Make the predictor read the newest access log records now, yielding between steps.
+
+        The speculation rules of a page can then take into account the view for which they are
+        requested.
+        """
         self._feed.drain()
         if self.predictor.file.is_loaded:
             yield from self._read_batch(self._records)
 
     def _read_backlog(self) -> Iterator[None]:
-        """Pass the access records that are waiting now through all stages."""
+        """Learn from the waiting access log records, predict the next requests, and propose those
+        for prefetching. Yields between steps, so that other work can run.
+        """
         relay = self.scheduler.relay
         for _ in range(0, max(1, self._records.count), BATCH_RECORDS):
             self._navigation.keeps_requests = relay.has_peers and not self._is_overloaded
@@ -367,10 +410,13 @@ class Pipeline(Service):
         yield from self.predictor.maintain(self._now_s())
 
     def _fit_to_cache(self) -> None:
-        """Once the cache has been full, keep the tables in proportion to its responses."""
+        """Once the cache has been full, limit the memory of the prediction tables in proportion to
+        the number of responses that the cache holds.
+        """
         eviction = self._slab.eviction()
-        # A Vary marker is so small that it stays cached long after the responses for its URL. The
-        # number of markers therefore grows with the URLs that were ever requested.
+        # A Vary marker, the entry that leads to a URL's variants, is so small that it stays cached
+        # long after them. The number of markers therefore grows with the URLs that were ever
+        # requested.
         response_count = eviction["object_count"] - eviction["marker_count"]
         # A purge must not shrink the tables.
         self._response_count_max = max(self._response_count_max, response_count)
@@ -397,7 +443,9 @@ class Pipeline(Service):
             yield
 
     def _offer_successors(self, now_s: float) -> Iterator[None]:
-        """Offer the URLs that continue a sequence."""
+        """Propose prefetches of the URLs that continue a sequence which a client is requesting,
+        such as the next video segment or numbered page.
+        """
         sequences = self.predictor.documents.sequences
         for url, previous, client in self._navigation.pop_sequence_steps():
             yield
@@ -412,7 +460,9 @@ class Pipeline(Service):
                 self.scheduler.consider(Offer(key, p, url.size_bytes, client, "sequences", headers))
 
     def _offer_subresources(self) -> Iterator[None]:
-        """Offer the subresources that newly parsed documents name."""
+        """Propose prefetches of the stylesheets, scripts and images that newly parsed pages
+        load.
+        """
         objects = self.predictor.objects
         for subresource in self.predictor.documents.pop_new_subresources():
             key = self.fetcher.normalize(subresource).encode("latin-1")
@@ -422,7 +472,11 @@ class Pipeline(Service):
             yield
 
     def _offer_purged(self) -> Iterator[None]:
-        """Offer the popular pages that purges have removed from the sites without checks."""
+        """Propose prefetches of the popular pages that recent purges have removed.
+
+        Sites that poll their origin for changes are skipped, because that refetches purged pages
+        anyway.
+        """
         if not self._purged:
             return
         matcher = PurgeMatcher(self._purged)
@@ -449,7 +503,9 @@ class Pipeline(Service):
             self._read_prefetched_page(job.offer.key, handle)
 
     def _read_prefetched_page(self, key: bytes, handle: int) -> None:
-        """Queue the subresources of a prefetched page, which its visitor will need too."""
+        """Start parsing a prefetched page, so that its stylesheets, scripts and images are
+        prefetched too. This is skipped under load.
+        """
         page: Url | None = self.predictor.objects.find(key)
         if (
             page
@@ -459,7 +515,9 @@ class Pipeline(Service):
             self.predictor.documents.parse(page, handle, was_served=False)
 
     def _record_remote(self, request: RemoteRequest) -> None:
-        """Learn from a request that a peer has served, unless this node has enough of its own."""
+        """Let the predictor learn from a client request that a peer has reported, unless this node
+        is overloaded.
+        """
         if self.predictor.is_enabled and request.client and not self._is_overloaded:
             url = self.predictor.objects.add(request.key, is_document=request.is_document)
             url.size_bytes = request.size_bytes
@@ -470,7 +528,9 @@ class Pipeline(Service):
             self.predictor.file.is_unsaved = True
 
     def _discard_unread(self) -> None:
-        """Drop the records that have not been processed, so that they cannot undo an erasure."""
+        """Drop the access log records that the predictor has not read yet. Otherwise, it could
+        learn again what an operator has just erased.
+        """
         self._feed.drain()
         self._records.poll(RECORDS_MAX)
         self._navigation.pop_page_views()

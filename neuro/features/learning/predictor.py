@@ -1,4 +1,7 @@
-"""Stages 1 to 4 of prediction on a node: from access records to candidates with probabilities."""
+"""Turns a node's access log records into likely next URLs, each with its probability.
+
+This combines stages 1 to 4 of prediction: sessions, click counts, candidate URLs and GPT-2.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +30,16 @@ if TYPE_CHECKING:
     from neuro.features.learning.status.prediction import Accuracy
 
 FAIRNESS_S: Final = 1.0
-"""Interval at which the load of each site is determined."""
+"""The interval at which the predictor ends idle sessions, checks its model, and determines how much
+of the CPU time for learning each site uses.
+"""
 
 
 class Predictor:
-    """A node's sessions, counts, candidates and model. Use it only on the event loop."""
+    """Predicts the URLs that clients request next, from their sessions, the click counts and GPT-2.
+
+    Use it only on the event loop.
+    """
 
     def __init__(
         self,
@@ -42,7 +50,12 @@ class Predictor:
         name_site: Callable[[bytes], str],
         on_read: Callable[[native.Url, int, bytes], None] = lambda *_: None,
     ) -> None:
-        """Create the stages. `ObjectReader` describes `name_site` and `on_read`."""
+        """Create a predictor that has learned nothing yet.
+
+        Args:
+            name_site: Returns the name of the configured site for a cache key.
+            on_read: Receives the URL, the handle and the stored headers of each new public object.
+        """
         excluded = settings.patterns.exclude or ()
         directory = settings.models
         self.is_enabled = settings.config.next_pages
@@ -61,7 +74,9 @@ class Predictor:
         self._reviewed_s = 0.0
 
     def read_records(self, records: bytes) -> None:
-        """Update the sessions and counts, and collect the candidates of each request."""
+        """Learn from a block of access log records: update the clients' sessions and the click
+        counts, and collect the URLs that may follow each request.
+        """
         if self.is_enabled and records:
             load = self._cpu.get_load()
             self.navigation.set_load(load.level, load.share, load.view_share)
@@ -69,17 +84,25 @@ class Predictor:
             self.file.is_unsaved = True
 
     def predict_page_views(self) -> Iterator[None]:
-        """Run GPT-2 on the new page views in steps, and collect their prefetch candidates."""
+        """Run GPT-2 on the new page views, and collect the next pages that are likely enough to
+        prefetch. Yields after each batch, so that other work can run.
+        """
         page_views = self.navigation.pop_page_views()
         yield from self.model.predict_in_steps(page_views)
         self.navigation.use_predictions(page_views)
 
     def pop_candidates(self) -> list[native.Candidate]:
-        """Return all new candidates for origin prefetch."""
+        """Return and clear the URLs that were predicted since the last call, as candidates for a
+        prefetch from the origin.
+        """
         return self.navigation.prefetch.pop_all()
 
     def maintain(self, now_s: float) -> Iterator[None]:
-        """End idle sessions in steps, and review the model, its score and the sites' loads."""
+        """Do the predictor's periodic work, at most once per second, yielding between steps.
+
+        This ends idle sessions, loads a newly activated model, chooses between that model and the
+        hand-written formula, and updates the load level of each site.
+        """
         if abs(now_s - self._reviewed_s) < FAIRNESS_S:
             return
         self._reviewed_s = now_s
@@ -92,7 +115,9 @@ class Predictor:
             self.loads.review(now_s)
 
     def describe(self) -> Accuracy:
-        """Return the size of the tables, and how well the next page was predicted."""
+        """Return the size of the predictor's URL table, and how often it has predicted the next
+        page correctly, as JSON data.
+        """
         navigation = self.navigation
         scores = navigation.scores
         clicks = max(1, round(navigation.clicks))

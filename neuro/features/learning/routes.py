@@ -31,9 +31,13 @@ from neuro.features.learning.training_feature import READ_LEARNING, TrainingFeat
 
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000
-"""Maximum sessions per response: at most a few megabytes of JSON."""
+"""The most client sessions that one response of the admin API lists, which keeps it at a few
+megabytes of JSON.
+"""
 PATTERNS_SKIP_MAX: Final = 1_000_000
-"""Upper bound of the `skip` parameter, larger than the number of sessions that nodes store."""
+"""The most client sessions that a request to the admin API may skip when it pages through them. It
+is larger than the number of sessions that nodes store.
+"""
 _OFF: Final = "next-request prediction is disabled on this node; check the `[prediction]` settings"
 _ERRORS: Final = {409: "Prediction is disabled"}
 

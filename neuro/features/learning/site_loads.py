@@ -1,8 +1,8 @@
-"""The load of each site, from its share of the work of learning (`neuro.engine.cpu_budget`).
+"""Keeps one busy site from reducing the quality of prediction for the others.
 
-All sites share one CPU budget, and learning does less per request as the load rises. One busy site
-should not cause that for the others. A site that stays within its fair share of the budget
-therefore keeps a lower level of load than the node.
+All sites share one CPU budget for learning (`neuro.engine.cpu_budget`). As it is used up, the
+node's *load level* rises from low to high to overload, and learning does less per request. A site
+that stays within its fair share of the budget keeps a lower level than the node.
 """
 
 from __future__ import annotations
@@ -20,13 +20,21 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.node_stats import LearningCpu
 
 SKIPPED_WORK_COST: Final = 0.1
-"""What a request still costs if learning skips it, relative to one that it processes."""
+"""The CPU time of a request that learning skips under overload, relative to that of a request that
+it processes.
+"""
 KEPT_SHARE: Final = 0.8
-"""The weight of the earlier intervals in the cost of a unit of work."""
+"""The decay per interval of the moving average that estimates the CPU time of a unit of learning
+work. Earlier intervals keep 80% of their weight.
+"""
 
 
 class SiteLoads:
-    """Limits the level of load for the sites that are within their fair share."""
+    """Gives each site its own load level, which determines how much learning does per request.
+
+    A site that uses no more than its fair share of the CPU time stays at a lower level than the
+    node.
+    """
 
     def __init__(self, cpu: CpuBudget, urls: UrlTable, name_site: Callable[[bytes], str]) -> None:
         self._cpu = cpu
@@ -35,27 +43,40 @@ class SiteLoads:
         self._reviewed_s = self._spent_s = 0.0
         self._recent_s = self._recent_work = 0.0
         self._has_quiet_site = False
-        """Whether a site had requests in the last interval, and is limited to low load."""
+        """Whether some site had requests in the last interval, but so few that it gets full
+        prediction even if the node is busy.
+        """
 
     @property
     def is_low_for_some_site(self) -> bool:
-        """Whether a site with requests has low load, so that its work must not wait for a batch."""
+        """Whether some site with traffic gets full prediction, because it or the node has low load.
+
+        The prediction loop must then not delay its work to form larger batches.
+        """
         return self._has_quiet_site or self._cpu.get_load().level == Level.LOW
 
     def find_site(self, key: bytes) -> Site:
-        """Return the counts of the site of a cache key."""
+        """Return the predictor's record of the site that a cache key belongs to, which has the
+        site's work counters and load level.
+        """
         return self._urls.open_site(self._name_site(key))
 
     def get_load(self, site: Site) -> Load:
-        """Return the load that applies to a site."""
+        """Return how short of CPU time learning is for a site: the node's load, or a lower level if
+        the site is within its fair share.
+        """
         return self._cpu.get_load().limit(site.level_max)
 
     def find_load(self, key: bytes) -> Load:
-        """Return the load that applies to the site of a cache key."""
+        """Return how short of CPU time learning is for the site of a cache key: the node's load, or
+        a lower level if the site is within its fair share.
+        """
         return self.get_load(self.find_site(key))
 
     def review(self, now_s: float) -> None:
-        """Assign the sites' levels from the interval that ends now, and start a new one."""
+        """Set the highest load level of each site from the CPU time that learning would have needed
+        for its requests since the last call, and reset the sites' work counters.
+        """
         sites = list(self._urls.get_sites().values())
         cores_per_work = self._update_cost_s(sites) / abs(now_s - self._reviewed_s)
         self._reviewed_s = now_s
@@ -70,7 +91,9 @@ class SiteLoads:
             site.offered_work = site.done_work = 0
 
     def _update_cost_s(self, sites: list[Site]) -> float:
-        """Add the interval that has ended to the CPU time of a unit of work, and return that."""
+        """Update and return the moving average of the CPU seconds that one unit of learning work
+        takes, with the work that the sites have counted since the last call.
+        """
         done_work = sum(site.done_work for site in sites)
         skipped_work = max(0, sum(site.offered_work for site in sites) - done_work)
         self._recent_work = KEPT_SHARE * self._recent_work + done_work
@@ -80,7 +103,9 @@ class SiteLoads:
         return self._recent_s / max(1, self._recent_work)
 
     def describe(self) -> LearningCpu:
-        """Return the size and use of the budget, and the load, as JSON data."""
+        """Return the CPU budget of learning, its use, and the load levels of the node and of its
+        busy sites, as JSON data.
+        """
         load = self._cpu.get_load()
         sites = sorted(self._urls.get_sites().items())
         levels = {name: load.limit(site.level_max).level for name, site in sites}

@@ -1,4 +1,6 @@
-"""Runs what improves a node's predictions: access patterns, training, models and eviction."""
+"""Adds to a node what improves its models: recording sessions as training data, running training
+jobs, distributing models, and evaluating the eviction policy.
+"""
 
 from __future__ import annotations
 
@@ -50,11 +52,15 @@ READ_LEARNING: Final[Procedure[str, NodeLearning]] = Procedure(
 )
 _COMPARE_INTERVAL_S: Final = 1.0
 _LOCAL_TABLE: Final = "record"
-"""File in which a standalone node keeps the model registry."""
+"""The name of the file in which a node without a cluster keeps its list of trained models. A
+cluster keeps that list in the replicated log.
+"""
 
 
 class TrainingFeature(Feature):
-    """The training and the models of a node. `control` is None without a cluster."""
+    """The feature that trains a node's prediction and eviction models, distributes them, and
+    reports on learning in the admin API. `control` is None without a cluster.
+    """
 
     routes = ("neuro.features.learning.routes", "neuro.features.learning.model_routes")
     schema_fields = {"Slab": SlabFields, "Shared": SharedFields, "LiveEvent": LiveFields}
@@ -132,7 +138,9 @@ class TrainingFeature(Feature):
         return lambda: self._apply_policy(config)
 
     def _apply_policy(self, config: Config) -> None:
-        """Apply `[policy]`, keeping all learned state."""
+        """Apply the `[policy]` section of the configuration to eviction, prefetching and online
+        learning, without discarding anything that has been learned.
+        """
         policy = config.policy
         self._policy = policy
         self._eviction.configure(config)
@@ -141,7 +149,9 @@ class TrainingFeature(Feature):
             self.pipeline.scheduler.apply_settings(PrefetchParameters.from_policy(policy))
 
     def describe_policy(self) -> Policy:
-        """Return the goal, the staleness budgets and the learned policies."""
+        """Return the configured caching goal, the statistics of serving stale responses, and the
+        state of the learned policies, as JSON data.
+        """
         learning = self._prediction.agent.describe()
         learning["savings"].append(self._eviction.describe_savings())
         return {
@@ -184,10 +194,12 @@ class TrainingFeature(Feature):
         }
 
     async def read_learning(self, start_key: str) -> NodeLearning:
-        """Return this node's part of the Learning page.
+        """Return this node's data for the dashboard's Learning page: its prediction accuracy,
+        common click paths, and the waiting time that its learned policies have saved.
 
         Args:
-            start_key: The cache key of the graph's first page, or empty.
+            start_key: The cache key of the page from which the click paths start. If it is empty,
+                the most clicked front page is used.
         """
         report: NodeLearning = {
             "node": self._config.node.id,
@@ -203,7 +215,9 @@ class TrainingFeature(Feature):
 
 
 def _add_navigation(report: NodeLearning, predictor: Predictor, start_key: str) -> None:
-    """Fill in a report's predictions and its graph, which by default has the first of `starts`."""
+    """Add the predictor's accuracy, recent predictions and graph of click paths to a report for the
+    dashboard. If `start_key` is empty, the graph starts at the first of the suggested start pages.
+    """
     urls = predictor.navigation.urls
     report["accuracy"] = predictor.describe()
     report["predictions"] = list_predictions(predictor.navigation)
