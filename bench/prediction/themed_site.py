@@ -2,7 +2,7 @@
 
 A real WordPress renders one post, with a featured image, a list of links and four thumbnails. Each
 page is that post with its own names in place of the placeholders. The images are the theme's
-paintings, in the sizes and the quality with which WordPress stores an upload.
+paintings, in the sizes and the quality with which WordPress stores an image.
 """
 
 from __future__ import annotations

@@ -327,8 +327,8 @@ def complete_files(
     """Build a configuration revision from TOML `text` and the files that the text references.
 
     Args:
-        files: Uploaded file contents, by the path that is written in `text`.
-        stable: The active revision, which supplies any referenced file that was not uploaded.
+        files: The contents of the attached files, by the path that is written in `text`.
+        stable: The active revision, which supplies any referenced file that is not in `files`.
         optional: Names that may be in neither, because nodes read them from their hosts.
 
     Raises:

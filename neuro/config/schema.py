@@ -164,9 +164,9 @@ class EdgeConfig:
     )
     spill_bytes_max: int | None = option(
         SIZE,
-        "Disk space in `node.data_dir` for buffering uploads and the responses of slow clients, so "
-        "that they do not occupy the origin. One client can use at most 80% of it. Without space, "
-        "a body is streamed at the client's speed. 0 disables buffering on disk",
+        "Disk space in `node.data_dir` for buffering request bodies and the responses of slow "
+        "clients, so that they do not occupy the origin. One client can use at most 80% of it. "
+        "Without space, a body is streamed at the client's speed. 0 disables buffering on disk",
         reason="files on tmpfs would use memory",
         default_text="1 GiB, or 0 if `node.data_dir` is on tmpfs",
         minimum=0,
@@ -175,8 +175,8 @@ class EdgeConfig:
     )
     spill_body_bytes_max: int = option(
         SIZE,
-        "Disk space for buffering one upload or response. The rest of a larger body is streamed at "
-        "the client's speed",
+        "Disk space for buffering one request body or response. The rest of a larger body is "
+        "streamed at the client's speed",
         reason="also limits what is fetched in vain if the client disconnects",
         default=256 * _MIB,
         minimum=1 << 20,
@@ -226,7 +226,7 @@ class EdgeConfig:
     body_timeout_ms: int = option(
         DURATION,
         "Maximum time without receiving any data of a request body",
-        reason="a stalled upload occupies an origin connection",
+        reason="a stalled request body occupies an origin connection",
         default=30_000,
         minimum=100,
         maximum=_HOUR_MS,

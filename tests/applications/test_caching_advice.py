@@ -152,7 +152,7 @@ async def test_dokuwiki_assets_become_hits_with_one_browser(browser: Browser) ->
         await load_wiki(site, browser)
         assets = await load_wiki(site, browser)
         misses = list_misses(assets)
-        # The task runner is a beacon, and the application checks the permissions of each upload.
+        # The task runner is a beacon, and the application checks the permissions of each media file.
         assert all(re.search(r"/(taskrunner|fetch)\.php", url) for url in misses)
         beacons = sum("taskrunner" in url for url in misses)
         assert (len(assets) - len(misses)) / (len(assets) - beacons) > 0.9

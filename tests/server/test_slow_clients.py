@@ -64,7 +64,7 @@ mode = "always"
 
 
 def respond(finished: set[str], request: RecordedRequest) -> None:
-    """Serve `/OPTIONS/SIZE`, or an upload's checksum. Add paths that the node has read to `finished`."""
+    """Serve `/OPTIONS/SIZE`, or a request body's checksum. Add paths that the node has read to `finished`."""
     if request.method == b"POST":
         request.respond(b"%d" % zlib.crc32(request.body))
         return

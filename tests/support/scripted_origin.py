@@ -50,7 +50,7 @@ class OriginRequest:
     async def wait_until_closed(self) -> None:
         """Discard input until the node ends the connection.
 
-        The node resets it instead of closing it if much of an upload is still unacknowledged, or if
+        The node resets it instead of closing it if much of a request body is still unacknowledged, or if
         it has not read the whole response. Both depend on timing.
         """
         with contextlib.suppress(ConnectionResetError):

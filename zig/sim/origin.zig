@@ -1,4 +1,4 @@
-//! The model of the origin servers. It serves content.zig, checks uploads, and misbehaves.
+//! The model of the origin servers. It serves content.zig, checks request bodies, and misbehaves.
 
 const std = @import("std");
 const c = @import("c");

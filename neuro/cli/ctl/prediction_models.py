@@ -59,7 +59,7 @@ def train(
     nice: NiceOption = NICE_DEFAULT,
     models: Annotated[
         Path | None,
-        typer.Option(metavar="DIR", help="Write the model to this directory and do not upload it."),
+        typer.Option(metavar="DIR", help="Write the model to this directory, not to the cluster."),
     ] = None,
     node: Node,
     output: Output,
@@ -119,7 +119,7 @@ def activate_model(
 ) -> None:
     """Activate a model on all nodes, or return to the pretrained one.
 
-    A file is uploaded first. To roll back, activate an earlier model from `model list`.
+    A file is sent to the cluster first. To roll back, activate an earlier model from `model list`.
     """
     if name.endswith(".model"):
         active = _upload(node, Path(name).read_bytes(), activate=True)["model"]
@@ -176,11 +176,11 @@ def _upload(node: AdminClient, data: bytes, *, activate: bool) -> KnownModel:
 
 
 def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
-    """Upload a new model. On failure, print how to retry without training it again."""
+    """Send a new model to the cluster. On failure, print how to retry without training it again."""
     try:
         _upload(node, file.read_bytes(), activate=activate)
     except AdminError as error:
-        print_detail(f"cannot upload the model: {error.message}")
+        print_detail(f"cannot send the model to the cluster: {error.message}")
         if activate:
             print_detail(f"try again with `neurocache ctl predict model activate {file}`")
         return False

@@ -111,7 +111,7 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
                     hint=f"first restore that file as `{home.file.parent / name}`",
                 )
         for name, data in revision.files.items():
-            if local.files.get(name) != data:  # An uploaded file must not expose one of this host.
+            if local.files.get(name) != data:  # A revision's file must not expose one of this host.
                 raise BackupUnusable(
                     f"`{name}` is missing on this host, or differs from its copy in `{backup}`",
                     hint="first restore the files that the configuration refers to",
@@ -148,7 +148,7 @@ def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
     permitted = loaded.own.find_permitted_files(newer.text) if newer else {}
     if newer and has_flags and find_referenced_files(newer.text).keys() - permitted.keys():
         raise StartError(
-            f"cannot add the flags to {newer.name}, because it has uploaded files",
+            f"cannot add the flags to {newer.name}, because it has attached files",
             hint="push their settings with `neurocache ctl config push FILE`, and omit the flags",
         )
     text = (newer.text if newer and has_flags else loaded.own.text) + sites

@@ -1,15 +1,15 @@
 """The system table for private keys: local files on a single node, and the log in a cluster.
 
 A single node keeps them only in files, out of its snapshots. When a second member appears, they are
-uploaded to the log, where all nodes then read and write them. For owners with `is_copied_to_files`,
+copied to the log, where all nodes then read and write them. For owners with `is_copied_to_files`,
 the files remain as a copy, because clients connect before there is a quorum and because the log may
 be lost. If a single node finds such entries in its log, from a former cluster or a backup, it moves
 them back to files.
 
-A node uploads each file that the log lacks, unless it considers the entry obsolete. A deletion
+If the log lacks a file, a node adds it, unless the node considers the entry obsolete. A deletion
 therefore lasts only if all nodes agree. An entry that exceeds its owner's quota stays in its file,
-and is uploaded when there is space. If the log has an older value than a file, because it was
-restored or replaced, the node uses the file and uploads it.
+and is added when there is space. If the log has an older value than a file, because it was
+restored or replaced, the node uses the file and writes it to the log.
 """
 
 from __future__ import annotations
@@ -36,9 +36,11 @@ if TYPE_CHECKING:
 _WAIT_S: Final = scale_deadline(5.0)
 """Seconds that a write waits for the cluster before it fails."""
 _UPLOAD_LOCK_S: Final = 60
-"""Seconds to hold the ACME lock during an upload. Thousands of certificates take a few seconds."""
+"""Seconds to hold the ACME lock while files are copied to the log. Thousands of certificates take a
+few seconds.
+"""
 _BOOTSTRAP_WAIT_S: Final = 2.0
-"""Seconds to wait in an empty cluster, in case another initial member uploads its files."""
+"""Seconds to wait in an empty cluster, in case another initial member adds its files to the log."""
 _RETRY_S: Final = 1.0
 _RETRY_S_MAX: Final = 8.0
 _log = logging.getLogger("neuro.server")
@@ -201,7 +203,7 @@ class MirroredTable(SystemTable, Service):
             await _retry_forever(self._sync_pending)
 
     async def _wait_for_uploads(self) -> None:
-        """Give the other initial members time to upload their files.
+        """Give the other initial members time to copy their files to the log.
 
         A challenge ends the wait, because the ACME server may request it from this node.
         """
@@ -233,7 +235,9 @@ class MirroredTable(SystemTable, Service):
             await self._cluster.forget(names)
 
     async def _upload_all(self) -> None:
-        """Upload the entries that only this node has, as after standalone use or a lost log."""
+        """Add the entries that only this node has to the log, as after standalone use or a lost
+        log.
+        """
         local = self._local.items("")
         if self._is_newest:
             missing = [name for name, value in local.items() if self._cluster.get(name) != value]

@@ -1,4 +1,4 @@
-"""The control plane's part of origin handling. The engine owns the connections and fetches.
+"""Python's part of origin handling. The engine owns the connections and fetches.
 
 In the order in which a fetch depends on them:
 
@@ -13,5 +13,5 @@ In the order in which a fetch depends on them:
    clock.
 5. `stats` and `url_origin_stats` count the requests, and `stats_summary` adds them up by origin.
 
-`client` sends the control plane's own requests, and `direct_request` those that need no engine.
+`client` sends the requests that Python makes, and `direct_request` those that need no engine.
 """

@@ -1,4 +1,4 @@
-"""The control plane's requests to origins and peers, such as health checks.
+"""Python's requests to origins and peers, such as health checks.
 
 The engine sends them over its connection pools (zig/src/upstream/python_fetch.zig). They have no
 body, and are neither cached nor load balanced. Client requests never pass through this module.

@@ -33,7 +33,7 @@ leave almost none free.
 """
 
 UPLOADS_QUARTERS: Final = 3
-"""Quarters of the slots that uploads may use. The rest is reserved for requests without a body."""
+"""Quarters of the slots that requests with a body may use. The rest is reserved for the others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,9 @@ class _Waiter:
 
 
 class _Group(NamedTuple):
-    """Requests that share one turn. Uploads are separate, because they cannot use every slot."""
+    """Requests that share one turn. Those with a body are separate, because they cannot use every
+    slot.
+    """
 
     site: str
     is_upload: bool

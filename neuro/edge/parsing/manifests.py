@@ -30,7 +30,7 @@ _ASSUMED_SEGMENTS: Final = 2
 def read_manifest(url: str, text: bytes) -> list[list[str]]:
     """Parse an HLS or DASH manifest into lists of URLs in playback order.
 
-    Only segments on the manifest's host are included, because anyone may have uploaded it. An
+    Only segments on the manifest's host are included, because anyone may have published it. An
     invalid manifest yields no URLs.
     """
     try:

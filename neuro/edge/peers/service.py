@@ -1,4 +1,4 @@
-"""The control plane of cache sharing. The engine sends and serves the requests for sites.
+"""Python's part of cache sharing. The engine sends and serves the requests for sites.
 
 `PeerService` publishes the live peers, their certificates, the routes and the purge log positions
 to the engine (zig/src/shared/cluster.zig), and answers its queries about the object directory.

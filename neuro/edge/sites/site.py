@@ -1,4 +1,4 @@
-"""The control plane's state for one site. The engine serves its requests."""
+"""Python's state for one site. The engine serves its requests."""
 
 from __future__ import annotations
 

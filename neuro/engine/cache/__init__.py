@@ -1,4 +1,4 @@
-"""The control plane's view of the cache, without I/O. The engine makes all caching decisions.
+"""Python's view of the cache, without I/O. The engine makes all caching decisions.
 
 `key` builds and parses cache keys, `site_cache_settings` holds a site's settings, and `purge_rule`
 describes purges. `http_messages` and `entry_meta` read stored responses. `reply` applies

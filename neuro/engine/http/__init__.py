@@ -1,4 +1,4 @@
-"""The HTTP syntax and semantics that the control plane needs, as pure functions.
+"""The HTTP syntax and semantics that the node's Python code needs, as pure functions.
 
 `caching` covers directives, freshness, entity tags and Vary, and `proxying` the headers that a
 proxy adds or ignores. `headers` and `dates` parse the basic syntax. Most of these modules are typed

@@ -125,7 +125,7 @@ def parse_tags(fields: Headers) -> tuple[bytes, ...]:
     return cast("tuple[bytes, ...]", call_caching_rule("parse_tags", fields))
 
 
-# -- Cache-Status (RFC 9211), for the responses that the control plane generates.
+# -- Cache-Status (RFC 9211), for the responses that Python generates.
 
 CACHE_NAME: Final = b"NeuroCache"
 

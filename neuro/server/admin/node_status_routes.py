@@ -17,7 +17,7 @@ router = Router()
 
 @router.route("GET", "/healthz", Access.PUBLIC, errors={503: "An engine thread is stalled"})
 async def check_health(services: Services) -> PlainTextResponse:
-    """Liveness check: the control plane and every engine thread are responsive."""
+    """Liveness check: the Python event loop and every engine thread are responsive."""
     return monitoring.check_health(services)
 
 

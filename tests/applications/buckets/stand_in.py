@@ -62,7 +62,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _send_object(self, body: bytes, cache_control: str) -> None:
         headers = {"ETag": f'"{zlib.crc32(body)}"', "Accept-Ranges": "bytes"}
-        if self.path.endswith(".jpg"):  # S3's default for an upload without a type.
+        if self.path.endswith(".jpg"):  # S3's default for an object without a type.
             headers["Content-Type"] = "binary/octet-stream"
         if cache_control:
             headers["Cache-Control"] = cache_control

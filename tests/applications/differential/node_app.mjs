@@ -102,7 +102,7 @@ function sendFile({ method, url, headers }, response, policy, file, extension) {
 
 function handle(request, response) {
   serve(request, response).catch((error) => {
-    if (error.code !== "ECONNRESET") throw error; // An interrupted upload is expected.
+    if (error.code !== "ECONNRESET") throw error; // An interrupted request body is expected.
   });
 }
 

@@ -152,7 +152,7 @@ class Page:
         return Request("PUT", self._target, browser.headers, b"new content")
 
     def generate_other(self, browser: Browser) -> Request:
-        """Return a request that no cache can serve: an upload, a stream or another method."""
+        """Return a request that no cache can serve: one with a body, a stream or another method."""
         choose, is_application = self._rng.choice, self.site.origin != "nginx"
         marker = self.resource.www / str(self.resource.number)
         if is_application and self._chance(0.1):

@@ -1,4 +1,4 @@
-"""Concurrent uploads of all kinds, some of which the client or the origin abandons."""
+"""Concurrent request bodies of all kinds, some of which the client or the origin abandons."""
 
 from __future__ import annotations
 

@@ -221,7 +221,7 @@ def test_early_response_arrives_completely(driver: EngineDriver, body_bytes: int
 def test_upload_may_end_early_after_the_response_has_begun(
     driver: EngineDriver, client: QuicClient, upload: bytes
 ) -> None:
-    """curl ends its upload when it sees an error status. Only a complete body is marked as such."""
+    """curl ends its request body when it sees an error status. Only a complete body is marked as such."""
     put(driver, "/a", b"hello")
     stream = client.begin("/cache/up", ("content-length", "4"), method="POST", is_end=False)
     request = next_request(driver, client).request

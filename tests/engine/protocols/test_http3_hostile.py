@@ -168,14 +168,14 @@ def test_rapid_reset_closes_the_connection(driver: EngineDriver, is_whole: bool)
 
 
 def has_taken(client: QuicClient, upload: int, download: Http3Response, wanted: int) -> bool:
-    """Whether the upload is reset and `wanted` bytes are downloaded, or the connection has closed."""
+    """Whether the request with a body is reset and `wanted` bytes are downloaded, or the connection has closed."""
     is_over = client.responses[upload].reset_code is not None and len(download.data) >= wanted
     return is_over or client.closed is not None
 
 
 @pytest.mark.slow
 def test_slow_cancellations_get_one_goaway(driver: EngineDriver) -> None:
-    """Thousands of cancelled uploads during a long download are legitimate.
+    """Thousands of cancelled request bodies during a long download are legitimate.
 
     The server sends GOAWAY only once. A second one, from a stopping node, would carry a higher
     stream ID, which makes libnghttp3 abort the process.

@@ -28,7 +28,7 @@ def begin_and_read_on(origin: Any) -> asyncio.Future[Any]:
         begun.set_result(request)
         try:
             request.end = await request.reader.read(-1)
-        except ConnectionResetError:  # The node resets an upload that it has not finished sending.
+        except ConnectionResetError:  # The node resets a request whose body is incomplete.
             request.end = None
         request.writer.close()
 

@@ -1,7 +1,7 @@
 """Stress tests of real nodes: `python -m tests.soak.stress WORKLOAD`.
 
 They cover what the engine's simulation replaces with a model: the kernel, concurrent threads, the
-protocol libraries and the control plane. A seed selects the configuration and the objects, but the
+protocol libraries and Python. A seed selects the configuration and the objects, but the
 host decides the order of events.
 
 `runner` starts the nodes and origins of one of the `workloads`, and checks the nodes afterwards.

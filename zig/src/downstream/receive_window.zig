@@ -7,8 +7,9 @@
 //! of the delay.
 //!
 //! A window cannot be taken back, so its growth is reserved in the buffer budget until the stream
-//! ends. Widening has a separate limit, so that uploads which hold all growth do not prevent it.
-//! The connection window is replenished on arrival, so a stalled upload blocks only its own stream.
+//! ends. Widening has a separate limit, so that request bodies which hold all growth do not prevent
+//! it. The connection window is replenished on arrival, so a stalled request body blocks only its
+//! own stream.
 
 const std = @import("std");
 const BufferBudget = @import("../shared/limits/buffer_budget.zig").BufferBudget;
@@ -62,7 +63,7 @@ pub const ReceiveWindow = struct {
         const wanted = @min(self.peak_sample_bytes *| samples_per_window, limit, bytes_max);
         if (wanted <= self.bytes or budget.isUnderPressure()) return 0;
         const others = budget.window_bytes.load(.monotonic) - self.growth_bytes;
-        // Taking half of what is left keeps capacity for the next upload.
+        // Taking half of what is left keeps capacity for the next request body.
         const allowed = (budget.windowBytesMax() -| others) / 2;
         const increase: u32 = @min(wanted, allowed) -| self.bytes;
         _ = budget.window_bytes.fetchAdd(increase, .monotonic);

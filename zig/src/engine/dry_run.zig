@@ -58,7 +58,7 @@ const Result = struct {
         country: u32,
         asn: u32,
     } = null,
-    /// Also set if a rule or the control plane responds. Null unless the site is open.
+    /// Also set if a rule or Python responds. Null unless the site is open.
     lookup: ?fetch_dry_run.Result = null,
 };
 

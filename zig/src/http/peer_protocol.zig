@@ -23,7 +23,7 @@ pub const Operation = enum {
     relay,
     /// Read an object of the object API.
     object,
-    /// A request for the control plane (neuro/edge/peers/service.py).
+    /// A request for Python (neuro/edge/peers/service.py).
     control,
 
     /// Whether a cached response is sent as an `Entry`.

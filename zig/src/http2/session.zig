@@ -273,7 +273,8 @@ pub const Session = struct {
         self.early_count += 1;
     }
 
-    /// End the delay of the resets, so that clients can stop uploading (RFC 9113 section 8.1).
+    /// End the delay of the resets, so that clients can stop sending request bodies (RFC 9113
+    /// section 8.1).
     fn resetEarly(self: *Session) void {
         for (self.early[0..self.early_count], 0..) |id, index| {
             const is_truncated = self.truncated_mask >> @intCast(index) & 1 != 0;

@@ -325,8 +325,8 @@ pub fn onStreamData(
         if (!one.is_waiting) one.resumeHead();
     }
     session.is_early = flags & c.NGTCP2_STREAM_DATA_FLAG_0RTT != 0;
-    // curl ends its upload when it sees an error status. libnghttp3 would close the connection
-    // because of the short body, so such a request remains unfinished instead.
+    // curl ends its request body when it sees an error status. libnghttp3 would close the
+    // connection because of the short body, so such a request remains unfinished instead.
     const is_end = flags & c.NGTCP2_STREAM_DATA_FLAG_FIN != 0;
     const may_be_short = is_end and if (session.fed) |one| one.hasEarlyResponse() else false;
     const fin = @intFromBool(is_end and !may_be_short);

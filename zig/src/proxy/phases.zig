@@ -224,7 +224,7 @@ fn applyMissRules(
         !exchange.peer.is_node and peer_redirect_safety.permitsRules(evaluation);
 }
 
-/// Keep a request from the control plane if the engine has the response to it.
+/// Do not pass a request to Python if the engine has the response to it.
 fn routeToNode(loop: *LoopContext, request: *const Request, routed: *Route) error{UrlTooLong}!void {
     const decision, const site = .{ &loop.evaluation.decision, routed.site };
     if (!request.head.is_encoded) {

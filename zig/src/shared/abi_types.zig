@@ -106,7 +106,7 @@ pub const ControlOperation = enum(u32) {
     take_active_origin = c.NC_CONTROL_TAKE_ACTIVE_ORIGIN,
 };
 
-/// The purge methods that the control plane handles; the argument of `set_routing`.
+/// The purge methods that Python handles; the argument of `set_routing`.
 pub const Routing = packed struct(u8) {
     handles_purge: bool = false,
     handles_ban: bool = false,

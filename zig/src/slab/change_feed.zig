@@ -1,4 +1,4 @@
-//! Feed of index changes, which the control plane uses to announce objects to other nodes.
+//! Feed of index changes, which Python uses to announce objects to other nodes.
 //!
 //! Changes go into a bounded ring under the slab lock. Writers never block: if the ring is full,
 //! the new change is dropped and counted, and the consumer rescans all objects. The feed is off

@@ -7,9 +7,9 @@
 //!
 //! The first round begins when the purge deadline passes, and another one after each interval.
 //! neuro.features.purge.lag_monitor extends the deadline while the node has all purges. The serving
-//! threads check it whenever they read the clock, so it also holds if the control plane is blocked
-//! or the process was paused. Its clock is CLOCK_BOOTTIME, which counts a suspend of the host and
-//! cannot be set.
+//! threads check it whenever they read the clock, so it also holds if Python is blocked or the
+//! process was paused. Its clock is CLOCK_BOOTTIME, which counts a suspend of the host and cannot
+//! be set.
 
 const std = @import("std");
 const sys = @import("../sys.zig");

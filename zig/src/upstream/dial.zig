@@ -24,7 +24,8 @@ const attempt_delay_ms = 250;
 const refresh_wait_ms = 250;
 /// Retry interval for a Unix socket with a full backlog, for which the kernel has no notification.
 const backlog_retry_ms = 10;
-/// Unsent upload bytes that the kernel accepts. By default, a slow origin would tie up megabytes.
+/// Unsent request body bytes that the kernel accepts. By default, a slow origin would tie up
+/// megabytes.
 const unsent_bytes_max = 131072;
 
 /// A sockaddr_in, sockaddr_in6 or sockaddr_un, padded with zeros to NC_ADDRESS_BYTES.

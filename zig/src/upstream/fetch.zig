@@ -5,7 +5,7 @@
 //! says nothing about the origin's health. A connection is reused only after a completely clean
 //! exchange.
 //!
-//! The response goes to a listener, either a miss (fetch/) or the control plane (python_fetch.zig).
+//! The response goes to a listener, either a miss (fetch/) or Python (python_fetch.zig).
 //!
 //! If the listener of a streamed body leaves the window full, the fetch continues into a temporary
 //! file (spill.zig), so that a slow client does not occupy a worker of the origin. The listener
@@ -639,7 +639,8 @@ pub const Fetch = struct {
         self.dropDial();
         const connection = self.connection orelse return;
         const fd = connection.transport.fd; // -1 if a tunnel has taken the socket.
-        // The kernel would keep an abandoned upload for as long as the origin does not read it.
+        // The kernel would keep an abandoned request body for as long as the origin does not read
+        // it.
         if (fd >= 0 and self.reading.state != .done and sys.hasLongSendQueue(fd)) {
             sys.dropOnClose(fd);
         }

@@ -1,5 +1,5 @@
-//! The control plane's own GET and HEAD requests, and its replies to a connection attempt that
-//! needs addresses or a certificate check.
+//! Python's own GET and HEAD requests, and its replies to a connection attempt that needs addresses
+//! or a certificate check.
 //!
 //! Python's side is neuro/edge/origins/client.py. A fetch is destroyed with its last event, and
 //! later commands for it are dropped.

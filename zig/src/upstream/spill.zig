@@ -1,7 +1,7 @@
 //! A first-in, first-out byte queue in an unlinked temporary file, like nginx's `proxy_temp_path`.
 //!
-//! It holds the part of a response that a slow client cannot accept yet, or a buffered upload.
-//! A byte's offset in the file is its position in the queue:
+//! It holds the part of a response that a slow client cannot accept yet, or a buffered request
+//! body. A byte's offset in the file is its position in the queue:
 //!
 //!     0 ... freed ... taken ........... tail_start .......... end
 //!      hole            | only in the file |  in memory (`tail`) |

@@ -215,7 +215,7 @@ class Editor:
         duration_s = 0.0
         if change.kind == "slow deployment" and is_last:
             change.is_rolling = len(self._origin.servers) > 1
-            # Without a sitemap, the node cannot follow an upload of pages that it does not know.
+            # Without a sitemap, the node cannot follow a gradual copy of pages that it does not know.
             duration_s = self._random.uniform(5, 90 if self._world.scenario.has_sitemap else 20)
         is_followed = [
             path in server.entries and server.contents[path].status == 200 for path in paths

@@ -93,7 +93,7 @@ function SettingField({ schema: given, name, formData, fieldPathId: { path }, on
 function Upload({ label, onAttached }: { label: string; onAttached: (name: string) => void }) {
   const { attachFile } = useContext(FormContext);
   const read = (file: File) => {
-    // All sites share the files of a revision, so an upload must not replace one of the same name.
+    // All sites share the files of a revision, so a new file must not replace one of the same name.
     const name = `${Date.now().toString(36)}-${file.name.replace(/[^\w.-]/g, "_")}`;
     const reader = new FileReader();
     reader.onload = () => { attachFile(name, String(reader.result).split(",")[1] ?? ""); onAttached(name); };

@@ -23,8 +23,8 @@ const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const rule_header = cache_control.rule_header;
 
-/// How long after its last modification a file counts as being written. Encoders and uploads append
-/// every few seconds, and a log may pause for longer.
+/// How long after its last modification a file counts as being written. Encoders and file transfers
+/// append every few seconds, and a log may pause for longer.
 const writing_window_s = 60;
 /// The TTL of such a file. It covers the time in which most viewers request a live segment, and a
 /// complete file costs at most 6 conditional requests.

@@ -1,6 +1,6 @@
 //! The disk space for bodies that are buffered for slow clients: its directory, quotas and threads.
 //!
-//! Responses and uploads (upstream/spill.zig) share the quotas.
+//! Responses and request bodies (upstream/spill.zig) share the quotas.
 //! They are divided like request slots, so one client gets at most 4/5 of either.
 
 const std = @import("std");
