@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgpack
 import pytest
 import uvloop
+from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro.framing import FrameDecoder, FrameEncoder
 from neuro.kvstore.log.member_identity_file import make_bootstrap_id
@@ -98,7 +99,7 @@ by_codec = pytest.mark.parametrize("codec", CODECS)
 @by_codec
 @by_message
 @pytest.mark.benchmark(group="encode")
-def test_encode(benchmark: Any, codec: str, name: str) -> None:
+def test_encode(benchmark: BenchmarkFixture, codec: str, name: str) -> None:
     encoder = CODECS[codec][0]()
     frame = benchmark(encoder.encode, MESSAGES[name])
     assert frame == FrameEncoder().encode(MESSAGES[name])
@@ -107,7 +108,9 @@ def test_encode(benchmark: Any, codec: str, name: str) -> None:
 @by_codec
 @by_message
 @pytest.mark.benchmark(group="decode")
-def test_decode_of_a_chunk_with_eight_frames(benchmark: Any, codec: str, name: str) -> None:
+def test_decode_of_a_chunk_with_eight_frames(
+    benchmark: BenchmarkFixture, codec: str, name: str
+) -> None:
     decoder = CODECS[codec][1]()
     chunk = FrameEncoder().encode(MESSAGES[name]) * 8
 
@@ -176,7 +179,9 @@ async def open_echo(
 @pytest.mark.parametrize("kind", ["neuro", "msgpack-python"])
 @by_message
 @pytest.mark.benchmark(group="echo")
-def test_echo_of_pipelined_messages(benchmark: Any, kind: str, name: str, loop_name: str) -> None:
+def test_echo_of_pipelined_messages(
+    benchmark: BenchmarkFixture, kind: str, name: str, loop_name: str
+) -> None:
     """Benchmark pipelined echo, with a client that writes pre-encoded frames and counts bytes."""
     loop: asyncio.AbstractEventLoop
     loop = uvloop.new_event_loop() if loop_name == "uvloop" else asyncio.new_event_loop()

@@ -13,9 +13,9 @@ import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
+from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro.engine.storage.async_slab_io import is_resident
 from tests.engine.disk import kernel, mixed_site
@@ -33,7 +33,7 @@ Measure = Callable[[Callable[[], object], Callable[[], int], float], None]
 
 
 @pytest.fixture
-def measure(benchmark: Any, capsys: pytest.CaptureFixture[str]) -> Measure:
+def measure(benchmark: BenchmarkFixture, capsys: pytest.CaptureFixture[str]) -> Measure:
     """Return a function that runs a workload once and checks how much a figure grows."""
 
     def run(workload: Callable[[], object], read: Callable[[], int], growth_max: float) -> None:
@@ -162,13 +162,13 @@ def test_heap_bytes_of_4_large_downloads(
         measure(download, lambda: read_resident_bytes(running), 64 * MIB)
 
 
-def test_heap_bytes_of_slow_exchanges(benchmark: Any, tmp_path: Path) -> None:
+def test_heap_bytes_of_slow_exchanges(benchmark: BenchmarkFixture, tmp_path: Path) -> None:
     workload = SlowExchanges(clients=100, hold_s=1)
     workload.exchange_bytes_max *= benchmark.enabled
     assert benchmark.pedantic(run_workload, [workload, 1, tmp_path]).failures == []
 
 
-def test_heap_growth_behind_a_faulty_origin(benchmark: Any, tmp_path: Path) -> None:
+def test_heap_growth_behind_a_faulty_origin(benchmark: BenchmarkFixture, tmp_path: Path) -> None:
     samples = list[int]()
     sample_count, requests_per_sample = (80, 500) if benchmark.enabled else (4, 10)
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 import uvloop
+from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro.cluster.pki import ca
 from neuro.kvstore.mtls.certificates import TlsFiles
@@ -160,25 +161,25 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pair]:
     pair.loop.close()
 
 
-def test_round_trips(benchmark: Any, pair: Pair) -> None:
+def test_round_trips(benchmark: BenchmarkFixture, pair: Pair) -> None:
     """Time `ROUND_TRIPS` heartbeat round trips."""
     benchmark(lambda: pair.run(lambda: pair.round_trips(ROUND_TRIPS)))
 
 
-def test_appends(benchmark: Any, pair: Pair) -> None:
+def test_appends(benchmark: BenchmarkFixture, pair: Pair) -> None:
     """Time `APPENDS` batches of `ENTRY_COUNT` entries, about 1.2 MB."""
     messages = [make_append(number) for number in range(APPENDS)]
     benchmark(lambda: pair.run(lambda: pair.appends(messages)))
 
 
-def test_snapshot(benchmark: Any, pair: Pair) -> None:
+def test_snapshot(benchmark: BenchmarkFixture, pair: Pair) -> None:
     """Time the transfer of a snapshot of `SNAPSHOT_BYTES`."""
     benchmark(lambda: pair.run(pair.snapshot))
 
 
-def test_encode_append(benchmark: Any) -> None:
+def test_encode_append(benchmark: BenchmarkFixture) -> None:
     benchmark(encode_message, make_append(1))
 
 
-def test_decode_append(benchmark: Any) -> None:
+def test_decode_append(benchmark: BenchmarkFixture) -> None:
     benchmark(decode_message, encode_message(make_append(1)))

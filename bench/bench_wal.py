@@ -12,10 +12,10 @@ import asyncio
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import uvloop
+from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro.kvstore.driver.settings import DriverSettings
 from neuro.kvstore.log.filesystem_interface import RealDisk
@@ -36,7 +36,7 @@ def entries(first: int, count: int) -> list[Record]:
     return [Entry(first + n, 2, EntryKind.COMMAND, data) for n in range(count)]
 
 
-def test_bare_write_and_sync(benchmark: Any, tmp_path: Path) -> None:
+def test_bare_write_and_sync(benchmark: BenchmarkFixture, tmp_path: Path) -> None:
     disk = RealDisk(tmp_path)
     file = disk.create("bare")
     file.allocate(4 << 20)
@@ -52,13 +52,13 @@ def test_bare_write_and_sync(benchmark: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 64, 512])
-def test_encode_batch(benchmark: Any, count: int) -> None:
+def test_encode_batch(benchmark: BenchmarkFixture, count: int) -> None:
     records = [*entries(2, count), HardState(2, 1, 1)]
     benchmark(lambda: frame_batch(7, 0, len(records), 1, encode_records(records)))
 
 
 @pytest.mark.parametrize("count", [1, 64, 512])
-def test_commit_batch(benchmark: Any, tmp_path: Path, count: int) -> None:
+def test_commit_batch(benchmark: BenchmarkFixture, tmp_path: Path, count: int) -> None:
     disk = RealDisk(tmp_path)
     wal = Wal.create(disk, "disk", BASE)
     position = 2
@@ -125,13 +125,16 @@ def running(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningC
 
 
 @pytest.mark.parametrize("client_count", [1, 64, 512])
-def test_durable_proposals(benchmark: Any, running: RunningCluster, client_count: int) -> None:
+def test_durable_proposals(
+    benchmark: BenchmarkFixture, running: RunningCluster, client_count: int
+) -> None:
     write_count = 20 if benchmark.enabled else 1
     rounds = 10 if benchmark.enabled else 1
     benchmark.pedantic(running.write, (client_count, write_count), rounds=rounds, warmup_rounds=1)
     if not benchmark.enabled:
         return
     status = running.leader.status()
+    assert benchmark.stats is not None
     benchmark.extra_info["proposals_per_s"] = round(
         client_count * write_count / benchmark.stats.stats.median
     )

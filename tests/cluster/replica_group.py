@@ -24,6 +24,7 @@ from neuro.cluster.metadata.system_table import ANY_REVISION
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.state_machine import CommandResult
 from neuro.kvstore.transport import MemberTransport, TransportError
+from tests.support.scripted_origin import OriginRequest
 
 INSTANT_S = 0.001
 """Less than any delay of the product."""
@@ -200,7 +201,7 @@ class DirectTransport:
     def reset_calls(self, node: int) -> None:
         self.reset_nodes.append(node)
 
-    async def call(self, node: int, address: str, request: Any, timeout_s: float) -> Any:
+    async def call(self, node: int, address: str, request: OriginRequest, timeout_s: float) -> Any:
         self._group.calls.append(Call(self._node, node, request, timeout_s))
         receiver = self._group.transports.get(address)
         if receiver is None or receiver.call_handler is None or node in self._group.unreachable:

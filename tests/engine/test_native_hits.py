@@ -14,13 +14,16 @@ import pytest
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 
-def slow_path_count(edge: Any) -> int:
+def slow_path_count(edge: Edge) -> int:
     return int(edge.service.stats()["slow_path"])
 
 
-async def settle(edge: Any, target: bytes, *lines: bytes) -> Any:
+async def settle(edge: Edge, target: bytes, *lines: bytes) -> Any:
     """Repeat a request until the engine serves it natively."""
     async with asyncio.timeout(30):
         while True:
@@ -30,7 +33,9 @@ async def settle(edge: Any, target: bytes, *lines: bytes) -> Any:
                 return reply
 
 
-async def test_each_coding_is_a_native_hit_once_stored(start_edge: Any, origin: Any) -> None:
+async def test_each_coding_is_a_native_hit_once_stored(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body = b"all work and no play " * 500
     origin.gives(b"/a", body, b"Cache-Control: max-age=600", b"Content-Type: text/html")
     rules = SiteConfig(
@@ -62,9 +67,11 @@ async def test_each_coding_is_a_native_hit_once_stored(start_edge: Any, origin: 
         assert origin.counts[b"/a"] == 3
 
 
-async def test_origin_vary_is_selected_natively(start_edge: Any, origin: Any) -> None:
+async def test_origin_vary_is_selected_natively(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         kind = request.get(b"x-kind") or b"none"
         await request.respond(kind, b"Cache-Control: max-age=600", b"Vary: X-Kind, Accept-Language")
 
@@ -80,7 +87,9 @@ async def test_origin_vary_is_selected_natively(start_edge: Any, origin: Any) ->
 
 
 @pytest.mark.parametrize("status", [b"404 Not Found", b"410 Gone", b"301 Moved Permanently"])
-async def test_negative_hits_are_native(start_edge: Any, origin: Any, status: bytes) -> None:
+async def test_negative_hits_are_native(
+    start_edge: StartEdge, origin: ScriptedOrigin, status: bytes
+) -> None:
     origin.gives(b"/gone", b"no such page", status=status)
     async with start_edge(origin.url, negative_ttl_s=60, default_ttl_s=60) as edge:
         await settle(edge, b"/gone")
@@ -94,12 +103,12 @@ async def test_negative_hits_are_native(start_edge: Any, origin: Any, status: by
 
 
 async def test_a_stale_hit_is_revalidated_once_and_its_crowd_is_served_natively(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if origin.counts[b"/a"] == 1:
             # Stale on arrival, because its age equals its lifetime.
             lines = (b"Cache-Control: max-age=10, stale-while-revalidate=600", b"Age: 10")
@@ -124,7 +133,7 @@ async def test_a_stale_hit_is_revalidated_once_and_its_crowd_is_served_natively(
 
 
 async def test_request_directives_are_obeyed_where_the_site_says_so(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"x", b"Cache-Control: max-age=600", b'ETag: "1"')
     async with start_edge(origin.url, ignore_request_cache_control=False) as edge:

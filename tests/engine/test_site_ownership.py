@@ -20,7 +20,7 @@ from neuro.native import Slab
 from neuro.server.edge_settings import EdgeSettingsBuilder, make_edge_settings
 from tests.engine.engine_driver import listen_settings
 from tests.support.assembled_edge import AssembledEdge
-from tests.support.edge import MIB, Edge, poll_until
+from tests.support.edge import MIB, Edge, StartEdge, poll_until
 from tests.support.peer_cluster import run_cluster
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
@@ -331,7 +331,7 @@ async def test_fetch_in_progress_stays_with_its_site(node: Node, sent_early: byt
     ],
 )
 async def test_peer_shares_only_with_the_same_site(
-    start_edge: Any, origin: ScriptedOrigin, difference: dict[str, Any], is_shared: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, difference: dict[str, Any], is_shared: bool
 ) -> None:
     rules = read_site("")
     own_options = {1: {"rules": replace(rules, **difference)}, 2: {"rules": rules}}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import io
 from pathlib import Path
-from typing import Any
 
 from neuro.config import load_config
 from neuro.engine.background_tasks import BackgroundTasks
@@ -16,6 +15,7 @@ from neuro.server.reports.node_status import describe_live
 from neuro.telemetry.logging_setup import start_logs
 from neuro.util.tasks import keep_running
 from tests.support.lifecycle import enter_service, exit_service
+from tests.support.waiting import Until
 
 
 async def fail() -> None:
@@ -23,7 +23,7 @@ async def fail() -> None:
 
 
 async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
-    tmp_path: Path, until: Any
+    tmp_path: Path, until: Until
 ) -> None:
     flags = {"--id": "1", "--data": str(tmp_path), "--memory": "32MiB", "cluster.enabled": "false"}
     flags |= {"--edge": "127.0.0.1:0", "--admin": "127.0.0.1:0"}

@@ -19,9 +19,10 @@ from neuro.features.learning.pipeline import STEP_RECORDS
 from neuro.server.admin import server
 from neuro.server.admin.lazy_app import LazyApp
 from tests.support.admin_node import run_admin
-from tests.support.edge import poll_until, run_edge
+from tests.support.edge import Edge, poll_until, run_edge
 from tests.support.loop_meter import Meter
 from tests.support.prefetch import AGENT, GENEROUS
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import read_site
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ def meter(monkeypatch: pytest.MonkeyPatch) -> Meter:
 
 
 @pytest.fixture
-async def edge(origin: Any) -> AsyncIterator[Any]:
+async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
     """An edge with cached pages that only a bot has requested."""
     origin.gives(b"/page", b"", b"Content-Type: text/html", b"Cache-Control: max-age=600")
     rules = read_site("predictive_delivery = true")
@@ -61,21 +62,21 @@ def send_while_blocking(port: int, target: bytes, *lines: bytes, waits: bool = T
 
 
 @pytest.mark.slow
-async def test_burst_of_hits_is_learned_in_slices(edge: Any, meter: Meter) -> None:
-    meter.watch(edge.service.prediction.predictor.objects, "read")
+async def test_burst_of_hits_is_learned_in_slices(edge: Edge, meter: Meter) -> None:
+    meter.watch(edge.prediction.predictor.objects, "read")
     for connection in send_while_blocking(edge.service.port, b"/page?%d", AGENT):
         connection.close()
     assert await meter.find_longest_run(COUNT) <= STEP_RECORDS
 
 
 @pytest.mark.slow
-async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Meter) -> None:
-    refresh_ahead = edge.service.prediction.expiring.policy
+async def test_objects_are_examined_for_refresh_in_slices(edge: Edge, meter: Meter) -> None:
+    refresh_ahead = edge.prediction.expiring.policy
     for connection in send_while_blocking(edge.service.port, b"/page?%d", AGENT):
         connection.close()
     await poll_until(lambda: len(refresh_ahead) == COUNT)
     meter.watch(refresh_ahead, "examine_next")
-    edge.service.prediction.scheduler._clock = edge.service.prediction._clock = SimpleNamespace(
+    edge.prediction.scheduler._clock = edge.prediction._clock = SimpleNamespace(
         wall_ms=lambda: 1_000 * (time.time() + 3_600)
     )
     edge.service.access.wake()
@@ -85,13 +86,13 @@ async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Mete
 @pytest.mark.parametrize(("name", "run_max"), [("serve", POLL_COUNT), ("_admit", 1), ("_send", 1)])
 @pytest.mark.slow
 async def test_queries_for_rules_are_served_in_slices(
-    edge: Any, meter: Meter, name: str, run_max: int
+    edge: Edge, meter: Meter, name: str, run_max: int
 ) -> None:
     queries = edge.service.queries
     if name == "serve":
         meter.watch(queries, "dispatch")
     else:
-        meter.watch(edge.service.prediction.speculation, name)
+        meter.watch(edge.prediction.speculation, name)
     target = b"/.neurocache/next/%%2Fpage%%3F%d"
     connections = send_while_blocking(edge.service.port, target, AGENT, waits=False)
     try:

@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 import socket
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import pytest
 import pytest_asyncio
@@ -18,7 +18,7 @@ import pytest_asyncio
 from neuro.config.schema import ObjectsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.edge.peers.service import PeerServiceParts
+from neuro.edge.peers.service import PeerService, PeerServiceParts
 from neuro.engine.settings import (
     EdgeLimits,
     EdgeSettings,
@@ -30,13 +30,14 @@ from neuro.engine.settings import (
     UpstreamTimeouts,
 )
 from neuro.engine.storage import ObjectStore
+from neuro.features.learning.pipeline import Pipeline
 from neuro.native import Slab
 from neuro.telemetry.stat_declarations import read_counter
 from neuro.util.clock import Clock
 from tests.engine.engine_driver import listen_settings
 from tests.support.assembled_edge import AssembledEdge
 from tests.support.scripted_origin import ScriptedOrigin
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, Until
 
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -64,6 +65,12 @@ class Reply:
         found = [value for key, value in self.lines if key.lower() == name.lower()]
         assert len(found) <= 1, f"{name!r} came {len(found)} times"
         return found[0] if found else None
+
+    def require(self, name: bytes) -> bytes:
+        """Return the value of a header that the response must have."""
+        value = self.get(name)
+        assert value is not None, f"the response has no header {name!r}"
+        return value
 
     @property
     def cache_status(self) -> bytes:
@@ -155,6 +162,18 @@ class Edge:
         """The slab, once the engine has finished its current work on it."""
         self.service.wait_for_engine()
         return self._slab
+
+    @property
+    def prediction(self) -> Pipeline:
+        """The prefetch pipeline of an edge that was started with `prediction`."""
+        assert self.service.prediction is not None, "prediction is disabled"
+        return self.service.prediction
+
+    @property
+    def peers(self) -> PeerService:
+        """The cache sharing service of an edge that was started with `peers`."""
+        assert self.service.peers is not None, "the edge has no peers"
+        return self.service.peers
 
     @property
     def begun_count(self) -> int:
@@ -265,8 +284,16 @@ async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
         yield running
 
 
+class StartEdge(Protocol):
+    """The type of the `start_edge` fixture: `run_edge`, or a wrapper that sets some options."""
+
+    def __call__(
+        self, origin_url: str | None, **options: Any
+    ) -> contextlib.AbstractAsyncContextManager[Edge]: ...
+
+
 @pytest.fixture
-def start_edge() -> Callable[..., contextlib.AbstractAsyncContextManager[Edge]]:
+def start_edge() -> StartEdge:
     """Return a factory for tests that need custom settings."""
     return run_edge
 
@@ -277,13 +304,13 @@ def patient_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("neuro.edge.peers.connections.TIMEOUTS", CALM)
 
 
-async def poll_until(condition: Callable[[], bool], timeout_s: float = DEADLINE_S) -> None:
+async def poll_until(condition: Callable[[], object], timeout_s: float = DEADLINE_S) -> None:
     async with asyncio.timeout(timeout_s):
         while not condition():
             await asyncio.sleep(0.005)
 
 
 @pytest.fixture
-def until() -> Callable[[Callable[[], bool]], Awaitable[None]]:
+def until() -> Until:
     """Return a function that waits for a condition with a deadline."""
     return poll_until

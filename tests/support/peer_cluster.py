@@ -16,6 +16,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from neuro import native
 from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, NodeInfo, hash_key
 from neuro.config.sites.schema import SiteConfig
@@ -24,6 +26,7 @@ from neuro.edge.peers.service import PeerServiceParts
 from neuro.edge.peers.settings import SharingRules
 from neuro.edge.peers.topology import PeerRoute
 from neuro.engine.cache.rendezvous_hash import rank_nodes
+from tests.support.edge import Edge, StartEdge
 from tests.support.memory_calls import CallNetwork
 
 SITE_KEY = b"http://site.test"
@@ -147,30 +150,30 @@ class Member:
     """One node of the cluster."""
 
     node: int
-    edge: Any
+    edge: Edge
     control: FakeControlPlane
 
     def set_route(self, route: PeerRoute) -> None:
         """Use this route for all sites, whatever the round-trip times."""
-        topology = self.edge.service.peers.topology
-        topology.route = lambda *_, **__: route
-        topology._on_change(topology._origins)
+        topology = self.edge.peers.topology
+        pytest.MonkeyPatch().setattr(topology, "route", lambda *_, **__: route)
+        topology._on_change(self.edge.peers._origins)
 
     @property
     def sent(self) -> Any:
         """The counters of this node's requests to peers."""
         self.edge.service.wait_for_engine()
-        return self.edge.service.peers.stats()["sent"]
+        return self.edge.peers.stats()["sent"]
 
     @property
     def received(self) -> Any:
         self.edge.service.wait_for_engine()
-        return self.edge.service.peers.stats()["received"]
+        return self.edge.peers.stats()["received"]
 
 
 async def exchange_bytes(member: Member, request: bytes, **options: Any) -> bytes:
     """Send bytes to a member's peer port, and return all that arrives until the connection ends."""
-    port = member.edge.service.peers.port
+    port = member.edge.peers.port
     reader, writer = await asyncio.open_connection("127.0.0.1", port, **options)
     try:
         writer.write(request)
@@ -199,7 +202,7 @@ class PeerCluster:
 
 @contextlib.asynccontextmanager
 async def run_cluster(
-    start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Any]],
+    start_edge: StartEdge,
     origin_url: str | Callable[[int], str | None],
     *,
     count: int = 3,
@@ -234,7 +237,7 @@ async def run_cluster(
             own = {"cdn_id": f"node-{node}", **options, **(own_options or {}).get(node, {})}
             edge = await stack.enter_async_context(start_edge(url, peers=parts, **own))
             cluster.members[node] = Member(node, edge, control)
-            cluster.addresses[node] = f"127.0.0.1:{edge.service.peers.port}"
+            cluster.addresses[node] = f"127.0.0.1:{edge.peers.port}"
         yield cluster
 
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from neuro.engine.cpu_budget import CpuBudget
 from neuro.engine.settings import PredictionSettings
 from neuro.features.learning.site_loads import SiteLoads
+from tests.support.edge import Edge
 
 if TYPE_CHECKING:
     import pytest
 
+    from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cpu_budget import Load
 
 AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
@@ -19,7 +21,7 @@ TTL_S = 1
 GENEROUS = PredictionSettings()
 
 
-async def request_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:
+async def request_many(edge: Edge, address: str, targets: list[bytes], rounds: int) -> None:
     """Pipeline all requests from one client on one connection."""
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", edge.service.port, local_addr=(address, 0)
@@ -44,22 +46,25 @@ async def request_many(edge: Any, address: str, targets: list[bytes], rounds: in
 OWN = (b"neurocache-purpose", b"prefetch")
 
 
-async def refresh(edge: Any, key: bytes) -> Any:
+async def refresh(edge: Edge, key: bytes) -> FetchResult:
     """Run a refresh-ahead request and return its outcome."""
-    return await asyncio.wait_for(edge.service.prediction.fetcher.revalidate(key), 30)
+    fetch = edge.prediction.fetcher.revalidate(key)
+    assert fetch is not None
+    return await asyncio.wait_for(fetch, 30)
 
 
-def expire(edge: Any, target: bytes) -> None:
+def expire(edge: Edge, target: bytes) -> None:
     """End a cached object's TTL. With a TTL of 1 s instead, it could expire before it is stored."""
     pinned = edge.slab.acquire(b"http://site.test" + target, touch=False)
+    assert pinned is not None
     ttl_s = pinned.expires - pinned.born
     pinned.refresh(pinned.born - ttl_s, pinned.born, 0, 0)
     pinned.release()
 
 
-def set_load(edge: Any, monkeypatch: pytest.MonkeyPatch, load: Load) -> None:
+def set_load(edge: Edge, monkeypatch: pytest.MonkeyPatch, load: Load) -> None:
     """Fix the load of the node and of `site.test`, whatever CPU time learning takes."""
     monkeypatch.setattr(CpuBudget, "get_load", lambda _: load)
     monkeypatch.setattr(SiteLoads, "review", lambda *_: None)
-    site = edge.service.prediction.predictor.loads.find_site(b"http://site.test/")
+    site = edge.prediction.predictor.loads.find_site(b"http://site.test/")
     site.level_max = load.level

@@ -26,6 +26,12 @@ class OriginRequest:
     def get(self, name: bytes) -> bytes | None:
         return next((value for key, value in self.lines if key.lower() == name.lower()), None)
 
+    def require(self, name: bytes) -> bytes:
+        """Return the value of a header that the request must have."""
+        value = self.get(name)
+        assert value is not None, f"the request has no header {name!r}"
+        return value
+
     async def send(self, data: bytes) -> None:
         self.writer.write(data)
         await self.writer.drain()

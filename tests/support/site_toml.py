@@ -13,6 +13,7 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.edge.sites.rule_table import Decision
 from neuro.edge.sites.site_rules import SiteRules
 from neuro.engine.internal_request_info import RequestInfo
+from tests.support.edge import Edge
 
 _HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
 
@@ -33,7 +34,7 @@ def evaluate_rules(rules: str, target: bytes, cookie: bytes = b"") -> Decision:
     return SiteRules(read_site(rules)).table.evaluate(request, [(b"cookie", cookie)], is_miss=True)
 
 
-async def reload_site(edge: Any, text: str) -> None:
+async def reload_site(edge: Edge, text: str) -> None:
     """Replace the rules of a running edge's only site."""
     settings = edge.service.settings
     site = replace(settings.sites[0], rules=read_site(text))

@@ -6,9 +6,9 @@ import asyncio
 import functools
 import hashlib
 import random
-from typing import Any
 
 from tests.support.ranges import Span, parse_range
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 SLICE = 65_536
 MIB = 1 << 20
@@ -24,7 +24,7 @@ def make_body(version: int, length: int) -> bytes:
 class Video:
     """An origin path that serves ranges of a large body and counts what it sends."""
 
-    def __init__(self, origin: Any, length: int, path: bytes = b"/clip") -> None:
+    def __init__(self, origin: ScriptedOrigin, length: int, path: bytes = b"/clip") -> None:
         self.version = 1
         self.length = length
         self.supports_ranges = True
@@ -44,7 +44,7 @@ class Video:
     def etag(self) -> bytes:
         return b'"v%d"' % self.version
 
-    async def respond(self, request: Any) -> None:
+    async def respond(self, request: OriginRequest) -> None:
         value = request.get(b"range")
         self.ranges.append(value)
         await self.gate.wait()

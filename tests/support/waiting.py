@@ -6,9 +6,16 @@ import asyncio
 import select
 import socket
 from collections.abc import Callable
+from typing import Protocol
 
 DEADLINE_S = 60.0
 """Long enough to expire only on a real failure, even on a busy host."""
+
+
+class Until(Protocol):
+    """The type of the `until` fixture, which polls a condition until it holds."""
+
+    async def __call__(self, condition: Callable[[], object], timeout_s: float = ...) -> None: ...
 
 
 async def wait_for[FoundT](

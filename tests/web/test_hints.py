@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 from playwright.async_api import expect
@@ -36,7 +37,7 @@ DELIVERY = "performance.getEntriesByType('navigation')[0].deliveryType"
 
 
 @pytest.fixture
-def origin() -> Any:
+def origin() -> Iterator[RecordingOrigin]:
     with RecordingOrigin() as running:
         # The page must not expire before its rules are requested, because they need its links.
         running.responses[b"/page"] = build_response(

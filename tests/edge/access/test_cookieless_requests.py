@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,6 +13,7 @@ from tests.edge.access.configured_edge import open_edge
 from tests.engine.engine_driver import HOST
 from tests.engine.protocols.quic_client import QuicClient
 from tests.support.certificates import make_certificate
+from tests.support.edge import StartEdge
 from tests.support.http2_client import get_over_http2
 from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
@@ -109,7 +109,7 @@ async def test_page_of_a_respond_rule_is_withheld(origin: ScriptedOrigin, tmp_pa
 
 
 async def test_sliced_file_under_the_name_of_an_icon_is_withheld(
-    origin: ScriptedOrigin, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     Video(origin, 2 * MIB)
     rules = read_site(RULES + '\nrewrite = [{ path = "/a.png", to = "/clip" }]')

@@ -7,7 +7,6 @@ split.
 from __future__ import annotations
 
 import random
-from typing import Any
 
 import h11
 import pytest
@@ -16,6 +15,7 @@ from neuro.edge.origins.client import serialize_request
 from neuro.errors import UpstreamProtocolError
 from tests.edge.origins.proxy_fixtures import StartProxy, fetch, fetch_error, origin_stats
 from tests.edge.origins.upstream_fixtures import OK
+from tests.support.scripted_origin import ScriptedOrigin
 
 OVERLONG = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 3\r\n\r\nabcdef"
 UNKNOWN = b"HTTP/1.1 200 OK\r\nA: 1\r\nTransfer-Encoding: odd\r\nB: 2\r\n\r\nabc"
@@ -31,7 +31,7 @@ either = pytest.mark.parametrize("is_lenient", [False, True])
 
 
 async def test_head_response_has_no_body_whatever_it_announces(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n", OK)
     edge = await start_proxy()
@@ -77,7 +77,7 @@ def read_by_h11(response: bytes) -> tuple[int, bytes] | None:
 
 @pytest.mark.slow
 async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     dice, edge, agreed = random.Random(9110), await start_proxy(idle_connections_max=0), 0
     alphabet = b"\r\n :;0123456789abcdefHTTP/.\x00\xff"
@@ -102,7 +102,7 @@ async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(
 
 @either
 async def test_bytes_beyond_the_length_are_dropped_with_the_connection(
-    origin: Any, start_proxy: StartProxy, is_lenient: bool
+    origin: ScriptedOrigin, start_proxy: StartProxy, is_lenient: bool
 ) -> None:
     origin.says(OVERLONG)
     edge = await start_proxy(tolerates_loose_framing=is_lenient)
@@ -114,7 +114,7 @@ async def test_bytes_beyond_the_length_are_dropped_with_the_connection(
 
 @either
 async def test_9112_6_3_an_unknown_coding_is_read_to_the_end_of_the_connection(
-    origin: Any, start_proxy: StartProxy, is_lenient: bool
+    origin: ScriptedOrigin, start_proxy: StartProxy, is_lenient: bool
 ) -> None:
     origin.says(UNKNOWN + b"\r\nTransfer-Encoding: chunked\r\n", close=True)
     edge = await start_proxy(tolerates_loose_framing=is_lenient)
@@ -129,7 +129,7 @@ async def test_9112_6_3_an_unknown_coding_is_read_to_the_end_of_the_connection(
 
 @pytest.mark.parametrize("name", [b"gzip", b"x-gzip", b"deflate", b"odd, GZIP", b"chunked, odd"])
 async def test_a_coding_that_would_have_to_be_undone_is_rejected(
-    origin: Any, start_proxy: StartProxy, name: bytes
+    origin: ScriptedOrigin, start_proxy: StartProxy, name: bytes
 ) -> None:
     origin.says(UNKNOWN.replace(b"odd", name), close=True)
     assert (
@@ -150,7 +150,7 @@ async def test_a_coding_that_would_have_to_be_undone_is_rejected(
     ],
 )
 async def test_other_faults_are_rejected_all_the_same(
-    origin: Any, start_proxy: StartProxy, lines: bytes, is_lenient: bool
+    origin: ScriptedOrigin, start_proxy: StartProxy, lines: bytes, is_lenient: bool
 ) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\n" + lines + b"\r\n\r\nabc", close=True)
     assert (

@@ -8,6 +8,7 @@ import ctypes
 import socket
 import struct
 import time
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +22,7 @@ from neuro.engine.abi_constants import Health
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.edge.origins.upstream_fixtures import OK
 from tests.support.edge import CALM, Edge, poll_until, run_edge
-from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.counters import PoolStats
@@ -35,7 +36,7 @@ def say(text: bytes, status: bytes = b"200 OK") -> bytes:
 
 
 @pytest_asyncio.fixture
-async def second() -> Any:
+async def second() -> AsyncIterator[ScriptedOrigin]:
     server = ScriptedOrigin()
     await server.start()
     yield server
@@ -64,8 +65,11 @@ class Site:
         return [state for _, state, _ in self.origins.states()]
 
 
+StartSite = Callable[..., Awaitable[Site]]
+
+
 @pytest_asyncio.fixture
-async def start(origin: Any, second: Any) -> Any:
+async def start(origin: ScriptedOrigin, second: ScriptedOrigin) -> AsyncIterator[StartSite]:
     async def start_site(*urls: str, members: Any = None, **options: Any) -> Site:
         members = members or tuple(OriginMember(OriginSettings(url, timeouts=CALM)) for url in urls)
         node = run_edge(UNREACHABLE, origins=OriginsSettings(members, **options))
@@ -75,13 +79,13 @@ async def start(origin: Any, second: Any) -> Any:
         yield start_site
 
 
-async def test_refused_connection_is_retried_then_reported(start: Any) -> None:
+async def test_refused_connection_is_retried_then_reported(start: StartSite) -> None:
     site = await start(UNREACHABLE)
     assert await site.send() == (502, b"connection_refused")
     assert site.stats()["retries"] == 2
 
 
-async def test_retries_are_bounded(start: Any, origin: Any) -> None:
+async def test_retries_are_bounded(start: StartSite, origin: ScriptedOrigin) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
 
@@ -91,7 +95,9 @@ async def test_retries_are_bounded(start: Any, origin: Any) -> None:
     assert origin.connection_count == 3
 
 
-async def test_a_dead_origin_is_hidden_and_then_left_out(start: Any, origin: Any) -> None:
+async def test_a_dead_origin_is_hidden_and_then_left_out(
+    start: StartSite, origin: ScriptedOrigin
+) -> None:
     origin.says(*[OK] * 10)
     site = await start(UNREACHABLE, origin.url, breaker=BreakerConfig(failures=2, open_ms=HOUR_MS))
     for _ in range(8):
@@ -103,7 +109,7 @@ async def test_a_dead_origin_is_hidden_and_then_left_out(start: Any, origin: Any
 
 
 async def test_each_origin_gets_its_own_host_unless_the_site_keeps_it(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     origin.says(OK)
     second.says(OK)
@@ -119,7 +125,7 @@ async def test_each_origin_gets_its_own_host_unless_the_site_keeps_it(
 
 
 async def test_backup_is_used_only_if_no_primary_is_available(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     origin.says(*[say(b"first")] * 4)
     second.says(*[say(b"backup")] * 4)
@@ -133,7 +139,9 @@ async def test_backup_is_used_only_if_no_primary_is_available(
     assert await site.send() == (200, b"backup")
 
 
-async def test_health_checks_are_ignored_if_all_origins_are_down(start: Any, origin: Any) -> None:
+async def test_health_checks_are_ignored_if_all_origins_are_down(
+    start: StartSite, origin: ScriptedOrigin
+) -> None:
     origin.says(OK)
     site = await start(origin.url)
     site.origins.native.set_health(0, Health.DOWN, 0)
@@ -141,7 +149,7 @@ async def test_health_checks_are_ignored_if_all_origins_are_down(start: Any, ori
 
 
 async def test_configured_statuses_are_failures_and_the_last_response_stands(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     origin.says(*[say(b"busy", b"503 Busy")] * 5)
     second.says(say(b"fine"), say(b"busy too", b"503 Busy"))
@@ -154,7 +162,7 @@ async def test_configured_statuses_are_failures_and_the_last_response_stands(
 
 
 async def test_a_post_is_sent_once_whatever_the_response(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     origin.says(say(b"busy", b"503 Busy"))
     site = await start(origin.url, second.url, retry=RetryConfig(statuses=(StatusRange(503, 503),)))
@@ -163,7 +171,7 @@ async def test_a_post_is_sent_once_whatever_the_response(
 
 
 async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     origin.says(*[say(b"loop", b"508 Loop Detected")] * 2)
     second.gives(b"/", b"origin")
@@ -179,7 +187,7 @@ async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(
 
 @pytest.mark.parametrize("open_ms", [HOUR_MS, 50])
 async def test_open_breakers_fail_fast_and_recover_by_one_trial(
-    start: Any, origin: Any, open_ms: int
+    start: StartSite, origin: ScriptedOrigin, open_ms: int
 ) -> None:
     origin.says(say(b"x", b"500 Oops"), OK)
     site = await start(
@@ -197,7 +205,7 @@ async def test_open_breakers_fail_fast_and_recover_by_one_trial(
         assert site.states() == ["up"]
 
 
-async def test_retries_end_with_the_budget(start: Any) -> None:
+async def test_retries_end_with_the_budget(start: StartSite) -> None:
     site = await start(UNREACHABLE, retry=RetryConfig(attempts_max=10), retry_budget_percent=10)
     began_s = time.monotonic()
     for _ in range(3):
@@ -217,7 +225,7 @@ async def test_consecutive_health_checks_change_the_state() -> None:
 
 
 async def test_probes_take_an_origin_out_and_bring_it_back(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     origin.says(*[say(b"", b"500 Sick")] * 2, *[say(b"")] * 50, *[OK] * 5)
     second.says(*[say(b"")] * 200)
@@ -235,7 +243,9 @@ async def test_probes_take_an_origin_out_and_bring_it_back(
 
 
 @pytest.mark.slow
-async def test_the_whole_exchange_has_a_deadline_of_its_own(start: Any, origin: Any) -> None:
+async def test_the_whole_exchange_has_a_deadline_of_its_own(
+    start: StartSite, origin: ScriptedOrigin
+) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n")
@@ -255,14 +265,16 @@ def with_backup(primary: str, backup: str, **timeouts: int) -> dict[str, Any]:
     return {"members": members, "retry_budget_percent": 0}
 
 
-async def test_failover_of_an_unsent_request_needs_no_retry_budget(start: Any, origin: Any) -> None:
+async def test_failover_of_an_unsent_request_needs_no_retry_budget(
+    start: StartSite, origin: ScriptedOrigin
+) -> None:
     origin.says(OK)
     site = await start(**with_backup(UNREACHABLE, origin.url))
     assert await site.send() == (200, b"hello")
 
 
 async def test_a_url_that_opens_all_breakers_does_not_close_the_site(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     for server in (origin, second):
         server.says(b"", close=True)
@@ -278,7 +290,7 @@ async def test_a_url_that_opens_all_breakers_does_not_close_the_site(
 
 @pytest.mark.root  # Recent kernels do not let other users attach a filter to a TCP socket.
 async def test_a_request_to_a_vanished_host_fails_over(
-    start: Any, origin: Any, second: Any
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin
 ) -> None:
     sockets = []
 
@@ -302,7 +314,7 @@ async def test_a_request_to_a_vanished_host_fails_over(
 
 
 async def test_trickling_headers_do_not_extend_the_first_byte_timeout(
-    start: Any, origin: Any
+    start: StartSite, origin: ScriptedOrigin
 ) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
@@ -318,7 +330,7 @@ async def test_trickling_headers_do_not_extend_the_first_byte_timeout(
 
 @pytest.mark.parametrize(("method", "status"), [(b"GET", 200), (b"POST", 504), (b"DELETE", 504)])
 async def test_only_a_safe_request_fails_over_after_a_timeout(
-    start: Any, origin: Any, second: Any, method: bytes, status: int
+    start: StartSite, origin: ScriptedOrigin, second: ScriptedOrigin, method: bytes, status: int
 ) -> None:
     origin.says()
     second.says(OK)
@@ -331,7 +343,7 @@ async def test_only_a_safe_request_fails_over_after_a_timeout(
 
 
 async def test_loop_of_a_cacheable_url_neither_waits_for_itself_nor_is_retried(
-    start: Any, origin: Any
+    start: StartSite, origin: ScriptedOrigin
 ) -> None:
     site = await start(origin.url, retry=RetryConfig(statuses=(StatusRange(500, 599),)))
     settings = site.edge.service.settings
@@ -339,8 +351,8 @@ async def test_loop_of_a_cacheable_url_neither_waits_for_itself_nor_is_retried(
     await site.edge.service.reload(replace(settings, limits=limits))
 
     @origin.on(b"/")
-    async def relay(request: Any) -> None:
-        status, _ = await site.send(b"GET", b"CDN-Loop: " + request.get(b"cdn-loop"))
+    async def relay(request: OriginRequest) -> None:
+        status, _ = await site.send(b"GET", b"CDN-Loop: " + request.require(b"cdn-loop"))
         await request.respond(status=b"%d Relayed" % status)
 
     assert (await site.send())[0] == 508
@@ -362,7 +374,7 @@ async def test_loop_of_a_cacheable_url_neither_waits_for_itself_nor_is_retried(
     ids=["second", "foreign", "third", "peer", "members", "parameters", "bytes"],
 )
 async def test_response_near_a_loop_limit_is_not_stored(
-    start: Any, origin: Any, value: bytes, is_stored: bool
+    start: StartSite, origin: ScriptedOrigin, value: bytes, is_stored: bool
 ) -> None:
     origin.gives(b"/", b"page", b"Cache-Control: max-age=3600")
     site = await start(origin.url)
@@ -372,7 +384,7 @@ async def test_response_near_a_loop_limit_is_not_stored(
 
 
 async def test_background_revalidation_has_no_loop_header_near_a_limit(
-    start: Any, origin: Any
+    start: StartSite, origin: ScriptedOrigin
 ) -> None:
     stale = b"Cache-Control: max-age=1, stale-while-revalidate=3600", b"Age: 5", b'ETag: "1"'
     origin.gives(b"/", b"page", *stale)

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from tests.edge.origins.proxy_fixtures import StartProxy, fetch, fetch_error, origin_stats
 from tests.edge.origins.upstream_fixtures import CALM, OK
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.asyncio
 
 
-async def test_clean_connection_is_reused(origin: Any, start_proxy: StartProxy) -> None:
+async def test_clean_connection_is_reused(origin: ScriptedOrigin, start_proxy: StartProxy) -> None:
     origin.says(OK, OK, OK)
     edge = await start_proxy()
     for _ in range(3):
@@ -45,7 +45,7 @@ async def test_clean_connection_is_reused(origin: Any, start_proxy: StartProxy) 
     ],
 )
 async def test_valid_responses_leave_the_connection_usable(
-    origin: Any, start_proxy: StartProxy, response: bytes, status: int, body: bytes
+    origin: ScriptedOrigin, start_proxy: StartProxy, response: bytes, status: int, body: bytes
 ) -> None:
     origin.says(response, OK)
     edge = await start_proxy()
@@ -55,7 +55,7 @@ async def test_valid_responses_leave_the_connection_usable(
 
 
 async def test_response_split_at_every_byte_reads_the_same(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
 
@@ -85,7 +85,7 @@ async def test_response_split_at_every_byte_reads_the_same(
     ],
 )
 async def test_what_has_no_body_ends_at_its_head_whatever_it_announces(
-    origin: Any, start_proxy: StartProxy, method: bytes, response: bytes, status: int
+    origin: ScriptedOrigin, start_proxy: StartProxy, method: bytes, response: bytes, status: int
 ) -> None:
     """RFC 9112 section 6.3, rule 1. An origin that announces a body may send one, so do not reuse."""
     origin.says(response)
@@ -98,7 +98,7 @@ async def test_what_has_no_body_ends_at_its_head_whatever_it_announces(
 
 @pytest.mark.parametrize("end", [b"\n", b"\r\n"])
 async def test_lines_may_end_with_lf_alone(
-    origin: Any, start_proxy: StartProxy, end: bytes
+    origin: ScriptedOrigin, start_proxy: StartProxy, end: bytes
 ) -> None:
     body = b"a\r\n\r\nb"  # looks like the end of a head
     origin.says(b"HTTP/1.1 200 OK\nX: y" + end + b"Content-Length: 6\n" + end + body)
@@ -107,7 +107,7 @@ async def test_lines_may_end_with_lf_alone(
 
 
 async def test_body_until_close_is_complete_at_close_and_not_reused(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     origin.says(b"HTTP/1.0 200 OK\r\n\r\nuntil the end", close=True)
     edge = await start_proxy()
@@ -141,7 +141,7 @@ async def test_body_until_close_is_complete_at_close_and_not_reused(
     ],
 )
 async def test_broken_response_is_an_error_and_drops_the_connection(
-    origin: Any, start_proxy: StartProxy, response: bytes
+    origin: ScriptedOrigin, start_proxy: StartProxy, response: bytes
 ) -> None:
     origin.says(response)
     edge = await start_proxy()
@@ -160,7 +160,7 @@ async def test_broken_response_is_an_error_and_drops_the_connection(
     ],
 )
 async def test_broken_chunks_fail_the_body(
-    origin: Any, start_proxy: StartProxy, response: bytes
+    origin: ScriptedOrigin, start_proxy: StartProxy, response: bytes
 ) -> None:
     origin.says(response)
     edge = await start_proxy()
@@ -176,7 +176,7 @@ async def test_broken_chunks_fail_the_body(
     ],
 )
 async def test_premature_close_is_seen(
-    origin: Any, start_proxy: StartProxy, response: bytes
+    origin: ScriptedOrigin, start_proxy: StartProxy, response: bytes
 ) -> None:
     origin.says(response, close=True)
     edge = await start_proxy()
@@ -197,7 +197,7 @@ async def test_premature_close_is_seen(
     ],
 )
 async def test_extra_bytes_prevent_caching_and_drop_the_connection(
-    origin: Any, start_proxy: StartProxy, response: bytes, status: int
+    origin: ScriptedOrigin, start_proxy: StartProxy, response: bytes, status: int
 ) -> None:
     origin.says(response.replace(b"\r\n", b"\r\nCache-Control: max-age=600\r\n", 1))
     origin.says(OK)
@@ -210,7 +210,7 @@ async def test_extra_bytes_prevent_caching_and_drop_the_connection(
 
 
 async def test_idle_connection_on_which_the_origin_speaks_is_dropped(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     release = asyncio.Event()
 
@@ -234,7 +234,7 @@ async def test_idle_connection_on_which_the_origin_speaks_is_dropped(
 
 
 async def test_reused_connection_that_died_is_retried_for_get(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
@@ -251,7 +251,7 @@ async def test_reused_connection_that_died_is_retried_for_get(
 
 @pytest.mark.parametrize("method", [b"POST", b"PATCH", b"MOVE", b"LOCK"])
 async def test_non_idempotent_request_is_never_sent_twice(
-    origin: Any, start_proxy: StartProxy, method: bytes
+    origin: ScriptedOrigin, start_proxy: StartProxy, method: bytes
 ) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
@@ -263,7 +263,7 @@ async def test_non_idempotent_request_is_never_sent_twice(
 
 
 async def test_silent_origin_runs_into_the_head_deadline(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     origin.says(b"")
     edge = await start_proxy(timeouts=replace(CALM, first_byte_ms=300))
@@ -271,7 +271,7 @@ async def test_silent_origin_runs_into_the_head_deadline(
 
 
 async def test_stalled_body_runs_into_the_body_deadline(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello")
     edge = await start_proxy(timeouts=replace(CALM, between_bytes_ms=300))
@@ -279,7 +279,9 @@ async def test_stalled_body_runs_into_the_body_deadline(
 
 
 @pytest.mark.slow
-async def test_connection_limit_queues_then_rejects(origin: Any, start_proxy: StartProxy) -> None:
+async def test_connection_limit_queues_then_rejects(
+    origin: ScriptedOrigin, start_proxy: StartProxy
+) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello")
     origin.says(OK)
     edge = await start_proxy(connections_max=1, timeouts=replace(CALM, connect_ms=2_500))

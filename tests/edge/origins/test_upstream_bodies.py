@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
 from tests.edge.origins.proxy_fixtures import StartProxy, fetch, origin_stats
 from tests.edge.origins.upstream_fixtures import OK
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import wait_for
 
 
 async def test_streamed_body_arrives_chunked_and_whole(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     received = bytearray()
 
@@ -36,7 +36,9 @@ async def test_streamed_body_arrives_chunked_and_whole(
     client.close()
 
 
-async def test_early_response_stops_the_upload(origin: Any, start_proxy: StartProxy) -> None:
+async def test_early_response_stops_the_upload(
+    origin: ScriptedOrigin, start_proxy: StartProxy
+) -> None:
     origin.says(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
     edge = await start_proxy()
     client = await edge.connect()
@@ -48,7 +50,9 @@ async def test_early_response_stops_the_upload(origin: Any, start_proxy: StartPr
     client.close()
 
 
-async def test_expected_continue_holds_the_body_back(origin: Any, start_proxy: StartProxy) -> None:
+async def test_expected_continue_holds_the_body_back(
+    origin: ScriptedOrigin, start_proxy: StartProxy
+) -> None:
     origin.says(b"HTTP/1.1 417 Expectation Failed\r\nContent-Length: 0\r\n\r\n")
     edge = await start_proxy()
     reply = await edge.request(b"POST", b"/", b"Content-Length: 4", b"Expect: 100-continue")
@@ -58,7 +62,7 @@ async def test_expected_continue_holds_the_body_back(origin: Any, start_proxy: S
 
 @pytest.mark.slow
 async def test_origin_that_does_not_read_holds_the_client_back(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     size, may_read = 64 << 20, asyncio.Event()
 
@@ -82,7 +86,7 @@ async def test_origin_that_does_not_read_holds_the_client_back(
 
 @pytest.mark.parametrize(("scheme", "count"), [(b"NTLM", 2), (b"negotiate", 2), (b"Basic", 1)])
 async def test_authenticated_connection_is_not_reused(
-    origin: Any, start_proxy: StartProxy, scheme: bytes, count: int
+    origin: ScriptedOrigin, start_proxy: StartProxy, scheme: bytes, count: int
 ) -> None:
     origin.says(OK, OK)
     edge = await start_proxy()
@@ -91,7 +95,9 @@ async def test_authenticated_connection_is_not_reused(
     assert origin.connection_count == count
 
 
-async def test_slow_reader_holds_the_origin_back(origin: Any, start_proxy: StartProxy) -> None:
+async def test_slow_reader_holds_the_origin_back(
+    origin: ScriptedOrigin, start_proxy: StartProxy
+) -> None:
     sent = 0
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -116,7 +122,9 @@ async def test_slow_reader_holds_the_origin_back(origin: Any, start_proxy: Start
     client.close()
 
 
-async def test_informational_responses_are_passed_on(origin: Any, start_proxy: StartProxy) -> None:
+async def test_informational_responses_are_passed_on(
+    origin: ScriptedOrigin, start_proxy: StartProxy
+) -> None:
     origin.says(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n" + OK)
     edge = await start_proxy()
     client = await edge.connect()
@@ -137,7 +145,7 @@ async def test_informational_responses_are_passed_on(origin: Any, start_proxy: S
     ],
 )
 async def test_a_body_that_may_not_have_been_read_is_never_the_next_request(
-    origin: Any, start_proxy: StartProxy, method: bytes, response: bytes, count: int
+    origin: ScriptedOrigin, start_proxy: StartProxy, method: bytes, response: bytes, count: int
 ) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
@@ -156,7 +164,7 @@ async def test_a_body_that_may_not_have_been_read_is_never_the_next_request(
 
 @pytest.mark.slow
 async def test_hundreds_of_large_bodies_can_be_open_at_once(
-    origin: Any, start_proxy: StartProxy
+    origin: ScriptedOrigin, start_proxy: StartProxy
 ) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\nbegun")
     edge = await start_proxy(connections_max=400)

@@ -30,6 +30,7 @@ from tests.edge.origins.upstream_fixtures import (
     open_pool,
     run_engine,
 )
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import wait_for
 
 SECOND_ADDRESS = "127.3.2.1"
@@ -77,7 +78,7 @@ def silent_listener(host: str, port: int) -> Iterator[None]:
 
 
 async def test_a_silent_address_is_skipped_and_not_tried_first_again(
-    origin: Any, dns: FakeDns
+    origin: ScriptedOrigin, dns: FakeDns
 ) -> None:
     origin.says(CLOSING)
     dns.names["app.test"] = [SECOND_ADDRESS, "127.0.0.1"]
@@ -89,7 +90,7 @@ async def test_a_silent_address_is_skipped_and_not_tried_first_again(
         assert (await fetch(pool))[0] == 200
 
 
-async def test_refused_addresses_are_skipped(origin: Any, dns: FakeDns) -> None:
+async def test_refused_addresses_are_skipped(origin: ScriptedOrigin, dns: FakeDns) -> None:
     origin.says(OK)
     dns.names["app.test"] = [SECOND_ADDRESS, "::1", "127.0.0.1"]
     assert (await fetch(open_named("app.test", origin.port)))[0] == 200
@@ -100,20 +101,26 @@ async def test_refused_addresses_are_skipped(origin: Any, dns: FakeDns) -> None:
     [([SECOND_ADDRESS, "127.0.0.3"], "connection_refused"), ([], "dns_error")],
 )
 async def test_the_cause_of_a_failed_connection_is_reported(
-    origin: Any, dns: FakeDns, addresses: list[str], error_type: str, start_proxy: StartProxy
+    origin: ScriptedOrigin,
+    dns: FakeDns,
+    addresses: list[str],
+    error_type: str,
+    start_proxy: StartProxy,
 ) -> None:
     dns.names["app.test"] = addresses
     assert await fetch_error(await start_proxy(f"http://app.test:{origin.port}")) == error_type
 
 
 @pytest.mark.parametrize("host", [SECOND_ADDRESS, "hangs.test"])
-async def test_connecting_times_out(origin: Any, dns: FakeDns, host: str) -> None:
+async def test_connecting_times_out(origin: ScriptedOrigin, dns: FakeDns, host: str) -> None:
     with silent_listener(SECOND_ADDRESS, origin.port), pytest.raises(UpstreamTimeout) as caught:
         await fetch(open_named(host, origin.port, connect_ms=50))
     assert (caught.value.phase, caught.value.timeout_ms) == ("connect", 50)
 
 
-async def test_a_name_that_hangs_does_not_delay_other_names(origin: Any, dns: FakeDns) -> None:
+async def test_a_name_that_hangs_does_not_delay_other_names(
+    origin: ScriptedOrigin, dns: FakeDns
+) -> None:
     origin.says(OK)
     dns.names["app.test"] = ["127.0.0.1"]
     pools = [open_named(f"hangs{number % 40}.test", origin.port) for number in range(80)]
@@ -128,7 +135,7 @@ async def test_a_name_that_hangs_does_not_delay_other_names(origin: Any, dns: Fa
 
 
 async def test_the_last_addresses_outlive_a_dns_outage(
-    origin: Any, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.edge.origins.pool.ADDRESS_TTL_MS", 0)
     monkeypatch.setattr("neuro.edge.origins.resolver.LOOKUP_INTERVAL_S", 0)
@@ -142,7 +149,7 @@ async def test_the_last_addresses_outlive_a_dns_outage(
 
 
 async def test_addresses_are_cached_until_a_connection_fails(
-    origin: Any, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.edge.origins.pool.ADDRESS_TTL_MS", 600_000)
     monkeypatch.setattr("neuro.edge.origins.resolver.LOOKUP_INTERVAL_S", 0)
@@ -160,7 +167,7 @@ async def test_addresses_are_cached_until_a_connection_fails(
 
 
 async def test_a_name_is_looked_up_again_after_a_minute(
-    origin: Any, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where its address changes, requests follow; a numeric address means the same for ever."""
     monkeypatch.setattr("neuro.edge.origins.pool.DNS_CONNECTION_LIFETIME_S", 0)
@@ -240,7 +247,9 @@ async def test_clients_take_turns_and_one_that_left_is_passed_over() -> None:
     assert (shares.waiting_count, take_all(shares, modest)) == (0, 1)
 
 
-async def test_an_origin_is_not_blamed_while_the_node_itself_is_busy(origin: Any) -> None:
+async def test_an_origin_is_not_blamed_while_the_node_itself_is_busy(
+    origin: ScriptedOrigin,
+) -> None:
     origin.says(OK)
     pool = make_pool(origin, timeouts=replace(CALM, connect_ms=100))
     pending = asyncio.create_task(fetch(pool))

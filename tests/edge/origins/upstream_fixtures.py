@@ -11,6 +11,7 @@ from neuro.edge.origins.pool import OriginPool, Upstreams
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.telemetry.stat_declarations import read_counter
 from tests.engine.engine_driver import listen_settings
+from tests.support.scripted_origin import ScriptedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,7 +56,7 @@ def open_pool(settings: OriginSettings) -> OriginPool:
     return OriginPool(settings, _running[-1])
 
 
-def make_pool(origin: Any, **options: Any) -> OriginPool:
+def make_pool(origin: ScriptedOrigin, **options: Any) -> OriginPool:
     options.setdefault("timeouts", CALM)
     return open_pool(OriginSettings(url=origin.url, **options))
 

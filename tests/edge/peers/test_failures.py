@@ -21,8 +21,9 @@ from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.engine.settings import OriginSettings, SiteSettings
 from neuro.server.edge_settings import make_edge_settings
-from tests.support.edge import CALM
+from tests.support.edge import CALM, StartEdge
 from tests.support.peer_cluster import PATIENT, SITE_KEY, PeerCluster, make_site, run_cluster
+from tests.support.scripted_origin import ScriptedOrigin
 
 REWRITE = RewriteRule(path="/page", to="/draft")
 FRESH = b"Cache-Control: max-age=600"
@@ -45,7 +46,7 @@ def black_hole() -> Iterator[str]:
 
 @pytest.mark.slow
 async def test_unreachable_origin_costs_a_cluster_little_more_than_one_node(
-    start_edge: Any,
+    start_edge: StartEdge,
 ) -> None:
     timeouts = replace(CALM, connect_ms=1_000 * CONNECT_S)
     with black_hole() as url:
@@ -54,11 +55,11 @@ async def test_unreachable_origin_costs_a_cluster_little_more_than_one_node(
             async with asyncio.timeout(2.5 * CONNECT_S):
                 reply = await other.edge.get(b"/a")
     assert reply.status == 504
-    assert b"connection_timeout" in reply.get(b"proxy-status")
+    assert b"connection_timeout" in reply.require(b"proxy-status")
 
 
 async def test_object_is_served_although_its_owner_cannot_reach_the_origin(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     owner, other = rank_nodes(SITE_KEY + b"/a", (1, 2))
@@ -72,7 +73,7 @@ async def test_object_is_served_although_its_owner_cannot_reach_the_origin(
 
 @pytest.mark.usefixtures("patient_peers")
 async def test_misses_go_to_a_peer_first_after_one_connect_timeout(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     options = {1: {"timeouts": replace(CALM, connect_ms=100)}}
     with black_hole() as url:
@@ -87,7 +88,7 @@ async def test_misses_go_to_a_peer_first_after_one_connect_timeout(
 
 
 async def test_owner_that_cannot_connect_releases_the_peer_early(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     owner, other = rank_nodes(SITE_KEY + b"/a", (1, 2))
@@ -104,7 +105,7 @@ async def test_owner_that_cannot_connect_releases_the_peer_early(
 
 @pytest.mark.slow
 async def test_stale_copy_is_served_if_the_owners_fetch_times_out(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", b"Cache-Control: max-age=1, stale-if-error=600")
     timeouts = replace(CALM, first_byte_ms=1_000)
@@ -133,7 +134,7 @@ def digest(config: SiteConfig, **settings: Any) -> bytes:
 
 
 @pytest.fixture
-def pages(origin: Any) -> Any:
+def pages(origin: ScriptedOrigin) -> ScriptedOrigin:
     origin.gives(b"/page", b"page", FRESH)
     origin.gives(b"/draft", b"draft", FRESH)
     return origin
@@ -142,6 +143,7 @@ def pages(origin: Any) -> Any:
 def announce_holder(cluster: PeerCluster, holder: int, size: int) -> None:
     """Record on all nodes that `holder` has the object."""
     stored = cluster[holder].edge.slab.acquire(SITE_KEY + b"/page")
+    assert stored is not None
     expires_at = stored.expires
     stored.release()
     for member in cluster.members.values():
@@ -152,7 +154,7 @@ def announce_holder(cluster: PeerCluster, holder: int, size: int) -> None:
 
 @pytest.mark.parametrize("odd", [1, 2, 3])
 async def test_rule_of_one_node_does_not_affect_the_others(
-    odd: int, start_edge: Any, pages: Any
+    odd: int, start_edge: StartEdge, pages: ScriptedOrigin
 ) -> None:
     rule = {odd: {"rules": make_site(rewrite=(REWRITE,))}}
     async with run_cluster(start_edge, pages.url, own_options=rule) as cluster:
@@ -166,7 +168,9 @@ async def test_rule_of_one_node_does_not_affect_the_others(
             assert (await cluster[node].edge.get(b"/page")).body == b"page"
 
 
-async def test_nodes_with_equal_rules_fetch_once(start_edge: Any, pages: Any) -> None:
+async def test_nodes_with_equal_rules_fetch_once(
+    start_edge: StartEdge, pages: ScriptedOrigin
+) -> None:
     rules = {"rules": make_site(rewrite=(REWRITE,), ttl=(TtlRule(ttl_ms=5_000),))}
     async with run_cluster(
         start_edge, pages.url, own_options=dict.fromkeys((1, 2, 3), rules)
@@ -177,7 +181,7 @@ async def test_nodes_with_equal_rules_fetch_once(start_edge: Any, pages: Any) ->
 
 
 async def test_object_stored_under_a_removed_rule_is_not_shared(
-    start_edge: Any, pages: Any
+    start_edge: StartEdge, pages: ScriptedOrigin
 ) -> None:
     async with run_cluster(start_edge, pages.url) as cluster:
         requester, holder, _ = cluster.ranked(b"/page")

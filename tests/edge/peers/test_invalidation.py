@@ -9,14 +9,16 @@ from typing import Any
 import pytest
 
 from neuro.edge.peers.topology import PeerRoute
+from tests.support.edge import StartEdge
 from tests.support.peer_cluster import Member, PeerCluster, run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
 
 
 @pytest.fixture
-async def cluster(start_edge: Any, origin: Any) -> AsyncIterator[PeerCluster]:
+async def cluster(start_edge: StartEdge, origin: ScriptedOrigin) -> AsyncIterator[PeerCluster]:
     """Three nodes, of which node 2 owns all keys."""
     async with run_cluster(
         start_edge, origin.url, object_bytes_max=4 << 20, slice_bytes=1 << 20
@@ -36,7 +38,7 @@ async def write(member: Member, target: bytes = b"/a", method: bytes = b"POST") 
 
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"DELETE"])
 async def test_read_after_a_write_refreshes_the_owner(
-    cluster: PeerCluster, origin: Any, method: bytes
+    cluster: PeerCluster, origin: ScriptedOrigin, method: bytes
 ) -> None:
     for body in (b"1", b"2", b"3"):
         origin.gives(b"/a", body, FRESH, b'ETag: "%b"' % body)
@@ -49,7 +51,7 @@ async def test_read_after_a_write_refreshes_the_owner(
     "line", [b"Location: /a", b"Content-Location: /a", b'Cache-Group-Invalidation: "g"']
 )
 async def test_write_covers_all_variants_of_the_urls_that_it_names(
-    cluster: PeerCluster, origin: Any, line: bytes
+    cluster: PeerCluster, origin: ScriptedOrigin, line: bytes
 ) -> None:
     origin.gives(b"/form", b"", line)
     for node, body in ((2, b"old"), (1, b"new")):
@@ -60,7 +62,9 @@ async def test_write_covers_all_variants_of_the_urls_that_it_names(
 
 
 @pytest.mark.parametrize("writer", [1, 2])
-async def test_listed_holder_is_not_used(cluster: PeerCluster, origin: Any, writer: int) -> None:
+async def test_listed_holder_is_not_used(
+    cluster: PeerCluster, origin: ScriptedOrigin, writer: int
+) -> None:
     origin.gives(b"/a", b"old", FRESH)
     cluster[3].set_route(PeerRoute((3,)))
     await read(cluster[3])
@@ -72,7 +76,7 @@ async def test_listed_holder_is_not_used(cluster: PeerCluster, origin: Any, writ
     assert await read(cluster[writer]) == b"new"
 
 
-async def test_previous_owner_is_not_used(cluster: PeerCluster, origin: Any) -> None:
+async def test_previous_owner_is_not_used(cluster: PeerCluster, origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"old", FRESH)
     owner, previous, _ = cluster.ranked(b"/a")
     previous.set_route(PeerRoute((previous.node,)))
@@ -85,11 +89,13 @@ async def test_previous_owner_is_not_used(cluster: PeerCluster, origin: Any) -> 
 
 
 @pytest.mark.parametrize("size", [10, 5 << 20])
-async def test_ranges_and_sliced_files(cluster: PeerCluster, origin: Any, size: int) -> None:
+async def test_ranges_and_sliced_files(
+    cluster: PeerCluster, origin: ScriptedOrigin, size: int
+) -> None:
     byte = b"1"
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         lines = (FRESH, b'ETag: "%b"' % byte, b"Accept-Ranges: bytes")
         if (wanted := request.get(b"range")) is None:
             await request.respond(byte * size, *lines)
@@ -108,9 +114,11 @@ async def test_ranges_and_sliced_files(cluster: PeerCluster, origin: Any, size: 
     assert (await read(cluster[1])).count(b"2") == size
 
 
-async def test_fill_from_before_the_write_is_not_joined(cluster: PeerCluster, origin: Any) -> None:
+async def test_fill_from_before_the_write_is_not_joined(
+    cluster: PeerCluster, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: 3\r\n\r\no")
         await request.reader.read()
 
@@ -127,7 +135,7 @@ async def test_fill_from_before_the_write_is_not_joined(cluster: PeerCluster, or
 
 
 async def test_post_to_a_file_server_does_not_evict_the_owners_copy(
-    cluster: PeerCluster, origin: Any
+    cluster: PeerCluster, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"file", FRESH, b'ETag: "1"')
     await read(cluster[2])

@@ -14,7 +14,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.edge import StartEdge
 from tests.support.peer_cluster import PATIENT, run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 MIB = 1 << 20
 FRESH = b"Cache-Control: max-age=600"
@@ -26,7 +28,9 @@ def pattern(length: int) -> bytes:
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_origin_is_fetched_once_for_all_nodes(start_edge: Any, origin: Any) -> None:
+async def test_origin_is_fetched_once_for_all_nodes(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body = pattern(300_000)
     origin.gives(b"/a", body, FRESH, b'ETag: "1"', b"Content-Type: text/plain")
     async with run_cluster(start_edge, origin.url) as cluster:
@@ -39,7 +43,7 @@ async def test_origin_is_fetched_once_for_all_nodes(start_edge: Any, origin: Any
 
 
 async def test_the_first_request_leaves_a_copy_as_old_as_the_original(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH, b"Age: 100", b'ETag: "1"', b"Surrogate-Key: red blue")
     async with run_cluster(start_edge, origin.url) as cluster:
@@ -50,9 +54,10 @@ async def test_the_first_request_leaves_a_copy_as_old_as_the_original(
         assert b"stored" in first.cache_status
         second = await other.edge.get(b"/a")
         assert second.cache_status.startswith(b"NeuroCache; hit")
-        assert [int(reply.get(b"age")) // 100 for reply in (first, second)] == [1, 1]
+        assert [int(reply.require(b"age")) // 100 for reply in (first, second)] == [1, 1]
         key = b"http://site.test/a"
         mine, theirs = (member.edge.slab.acquire(key) for member in (other, owner))
+        assert mine is not None and theirs is not None
         try:
             for name in ("born", "expires", "headers", "meta", "flags", "status", "last_modified"):
                 assert getattr(mine, name) == getattr(theirs, name), name
@@ -63,11 +68,13 @@ async def test_the_first_request_leaves_a_copy_as_old_as_the_original(
         assert origin.counts[b"/a"] == 1
 
 
-async def test_the_owner_serves_others_while_it_still_fills(start_edge: Any, origin: Any) -> None:
+async def test_the_owner_serves_others_while_it_still_fills(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body, go_on = pattern(2 * MIB), asyncio.Event()
 
     @origin.on(b"/slow")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
         await request.send(b"Content-Length: %d\r\n\r\n" % len(body) + body[:MIB])
         await go_on.wait()
@@ -90,10 +97,10 @@ async def test_the_owner_serves_others_while_it_still_fills(start_edge: Any, ori
 
 @pytest.mark.parametrize("is_chunked", [False, True])
 async def test_an_origin_that_breaks_off_aborts_the_client_of_another_node(
-    start_edge: Any, origin: Any, is_chunked: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, is_chunked: bool
 ) -> None:
     @origin.on(b"/broken")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         framing = b"Transfer-Encoding: chunked" if is_chunked else b"Content-Length: 1000"
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n" + framing + b"\r\n\r\n")
         await request.send((b"64\r\n" if is_chunked else b"") + bytes(100))
@@ -109,7 +116,7 @@ async def test_an_origin_that_breaks_off_aborts_the_client_of_another_node(
 
 
 async def test_uncacheable_response_passes_through_the_owner_only_once(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/private", b"mine", b"Cache-Control: private", b"X-End: to-end")
     async with run_cluster(start_edge, origin.url) as cluster:
@@ -124,7 +131,9 @@ async def test_uncacheable_response_passes_through_the_owner_only_once(
         assert origin.counts[b"/private"] == 2
 
 
-async def test_requests_with_credentials_bypass_peers(start_edge: Any, origin: Any) -> None:
+async def test_requests_with_credentials_bypass_peers(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     async with run_cluster(start_edge, origin.url) as cluster:
         owner, other, _ = cluster.ranked(b"/a")
@@ -133,7 +142,7 @@ async def test_requests_with_credentials_bypass_peers(start_edge: Any, origin: A
 
 
 async def test_ranges_and_conditions_are_met_from_another_nodes_entry(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     body = pattern(100_000)
     origin.gives(b"/a", body, FRESH, b'ETag: "v"')
@@ -147,9 +156,11 @@ async def test_ranges_and_conditions_are_met_from_another_nodes_entry(
         assert origin.counts[b"/a"] == 1
 
 
-async def test_variants_keep_apart_on_every_node(start_edge: Any, origin: Any) -> None:
+async def test_variants_keep_apart_on_every_node(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/v")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         shown = request.get(b"x-kind") or b"none"
         await request.respond(shown, FRESH, b"Vary: X-Kind")
 
@@ -162,7 +173,9 @@ async def test_variants_keep_apart_on_every_node(start_edge: Any, origin: Any) -
         assert origin.counts[b"/v"] == 3
 
 
-async def test_node_behind_on_purges_is_not_trusted(start_edge: Any, origin: Any) -> None:
+async def test_node_behind_on_purges_is_not_trusted(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     async with run_cluster(start_edge, origin.url) as cluster:
         owner, other, _ = cluster.ranked(b"/a")
@@ -177,7 +190,9 @@ async def test_node_behind_on_purges_is_not_trusted(start_edge: Any, origin: Any
         assert origin.counts[b"/a"] == 2
 
 
-async def test_pending_purge_already_blocks_peer_copies(start_edge: Any, origin: Any) -> None:
+async def test_pending_purge_already_blocks_peer_copies(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     """A purge does not match objects stored after the node starts applying it."""
     origin.gives(b"/a", b"old", FRESH)
     async with run_cluster(start_edge, origin.url) as cluster:
@@ -190,7 +205,7 @@ async def test_pending_purge_already_blocks_peer_copies(start_edge: Any, origin:
         assert owner.received["miss"] == 1
 
 
-async def test_holder_gets_only_a_lookup(start_edge: Any, origin: Any) -> None:
+async def test_holder_gets_only_a_lookup(start_edge: StartEdge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     async with run_cluster(start_edge, origin.url) as cluster:
         owner, second, third = cluster.ranked(b"/a")
@@ -211,7 +226,9 @@ async def test_holder_gets_only_a_lookup(start_edge: Any, origin: Any) -> None:
         assert origin.counts[b"/a"] == before
 
 
-async def test_lookup_miss_does_not_fail_concurrent_clients(start_edge: Any, origin: Any) -> None:
+async def test_lookup_miss_does_not_fail_concurrent_clients(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         for target in (b"/n%d" % number for number in range(50)):
             origin.gives(target, b"here", FRESH)
@@ -224,7 +241,7 @@ async def test_lookup_miss_does_not_fail_concurrent_clients(start_edge: Any, ori
 
 
 async def test_content_with_another_hash_is_neither_served_whole_nor_stored(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     body = pattern(3 * MIB)
     origin.gives(b"/a", body, FRESH)
@@ -232,6 +249,7 @@ async def test_content_with_another_hash_is_neither_served_whole_nor_stored(
         owner, other, _ = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         held = owner.edge.slab.acquire(b"http://site.test/a")
+        assert held is not None
         expires_at = held.expires
         held.release()
         told = {"size": len(body), "expires_at": expires_at}
@@ -246,7 +264,7 @@ async def test_content_with_another_hash_is_neither_served_whole_nor_stored(
 
 @pytest.mark.parametrize("is_stored_elsewhere", [False, True])
 async def test_small_corrupt_body_is_fetched_from_the_next_source(
-    start_edge: Any, origin: Any, is_stored_elsewhere: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, is_stored_elsewhere: bool
 ) -> None:
     body = pattern(100_000)
     origin.gives(b"/a", body, FRESH)
@@ -254,10 +272,13 @@ async def test_small_corrupt_body_is_fetched_from_the_next_source(
         owner, second, third = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         held = owner.edge.slab.acquire(b"http://site.test/a")
-        told = {"size": len(body), "expires_at": held.expires, "content_hash": bytes(32)}
+        assert held is not None
+        expires_at = held.expires
         held.release()
         nodes = [owner.node, third.node] if is_stored_elsewhere else [owner.node]
-        second.control.metadata.set_holders(b"/a", *nodes, **told)
+        second.control.metadata.set_holders(
+            b"/a", *nodes, size=len(body), expires_at=expires_at, content_hash=bytes(32)
+        )
         reply = await second.edge.get(b"/a")
         assert (reply.is_whole, reply.body) == (True, body)
         assert origin.counts[b"/a"] == 2
@@ -266,7 +287,7 @@ async def test_small_corrupt_body_is_fetched_from_the_next_source(
 
 
 async def test_small_truncated_body_is_fetched_from_the_next_source(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     small, large = pattern(200_000), pattern(MIB)
     origin.gives(b"/small", small, FRESH)
@@ -306,7 +327,9 @@ async def cutting(address: str, *, after_bytes: int) -> AsyncIterator[str]:
         server.close()
 
 
-async def test_a_dead_or_silent_peer_only_costs_time(start_edge: Any, origin: Any) -> None:
+async def test_a_dead_or_silent_peer_only_costs_time(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     origin.gives(b"/b", b"world", FRESH)
     options: dict[str, Any] = {"rules": replace(PATIENT, silent_timeout_ms=200)}
@@ -338,10 +361,10 @@ async def silent_server() -> AsyncIterator[str]:
 
 @pytest.mark.slow
 async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_is_not(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/slow")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await asyncio.sleep(3)
         await request.respond(b"late", FRESH)
 
@@ -363,7 +386,7 @@ async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_i
 
 
 async def test_failing_peer_is_skipped(
-    start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
+    start_edge: StartEdge, origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         "neuro.edge.peers.connections.OPEN_MS", 60_000
@@ -383,7 +406,7 @@ async def test_failing_peer_is_skipped(
 
 
 async def test_expired_entries_are_revalidated_by_their_owner_only(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/short", b"hello", b"Cache-Control: max-age=1", b'ETag: "1"')
     async with run_cluster(start_edge, origin.url) as cluster:
@@ -397,17 +420,17 @@ async def test_expired_entries_are_revalidated_by_their_owner_only(
                 before, sent_s = origin.counts[b"/short"], time.time()
                 reply = await other.edge.get(b"/short")
                 assert reply.body == b"hello"
-                assert int(reply.get(b"age")) <= 1 + time.time() - sent_s
+                assert int(reply.require(b"age")) <= 1 + time.time() - sent_s
                 revalidations = origin.counts[b"/short"] - before
         assert revalidations == 1
 
 
 @pytest.mark.usefixtures("patient_peers")
 async def test_interim_responses_of_the_origin_pass_through_the_owner(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n")
         await request.respond(b"hello", FRESH)
 

@@ -18,7 +18,9 @@ from neuro.edge.peers.topology import PeerRoute
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
 from neuro.kvstore.mtls.trust_store import TrustStore
 from tests.engine.engine_driver import listen_settings
+from tests.support.edge import StartEdge
 from tests.support.peer_cluster import COPIES_ONLY_POPULAR, exchange_bytes, run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
@@ -34,7 +36,7 @@ def tls_options(files: dict[int, TlsFiles], trust: dict[int, TrustStore]) -> dic
 
 
 async def test_requests_without_a_valid_peer_header_are_rejected(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     requests = [
         b"GET /a HTTP/1.1\r\nHost: site.test\r\n\r\n",
@@ -59,7 +61,9 @@ async def test_requests_without_a_valid_peer_header_are_rejected(
         assert not origin.counts
 
 
-async def test_damaged_responses_never_reach_the_client(start_edge: Any, origin: Any) -> None:
+async def test_damaged_responses_never_reach_the_client(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     """A relay replaces a word or a character in the peer header of each response."""
     rng = random.Random(1)
     values = [b"", b"-", b"0", b"-1", b"4294967295", b"4294967296", b"AAAA", b"=", b"9" * 40]
@@ -92,9 +96,11 @@ async def test_damaged_responses_never_reach_the_client(start_edge: Any, origin:
         assert min(cluster[1].sent["wrong"], cluster[1].sent["entry"]) > 20
 
 
-async def test_response_without_the_peer_header_is_not_used(start_edge: Any, origin: Any) -> None:
+async def test_response_without_the_peer_header_is_not_used(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(b"wrong" if request.get(b"neurocache-peer") else b"right", FRESH)
 
     async with run_cluster(start_edge, origin.url, count=1) as cluster:
@@ -105,7 +111,7 @@ async def test_response_without_the_peer_header_is_not_used(start_edge: Any, ori
 
 
 async def test_nodes_are_identified_by_their_certificates(
-    start_edge: Any, origin: Any, tmp_path: Path
+    start_edge: StartEdge, origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     """Node 3 has the certificate of node 9, so it shares with no peer."""
     ca.init_ca(tmp_path)
@@ -131,10 +137,10 @@ async def test_nodes_are_identified_by_their_certificates(
 
 @pytest.mark.parametrize(("revoking", "revoked"), [(1, 2), (2, 1)])
 async def test_revocation_ends_transfers_in_both_directions(
-    start_edge: Any, origin: Any, tmp_path: Path, revoking: int, revoked: int
+    start_edge: StartEdge, origin: ScriptedOrigin, tmp_path: Path, revoking: int, revoked: int
 ) -> None:
     @origin.on(b"/endless")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nContent-Length: 9\r\n\r\n"
         )
@@ -159,12 +165,14 @@ async def test_revocation_ends_transfers_in_both_directions(
         assert (reply.body, origin.counts[b"/a"]) == (b"hello", 2)
 
 
-async def test_idle_peer_connections_are_evicted(start_edge: Any, origin: Any) -> None:
+async def test_idle_peer_connections_are_evicted(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     listen = listen_settings(connections_max=2, thread_count=1)
     async with run_cluster(start_edge, origin.url, listen=listen) as cluster:
         owner, other, _ = cluster.ranked(b"/a")
-        port = owner.edge.service.peers.port
+        port = owner.edge.peers.port
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(5)]
         assert b"detail=peer-%d" % owner.node in (await other.edge.get(b"/a")).cache_status
         for _, writer in silent:

@@ -16,10 +16,12 @@ import pytest
 
 from neuro.edge.peers.topology import PeerRoute
 from neuro.edge.sites.signed_urls import sign
-from tests.support.edge import Reply
+from tests.support.edge import Reply, StartEdge
 from tests.support.peer_cluster import PATIENT, Member, PeerCluster, run_cluster
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
 from tests.support.video import MIB, SLICE, Video
+from tests.support.waiting import Until
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 RULES = replace(PATIENT, copy_bytes_max=1_000, proxy_bytes_max=2 * SLICE)
@@ -34,7 +36,11 @@ HTML = b"Content-Type: text/html"
 
 @contextlib.asynccontextmanager
 async def run_pair(
-    start_edge: Any, origin: Any, rules: str = "", url: str = "http://node2.test", **options: Any
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    rules: str = "",
+    url: str = "http://node2.test",
+    **options: Any,
 ) -> AsyncIterator[PeerCluster]:
     """Run two nodes with one public URL, of which node 2 owns all keys."""
     origin.gives(b"/file", BODY, FRESH)
@@ -70,7 +76,7 @@ _numbers = itertools.count()
 
 async def is_redirected(
     cluster: PeerCluster,
-    origin: Any,
+    origin: ScriptedOrigin,
     request: tuple[bytes, ...] = (),
     response: tuple[bytes, ...] = (),
     directory: bytes = b"",
@@ -90,13 +96,15 @@ async def is_redirected(
 
 async def change_site(member: Member, **changes: Any) -> None:
     settings = member.edge.service.settings
-    site = replace(settings.sites[0], rules=replace(settings.sites[0].rules, **changes))
+    site = settings.sites[0]
+    assert site.rules is not None
+    site = replace(site, rules=replace(site.rules, **changes))
     await member.edge.service.reload(replace(settings, sites=(site,)))
 
 
 @pytest.mark.parametrize("query", [b"", b"?", b"?a=1&b=//evil.test"])
 async def test_redirect_leads_to_the_cached_object_and_is_not_repeated(
-    start_edge: Any, origin: Any, query: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, query: bytes
 ) -> None:
     target = b"/file" + query
     async with run_pair(start_edge, origin, trusted_proxies=("127.0.0.1",)) as cluster:
@@ -117,7 +125,7 @@ async def test_redirect_leads_to_the_cached_object_and_is_not_repeated(
 
 
 async def test_redirect_from_before_the_first_keys_stays_valid(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with run_pair(start_edge, origin) as cluster:
         location = (await cluster[1].edge.get(b"/file")).get(b"location")
@@ -127,7 +135,7 @@ async def test_redirect_from_before_the_first_keys_stays_valid(
 
 
 async def test_sliced_file_is_redirected_but_a_short_range_is_not(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     video = Video(origin, 2 * MIB)
     async with run_pair(start_edge, origin) as cluster:
@@ -137,7 +145,9 @@ async def test_sliced_file_is_redirected_but_a_short_range_is_not(
         assert (await cluster[1].edge.get(b"/clip", b"Range: bytes=0-9")).body == video.body[:10]
 
 
-async def test_only_known_requests_are_redirected(start_edge: Any, origin: Any) -> None:
+async def test_only_known_requests_are_redirected(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     redirected = (
         (),
         (b"Range: bytes=1-",),
@@ -176,7 +186,9 @@ async def test_only_known_requests_are_redirected(start_edge: Any, origin: Any) 
         assert (await cluster[1].edge.request(b"HEAD", b"/file")).status == 200
 
 
-async def test_only_known_responses_are_redirected(start_edge: Any, origin: Any) -> None:
+async def test_only_known_responses_are_redirected(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     redirected = (
         b"Content-Type: video/mp4",
         b"Content-Disposition: attachment",
@@ -200,7 +212,7 @@ async def test_only_known_responses_are_redirected(start_edge: Any, origin: Any)
 
 
 async def test_only_rules_that_work_on_another_host_permit_a_redirect(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     rules = """
     key.ignored_cookies = ["terms"]
@@ -232,7 +244,7 @@ async def test_only_rules_that_work_on_another_host_permit_a_redirect(
     [b"Content-Security-Policy: media-src 'self'", b"Cross-Origin-Embedder-Policy: require-corp"],
 )
 async def test_browsers_are_not_redirected_once_a_page_has_had_a_policy(
-    start_edge: Any, origin: Any, policy: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, policy: bytes
 ) -> None:
     origin.gives(b"/plain", b"page", FRESH, HTML)
     origin.gives(b"/strict", b"page", FRESH, HTML, policy)
@@ -244,7 +256,7 @@ async def test_browsers_are_not_redirected_once_a_page_has_had_a_policy(
 
 
 async def test_requests_of_pages_are_proxied_until_the_node_has_sent_a_page(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     independent = (
         (b"User-Agent: curl/8",),
@@ -277,13 +289,17 @@ async def test_requests_of_pages_are_proxied_until_the_node_has_sent_a_page(
 
 
 @pytest.mark.parametrize("url", ["", "http://site.test", "https://node2.test"])
-async def test_unusable_public_url_is_not_named(start_edge: Any, origin: Any, url: str) -> None:
+async def test_unusable_public_url_is_not_named(
+    start_edge: StartEdge, origin: ScriptedOrigin, url: str
+) -> None:
     async with run_pair(start_edge, origin, url=url) as cluster:
         assert (await cluster[1].edge.get(b"/file")).body == BODY
 
 
 @pytest.mark.parametrize("node", [1, 2])
-async def test_both_nodes_need_the_setting(start_edge: Any, origin: Any, node: int) -> None:
+async def test_both_nodes_need_the_setting(
+    start_edge: StartEdge, origin: ScriptedOrigin, node: int
+) -> None:
     async with run_pair(start_edge, origin) as cluster:
         location = (await cluster[1].edge.get(b"/file")).get(b"location")
         await change_site(cluster[node], redirect_downloads=False)
@@ -292,32 +308,28 @@ async def test_both_nodes_need_the_setting(start_edge: Any, origin: Any, node: i
 
 
 async def test_node_that_is_drained_or_down_is_not_named(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     async with run_pair(start_edge, origin) as cluster:
         assert (await cluster[1].edge.get(b"/file")).status == 307
-        service = cluster[2].edge.service
-        service.peers._parts = replace(
-            service.peers._parts, get_unready_reasons=lambda: ["drained"]
-        )
-        await until(lambda: not service.peers._accepts_redirects)
+        peers = cluster[2].edge.peers
+        peers._parts = replace(peers._parts, get_unready_reasons=lambda: ["drained"])
+        await until(lambda: not peers._accepts_redirects)
         assert (await cluster[1].edge.get(b"/file")).body == BODY
-        service.peers._parts = replace(service.peers._parts, get_unready_reasons=tuple)
-        await until(lambda: service.peers._accepts_redirects)
-        service.peers._parts = replace(
-            service.peers._parts, find_public_url_problem=lambda: "no certificate"
-        )
-        await until(lambda: not service.peers._accepts_redirects)
+        peers._parts = replace(peers._parts, get_unready_reasons=tuple)
+        await until(lambda: peers._accepts_redirects)
+        peers._parts = replace(peers._parts, find_public_url_problem=lambda: "no certificate")
+        await until(lambda: not peers._accepts_redirects)
         assert (await cluster[1].edge.get(b"/file")).body == BODY
-        service.peers._parts = replace(service.peers._parts, find_public_url_problem=str)
-        await until(lambda: service.peers._accepts_redirects)
+        peers._parts = replace(peers._parts, find_public_url_problem=str)
+        await until(lambda: peers._accepts_redirects)
         assert (await cluster[1].edge.get(b"/file")).status == 307
         cluster.addresses[2] = "127.0.0.1:1"
         assert (await cluster[1].edge.get(b"/file")).body == BODY
 
 
 async def test_access_rules_apply_under_the_public_url(
-    start_edge: Any, origin: Any, tmp_path: Path
+    start_edge: StartEdge, origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     secret, file = b"user:0123456789abcdef0123456789abcdef", tmp_path / "secret"
     file.write_bytes(secret)
@@ -341,7 +353,9 @@ async def test_access_rules_apply_under_the_public_url(
         assert (await get_at(cluster[2], location)).status == 403
 
 
-async def test_only_a_valid_signature_selects_the_host(start_edge: Any, origin: Any) -> None:
+async def test_only_a_valid_signature_selects_the_host(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     async with run_pair(start_edge, origin) as cluster:
         for member in cluster.members.values():
             await change_site(member, hosts=("*",))
@@ -371,7 +385,7 @@ async def test_only_a_valid_signature_selects_the_host(start_edge: Any, origin: 
 
 
 async def test_credentials_for_the_public_url_do_not_reach_the_site(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with run_pair(start_edge, origin) as cluster:
         location = (await cluster[1].edge.get(b"/file")).get(b"location")
@@ -384,12 +398,13 @@ async def test_credentials_for_the_public_url_do_not_reach_the_site(
 
 
 async def test_site_is_not_served_under_the_name_of_another_site(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with run_pair(start_edge, origin) as cluster:
         location = (await cluster[1].edge.get(b"/file")).get(b"location") or b""
         settings = cluster[2].edge.service.settings
         site = settings.sites[0]
+        assert site.rules is not None
         other = replace(site, rules=replace(site.rules, hosts=("node2.test",)))
         await cluster[2].edge.service.reload(replace(settings, sites=(site, other)))
         assert (await cluster[1].edge.get(b"/file")).body == BODY

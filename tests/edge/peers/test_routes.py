@@ -16,6 +16,7 @@ from neuro.config.sites.rules import ResponseHeaderRule
 from neuro.edge.peers.connections import FAILURES_MAX
 from neuro.edge.peers.topology import PeerRoute
 from neuro.edge.sites.signed_urls import sign
+from tests.support.edge import StartEdge
 from tests.support.peer_cluster import (
     COPIES_ONLY_POPULAR,
     SITE_KEY,
@@ -23,6 +24,7 @@ from tests.support.peer_cluster import (
     make_site,
     run_cluster,
 )
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import reload_site
 from tests.support.video import MIB, SLICE, Video
 
@@ -32,7 +34,7 @@ FRESH = b"Cache-Control: max-age=600"
 
 @pytest.mark.parametrize("is_far", [False, True])
 async def test_slices_from_a_far_peer_are_stored_at_once(
-    start_edge: Any, origin: Any, is_far: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, is_far: bool
 ) -> None:
     Video(origin, MIB + SLICE)
     options: dict[str, Any] = {
@@ -49,7 +51,7 @@ async def test_slices_from_a_far_peer_are_stored_at_once(
 
 
 async def test_holder_that_is_slower_than_the_origin_is_skipped(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
@@ -62,7 +64,7 @@ async def test_holder_that_is_slower_than_the_origin_is_skipped(
 
 
 async def test_nodes_that_each_take_the_other_for_the_owner_forward_once(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
@@ -74,10 +76,10 @@ async def test_nodes_that_each_take_the_other_for_the_owner_forward_once(
 
 @pytest.mark.parametrize("lifetime", [FRESH, b"Cache-Control: no-store"])
 async def test_origin_sees_the_client_and_delivery_rules_apply_once(
-    start_edge: Any, origin: Any, lifetime: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, lifetime: bytes
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         names = (b"x-forwarded-for", b"x-forwarded-proto", b"neurocache-peer")
         seen = b" ".join(request.get(name) or b"-" for name in names)
         await request.respond(seen, lifetime, b"NeuroCache-Peer: failed")
@@ -97,7 +99,7 @@ async def test_origin_sees_the_client_and_delivery_rules_apply_once(
 
 @pytest.fixture(params=["known", "unknown"])
 async def isolated(
-    start_edge: Any, origin: Any, request: pytest.FixtureRequest
+    start_edge: StartEdge, origin: ScriptedOrigin, request: pytest.FixtureRequest
 ) -> AsyncIterator[PeerCluster]:
     """A cluster whose node 1 cannot reach the origin, before or after it has found that out."""
     urls = {1: "http://127.0.0.1:1", 2: origin.url, 3: origin.url}
@@ -109,7 +111,9 @@ async def isolated(
         yield cluster
 
 
-async def test_unshareable_requests_are_relayed(isolated: PeerCluster, origin: Any) -> None:
+async def test_unshareable_requests_are_relayed(
+    isolated: PeerCluster, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     origin.gives(b"/private", b"mine", b"Cache-Control: private")
     edge = isolated[1].edge
@@ -121,12 +125,12 @@ async def test_unshareable_requests_are_relayed(isolated: PeerCluster, origin: A
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 2_000_000])
 async def test_relayed_post_invalidates_both_nodes(
-    isolated: PeerCluster, origin: Any, size: int
+    isolated: PeerCluster, origin: ScriptedOrigin, size: int
 ) -> None:
     content = b"old"
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         nonlocal content
         if request.method == b"POST":
             content = b"%d" % len(await request.reader.readexactly(size))
@@ -142,9 +146,11 @@ async def test_relayed_post_invalidates_both_nodes(
     assert (await edge.get(b"/a")).body == b"%d" % size
 
 
-async def test_relayed_post_is_never_sent_twice(isolated: PeerCluster, origin: Any) -> None:
+async def test_relayed_post_is_never_sent_twice(
+    isolated: PeerCluster, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/pay")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         request.cut()
 
     with contextlib.closing(await isolated[1].edge.connect()) as client:
@@ -153,11 +159,11 @@ async def test_relayed_post_is_never_sent_twice(isolated: PeerCluster, origin: A
     assert origin.counts[b"/pay"] == 1
 
 
-async def test_websocket_is_relayed(isolated: PeerCluster, origin: Any) -> None:
+async def test_websocket_is_relayed(isolated: PeerCluster, origin: ScriptedOrigin) -> None:
     upgrade = (b"Connection: Upgrade", b"Upgrade: websocket")
 
     @origin.on(b"/socket")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"\r\n".join((b"HTTP/1.1 101 Switching Protocols", *upgrade, b"\r\n")))
         await request.send((await request.reader.readexactly(4)).upper())
 
@@ -171,7 +177,7 @@ async def test_websocket_is_relayed(isolated: PeerCluster, origin: Any) -> None:
 
 @pytest.mark.slow
 async def test_relay_that_lags_on_purges_bypasses_its_cache(
-    isolated: PeerCluster, origin: Any
+    isolated: PeerCluster, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"old", FRESH)
     for _ in range(2):
@@ -186,7 +192,7 @@ async def test_relay_that_lags_on_purges_bypasses_its_cache(
 
 
 @contextlib.asynccontextmanager
-async def run_with_small_relay(start_edge: Any, origin: Any) -> AsyncIterator[Any]:
+async def run_with_small_relay(start_edge: StartEdge, origin: ScriptedOrigin) -> AsyncIterator[Any]:
     """Yield a node that reaches the origin only through 4 connections to a peer."""
     urls = {1: "http://127.0.0.1:1", 2: origin.url}
     with mock.patch("neuro.edge.peers.connections.CONNECTIONS_MAX", 4):
@@ -195,11 +201,13 @@ async def run_with_small_relay(start_edge: Any, origin: Any) -> AsyncIterator[An
             yield cluster[1].edge
 
 
-async def test_live_streams_cannot_take_all_peer_connections(start_edge: Any, origin: Any) -> None:
+async def test_live_streams_cannot_take_all_peer_connections(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"hello", FRESH)
 
     @origin.on(b"/events")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n:\n")
         await request.reader.read()
 
@@ -213,9 +221,11 @@ async def test_live_streams_cannot_take_all_peer_connections(start_edge: Any, or
 
 
 @pytest.mark.slow
-async def test_stalled_upload_loses_a_scarce_peer_connection(start_edge: Any, origin: Any) -> None:
+async def test_stalled_upload_loses_a_scarce_peer_connection(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/upload")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.reader.read()
 
     async with run_with_small_relay(start_edge, origin) as edge:
@@ -232,7 +242,7 @@ async def test_stalled_upload_loses_a_scarce_peer_connection(start_edge: Any, or
 
 
 async def test_requests_that_a_peer_cannot_parse_do_not_open_its_breaker(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
@@ -256,7 +266,7 @@ async def test_requests_that_a_peer_cannot_parse_do_not_open_its_breaker(
     ],
 )
 async def test_header_for_one_client_passes_through_the_owner_once(
-    start_edge: Any, origin: Any, name: bytes, directives: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, name: bytes, directives: bytes
 ) -> None:
     origin.gives(b"/a", b"hello", b"Cache-Control: " + directives, name + b": a=1")
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
@@ -266,7 +276,7 @@ async def test_header_for_one_client_passes_through_the_owner_once(
 
 
 async def test_response_with_an_ignored_cookie_is_shared_without_it(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"hello", b"Cache-Control: max-age=600", b"Set-Cookie: _fbp=1")
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
@@ -277,9 +287,11 @@ async def test_response_with_an_ignored_cookie_is_shared_without_it(
     assert origin.counts[b"/a"] == 1
 
 
-async def test_cookie_of_a_304_passes_through_the_owner(start_edge: Any, origin: Any) -> None:
+async def test_cookie_of_a_304_passes_through_the_owner(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"if-none-match") is None:
             await request.respond(b"hello", b"Cache-Control: no-cache", b'ETag: "1"')
         else:
@@ -294,7 +306,7 @@ async def test_cookie_of_a_304_passes_through_the_owner(start_edge: Any, origin:
 
 @pytest.mark.parametrize("method", [b"GET", b"DELETE"])
 async def test_access_rules_apply_only_at_the_clients_node(
-    isolated: PeerCluster, origin: Any, tmp_path: Path, method: bytes
+    isolated: PeerCluster, origin: ScriptedOrigin, tmp_path: Path, method: bytes
 ) -> None:
     secret, file = b"user:0123456789abcdef0123456789abcdef", tmp_path / "secret"
     file.write_bytes(secret)
@@ -308,7 +320,7 @@ async def test_access_rules_apply_only_at_the_clients_node(
         await reload_site(member.edge, rules)
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(request.get(b"authorization") or b"anonymous", FRESH)
 
     password = b"Authorization: Basic " + base64.b64encode(secret)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from neuro.edge.peers.topology import PeerRoute
+from tests.support.edge import StartEdge
 from tests.support.peer_cluster import (
     COPIES_ONLY_POPULAR,
     SITE_KEY,
@@ -17,6 +18,7 @@ from tests.support.peer_cluster import (
     PeerCluster,
     run_cluster,
 )
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.video import MIB, SLICE, Video
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
@@ -26,13 +28,13 @@ OPTIONS: dict[str, Any] = {"slice_bytes": SLICE, "object_bytes_max": MIB}
 
 
 @pytest.fixture
-async def cluster(start_edge: Any, origin: Any) -> AsyncIterator[PeerCluster]:
+async def cluster(start_edge: StartEdge, origin: ScriptedOrigin) -> AsyncIterator[PeerCluster]:
     async with run_cluster(start_edge, origin.url, **OPTIONS) as nodes:
         yield nodes
 
 
 @pytest.fixture
-def video(origin: Any) -> Video:
+def video(origin: ScriptedOrigin) -> Video:
     """A file above `object_bytes_max`."""
     return Video(origin, LENGTH)
 
@@ -133,6 +135,7 @@ async def test_manifest_has_the_times_and_tags_of_the_owner(
     owner, other, _ = cluster.ranked(b"/clip")
     await read(other, 0, 10)
     mine, theirs = (member.edge.slab.acquire(KEY) for member in (other, owner))
+    assert mine is not None and theirs is not None
     try:
         for name in ("born", "expires", "headers", "flags", "status"):
             assert getattr(mine, name) == getattr(theirs, name), name
@@ -142,10 +145,12 @@ async def test_manifest_has_the_times_and_tags_of_the_owner(
         theirs.release()
 
 
-async def test_variants_stay_apart(cluster: PeerCluster, origin: Any) -> None:
+async def test_variants_stay_apart(cluster: PeerCluster, origin: ScriptedOrigin) -> None:
     videos = {language: Video(origin, LENGTH) for language in (b"de", b"fr")}
     videos[b"fr"].version = 2
-    origin.on(b"/clip")(lambda request: videos[request.get(b"accept-language")].respond(request))
+    origin.on(b"/clip")(
+        lambda request: videos[request.require(b"accept-language")].respond(request)
+    )
     for language, video in videos.items():
         video.lines = [b"Vary: Accept-Language"]
         for member in cluster.ranked(b"/clip")[::-1]:
@@ -156,7 +161,7 @@ async def test_variants_stay_apart(cluster: PeerCluster, origin: Any) -> None:
 
 
 async def test_slices_of_a_large_download_are_stored_on_the_second_request(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     video, rules = Video(origin, MIB + SLICE), COPIES_ONLY_POPULAR
     async with run_cluster(start_edge, origin.url, count=2, rules=rules, **OPTIONS) as cluster:
@@ -168,7 +173,7 @@ async def test_slices_of_a_large_download_are_stored_on_the_second_request(
 
 @pytest.mark.parametrize("has_validator", [True, False])
 async def test_ranges_are_served_from_the_owners_complete_object(
-    cluster: PeerCluster, origin: Any, has_validator: bool
+    cluster: PeerCluster, origin: ScriptedOrigin, has_validator: bool
 ) -> None:
     body = Video(origin, 10 * SLICE).body
     lines = [b"Cache-Control: max-age=600", b"Accept-Ranges: bytes"]
@@ -267,7 +272,11 @@ async def test_downloads_continue_from_the_origin_when_the_owner_fails(
 @pytest.mark.parametrize("lines", [(), (b"Range: bytes=0-",)])
 @pytest.mark.parametrize(("begun", "uses_owner"), [(2 * MIB, True), (3 * MIB + SLICE, False)])
 async def test_download_resumes_at_the_owner_only_within_its_storage_limit(
-    cluster: PeerCluster, origin: Any, lines: tuple[bytes, ...], begun: int, uses_owner: bool
+    cluster: PeerCluster,
+    origin: ScriptedOrigin,
+    lines: tuple[bytes, ...],
+    begun: int,
+    uses_owner: bool,
 ) -> None:
     """The limit is `object_bytes_max` for each of the three nodes."""
     video = Video(origin, 4 * MIB)
@@ -290,7 +299,7 @@ async def test_download_resumes_at_the_owner_only_within_its_storage_limit(
 
 
 async def test_owner_without_an_origin_declines_missing_slices(
-    start_edge: Any, origin: Any, video: Video
+    start_edge: StartEdge, origin: ScriptedOrigin, video: Video
 ) -> None:
     async with contextlib.AsyncExitStack() as stack:
         # The owner's origin is another cache, so that the test can stop it.
@@ -305,7 +314,7 @@ async def test_owner_without_an_origin_declines_missing_slices(
 
 @pytest.mark.parametrize("is_known", [False, True])
 async def test_node_without_an_origin_gets_missing_slices_from_a_peer(
-    start_edge: Any, origin: Any, video: Video, is_known: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, video: Video, is_known: bool
 ) -> None:
     urls = {1: "http://127.0.0.1:1", 2: origin.url}
     async with run_cluster(start_edge, urls.__getitem__, count=2, **OPTIONS) as cluster:

@@ -48,7 +48,7 @@ async def test_owner_repeats_its_heartbeat_until_the_origin_responds(
         owner, other = cluster.ranked(b"/a")
 
         async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            port = owner.edge.service.peers.port
+            port = owner.edge.peers.port
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
             with contextlib.closing(writer), contextlib.closing(far_writer):
                 far_writer.write(await reader.readuntil(b"\r\n\r\n"))

@@ -7,7 +7,6 @@ import contextlib
 import itertools
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -19,7 +18,9 @@ from neuro.edge.peers.object_announcement_policy import (
     compute_batch_interval_s,
 )
 from neuro.engine.background_fetches import FetchOutcome
+from tests.support.edge import StartEdge
 from tests.support.peer_cluster import PATIENT, PeerCluster, run_cluster
+from tests.support.scripted_origin import ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FALLBACK_MISSES_MAX = 256  # `PreviousOwners` in zig/src/shared/cluster.zig.
@@ -42,7 +43,7 @@ def away(cluster: PeerCluster, *nodes: int) -> Iterator[None]:
 
 
 async def test_new_nodes_fetch_their_keys_from_previous_owners(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     targets = [b"/%d" % number for number in range(30)]
     async with run_cluster(start_edge, origin.url) as cluster:
@@ -58,7 +59,7 @@ async def test_new_nodes_fetch_their_keys_from_previous_owners(
 
 
 async def test_a_node_that_has_just_heard_of_others_does_not_fetch_their_keys(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         (target,) = find_targets(cluster, 2, 1)
@@ -74,7 +75,7 @@ async def test_a_node_that_has_just_heard_of_others_does_not_fetch_their_keys(
 
 @pytest.mark.slow
 async def test_previous_owners_are_skipped_once_they_stop_helping(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         cluster[2].control.membership.begin_anew()
@@ -85,7 +86,7 @@ async def test_previous_owners_are_skipped_once_they_stop_helping(
 
 
 async def test_object_stale_at_the_previous_owner_comes_from_the_origin(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         (target,) = find_targets(cluster, 2, 1)
@@ -93,6 +94,7 @@ async def test_object_stale_at_the_previous_owner_comes_from_the_origin(
         with away(cluster, 2):
             await cluster[1].edge.get(target)
         held = cluster[1].edge.slab.acquire(b"http://site.test" + target)
+        assert held is not None
         held.refresh(held.born - 20, held.born - 10, 600, 0)
         held.release()
         origin.gives(target, b"new", FRESH)
@@ -100,7 +102,7 @@ async def test_object_stale_at_the_previous_owner_comes_from_the_origin(
 
 
 async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     rules = replace(PATIENT, lookup_timeout_ms=0)
     origin.gives(b"/a", b"page", FRESH)
@@ -133,7 +135,9 @@ async def garbling(address: str) -> AsyncIterator[str]:
         server.close()
 
 
-async def test_unannounced_body_is_verified_too(start_edge: Any, origin: Any) -> None:
+async def test_unannounced_body_is_verified_too(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"right", FRESH)
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         owner, other = cluster.ranked(b"/a")
@@ -144,16 +148,19 @@ async def test_unannounced_body_is_verified_too(start_edge: Any, origin: Any) ->
 
 
 async def test_the_hash_that_one_node_has_announced_says_nothing_of_another(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"newer", FRESH)
     async with run_cluster(start_edge, origin.url) as cluster:
         owner, holder, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         held = owner.edge.slab.acquire(b"http://site.test/a")
-        told = {"size": 5, "expires_at": held.expires, "content_hash": bytes(32)}
+        assert held is not None
+        expires_at = held.expires
         held.release()
-        other.control.metadata.set_holders(b"/a", holder.node, **told)
+        other.control.metadata.set_holders(
+            b"/a", holder.node, size=5, expires_at=expires_at, content_hash=bytes(32)
+        )
         assert (await other.edge.get(b"/a")).body == b"newer"
         assert origin.counts[b"/a"] == 1
 

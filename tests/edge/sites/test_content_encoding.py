@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from typing import Any
 
 import pytest
+
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 NEW, SAFARI, OLD = b"gzip, deflate, br, zstd", b"gzip, deflate, br", b"gzip, deflate"
 LISTS = (
@@ -27,11 +30,11 @@ def choose(codings: bytes, known: tuple[bytes, ...]) -> bytes | None:
     return next((coding for coding in known if coding in named), None)
 
 
-def compresses(origin: Any, known: tuple[bytes, ...], *lines: bytes) -> None:
+def compresses(origin: ScriptedOrigin, known: tuple[bytes, ...], *lines: bytes) -> None:
     """Make the origin echo the request's `Accept-Encoding` in the body."""
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         codings = request.get(b"accept-encoding") or b""
         coding = choose(codings, known)
         named = [] if coding is None else [b"Content-Encoding: " + coding]
@@ -40,7 +43,7 @@ def compresses(origin: Any, known: tuple[bytes, ...], *lines: bytes) -> None:
 
 @pytest.mark.parametrize("known", [(b"gzip",), ()])
 async def test_three_kinds_of_browsers_cost_one_request_and_hit_natively(
-    edge: Any, origin: Any, known: tuple[bytes, ...]
+    edge: Edge, origin: ScriptedOrigin, known: tuple[bytes, ...]
 ) -> None:
     compresses(origin, known, FRESH)
     for number, order in enumerate(itertools.permutations((NEW, SAFARI, OLD))):
@@ -52,12 +55,12 @@ async def test_three_kinds_of_browsers_cost_one_request_and_hit_natively(
 
 
 async def test_concurrent_browsers_share_one_origin_fetch(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"page", FRESH, VARY, b"Content-Encoding: gzip")
 
@@ -73,7 +76,7 @@ async def test_concurrent_browsers_share_one_origin_fetch(
 @pytest.mark.slow
 @pytest.mark.parametrize("known", [(b"zstd", b"br", b"gzip"), (b"gzip", b"deflate")])
 async def test_each_client_gets_an_accepted_encoding_in_any_order(
-    edge: Any, origin: Any, known: tuple[bytes, ...]
+    edge: Edge, origin: ScriptedOrigin, known: tuple[bytes, ...]
 ) -> None:
     compresses(origin, known, FRESH)
     for number, first in enumerate(LISTS):
@@ -92,7 +95,9 @@ async def test_each_client_gets_an_accepted_encoding_in_any_order(
             assert (reference.get(b"content-encoding"), origin.counts[target]) == (coding, count)
 
 
-async def test_variant_is_revalidated_in_its_own_encoding(edge: Any, origin: Any) -> None:
+async def test_variant_is_revalidated_in_its_own_encoding(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     compresses(origin, (b"br", b"gzip"), b"Cache-Control: no-cache", b'ETag: "1"')
     await edge.get(b"/page", accepts(OLD))
     await edge.get(b"/page", accepts(NEW))
@@ -101,7 +106,7 @@ async def test_variant_is_revalidated_in_its_own_encoding(edge: Any, origin: Any
 
 
 async def test_an_old_copy_in_a_better_encoding_does_not_hide_its_successor(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     compresses(origin, (b"br",), b"Cache-Control: no-cache", b'ETag: "1"')
     await edge.get(b"/page", accepts(NEW))
@@ -112,17 +117,17 @@ async def test_an_old_copy_in_a_better_encoding_does_not_hide_its_successor(
 
 
 async def test_slices_are_requested_in_the_encoding_of_their_variant(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     size = 1 << 16
     body = random.Random(1).randbytes(4 * size)
 
     @origin.on(b"/file")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"range") is None:
             await request.respond(body, FRESH, VARY, b'ETag: "1"', b"Accept-Ranges: bytes")
             return
-        bounds = request.get(b"range").removeprefix(b"bytes=").split(b"-")
+        bounds = request.require(b"range").removeprefix(b"bytes=").split(b"-")
         first, last = (int(bound or len(body) - 1) for bound in bounds)
         span = b"Content-Range: bytes %d-%d/%d" % (first, last, len(body))
         lines = (FRESH, VARY, b'ETag: "1"', span)

@@ -13,7 +13,10 @@ from neuro.config.sites.conditions import Conditions
 from neuro.config.sites.rules import BypassRule, RequestHeaderRule, ResponseHeaderRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from tests.support.edge import Edge, StartEdge
 from tests.support.peer_cluster import run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 HTML = b"Content-Type: text/html; charset=utf-8"
 DATED = b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT"
@@ -22,11 +25,11 @@ BOB, ALICE = b"Cookie: session=bob", b"Cookie: session=alice"
 VISITOR = b"Cookie: _ga=GA1.1.7; _pk_id.1.2=x; CookieConsent={stamp:%27a=%27}"
 
 
-def greets(origin: Any, path: bytes, *lines: bytes) -> None:
+def greets(origin: ScriptedOrigin, path: bytes, *lines: bytes) -> None:
     """A page that depends on a cookie and does not say so."""
 
     @origin.on(path)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         cookie = request.get(b"cookie") or b""
         _, _, name = cookie.partition(b"session=")
         await request.respond(b"hello " + (name or b"guest"), *lines)
@@ -54,7 +57,7 @@ WITHOUT_A_WORD = [
 
 @pytest.mark.parametrize(("options", "lines"), WITHOUT_A_WORD)
 async def test_heuristic_ttl_applies_only_to_anonymous_requests(
-    start_edge: Any, origin: Any, options: dict[str, Any], lines: tuple[bytes, ...]
+    start_edge: StartEdge, origin: ScriptedOrigin, options: dict[str, Any], lines: tuple[bytes, ...]
 ) -> None:
     greets(origin, b"/", *lines)
     async with start_edge(origin.url, **options) as edge:
@@ -82,12 +85,16 @@ async def test_heuristic_ttl_applies_only_to_anonymous_requests(
     ],
 )
 async def test_response_to_a_signed_request_is_shared_only_if_allowed(
-    start_edge: Any, origin: Any, options: dict[str, Any], line: bytes, is_shared: bool
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    options: dict[str, Any],
+    line: bytes,
+    is_shared: bool,
 ) -> None:
     """An HTTP message signature (RFC 9421) can authenticate a client, as a cookie does."""
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(b"signed" if request.get(b"signature") else b"anonymous", line)
 
     async with start_edge(origin.url, **options) as edge:
@@ -107,10 +114,10 @@ async def test_response_to_a_signed_request_is_shared_only_if_allowed(
     ],
 )
 async def test_what_took_credentials_is_kept_for_no_longer_than_the_origin_says(
-    start_edge: Any, origin: Any, options: dict[str, Any], control: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, options: dict[str, Any], control: bytes
 ) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"authorization") is None:
             await request.respond(b"who?", status=b"401 Unauthorized")
         else:
@@ -124,7 +131,9 @@ async def test_what_took_credentials_is_kept_for_no_longer_than_the_origin_says(
 OURS = b"Cookie: neurocache_ab12cd34=secret"
 
 
-async def test_dashboard_cookie_is_never_forwarded(start_edge: Any, origin: Any) -> None:
+async def test_dashboard_cookie_is_never_forwarded(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     """Browsers send the dashboard cookie to every port of a host. It is not a session cookie."""
     greets(origin, b"/", HTML)
     greets(origin, b"/own", HTML, b"Vary: Cookie", b"Cache-Control: max-age=60")
@@ -144,7 +153,7 @@ async def test_dashboard_cookie_is_never_forwarded(start_edge: Any, origin: Any)
 
 
 async def test_request_with_ignored_cookies_stores_a_public_response(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     greets(origin, b"/", HTML, DATED)
     assert b"stored" in (await edge.get(b"/", VISITOR)).cache_status
@@ -165,7 +174,7 @@ async def test_request_with_ignored_cookies_stores_a_public_response(
     ],
 )
 async def test_what_the_origin_calls_fresh_and_static_files_stay_shared(
-    start_edge: Any, origin: Any, lines: tuple[bytes, ...]
+    start_edge: StartEdge, origin: ScriptedOrigin, lines: tuple[bytes, ...]
 ) -> None:
     greets(origin, b"/a", *lines)
     async with start_edge(origin.url, default_ttl_s=300) as edge:
@@ -185,7 +194,7 @@ async def test_what_the_origin_calls_fresh_and_static_files_stay_shared(
     ],
 )
 async def test_the_operator_may_say_that_no_page_depends_on_a_cookie(
-    start_edge: Any, origin: Any, rules: SiteConfig
+    start_edge: StartEdge, origin: ScriptedOrigin, rules: SiteConfig
 ) -> None:
     greets(origin, b"/", HTML)
     async with start_edge(origin.url, rules=rules) as edge:
@@ -194,7 +203,7 @@ async def test_the_operator_may_say_that_no_page_depends_on_a_cookie(
 
 
 async def test_a_site_whose_server_sees_no_cookies_has_hits_for_who_sends_them(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     greets(origin, b"/", HTML)
     rules = replace(ruled(), request_headers=(RequestHeaderRule(remove=("Cookie",)),))
@@ -206,7 +215,7 @@ async def test_a_site_whose_server_sees_no_cookies_has_hits_for_who_sends_them(
 
 @pytest.mark.parametrize(("mode", "lines"), [("force", (HTML,)), ("cap", (HTML, STATED))])
 async def test_other_nodes_know_what_is_for_all(
-    start_edge: Any, origin: Any, mode: str, lines: tuple[bytes, ...]
+    start_edge: StartEdge, origin: ScriptedOrigin, mode: str, lines: tuple[bytes, ...]
 ) -> None:
     greets(origin, b"/", *lines)
     start = functools.partial(start_edge, rules=ruled(mode))
@@ -219,7 +228,7 @@ async def test_other_nodes_know_what_is_for_all(
 
 
 async def test_peers_anonymous_copy_is_not_served_to_a_session(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     greets(origin, b"/", HTML)
     async with run_cluster(start_edge, origin.url, count=2, default_ttl_s=300) as group:
@@ -233,7 +242,7 @@ async def test_peers_anonymous_copy_is_not_served_to_a_session(
 
 @pytest.mark.parametrize("counting", ["currency", "currency*"])
 async def test_a_cookie_in_the_key_says_nothing_of_the_others(
-    start_edge: Any, origin: Any, counting: str
+    start_edge: StartEdge, origin: ScriptedOrigin, counting: str
 ) -> None:
     """A shop that keys on a currency cookie still has customers who log in."""
     greets(origin, b"/", HTML)
@@ -247,7 +256,7 @@ async def test_a_cookie_in_the_key_says_nothing_of_the_others(
 
 
 async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_signed_in(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     greets(origin, b"/", HTML, STATED, b"Vary: Cookie")
     async with start_edge(origin.url, rules=ruled(cookies=("currency",))) as edge:
@@ -261,7 +270,7 @@ async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_sig
 
 @pytest.mark.parametrize("word", [b"private", b"no-store"])
 async def test_header_removed_by_a_rule_still_prevents_storing(
-    start_edge: Any, origin: Any, word: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, word: bytes
 ) -> None:
     greets(origin, b"/", HTML, DATED, b"Cache-Control: " + word)
     edit = ResponseHeaderRule(remove=("Cache-Control",))
@@ -276,7 +285,7 @@ async def test_header_removed_by_a_rule_still_prevents_storing(
 
 
 async def test_a_cap_leaves_the_origins_word_that_all_may_share(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     greets(origin, b"/", HTML, b"Cache-Control: max-age=6000")
     async with start_edge(origin.url, rules=ruled("cap")) as edge:
@@ -285,7 +294,7 @@ async def test_a_cap_leaves_the_origins_word_that_all_may_share(
 
 
 async def test_anonymous_variant_survives_any_number_of_sessions(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     """As in Django, only responses that read the session send `Vary: Cookie`."""
     greets(origin, b"/", HTML, b"Vary: Cookie")
@@ -299,7 +308,7 @@ async def test_anonymous_variant_survives_any_number_of_sessions(
 
 @pytest.mark.parametrize("word", [b"max-age=0", b"no-cache"])
 async def test_no_cache_response_is_not_shared_when_the_origin_is_down(
-    edge: Any, origin: Any, word: bytes
+    edge: Edge, origin: ScriptedOrigin, word: bytes
 ) -> None:
     greets(origin, b"/", HTML, DATED, b"Cache-Control: " + word)
     assert (await edge.get(b"/", BOB)).body == b"hello bob"
@@ -309,7 +318,7 @@ async def test_no_cache_response_is_not_shared_when_the_origin_is_down(
 
 
 async def test_ttl_from_a_header_rule_does_not_make_a_response_public(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     """A browser TTL of one minute does not make a private response shareable."""
     edit = ResponseHeaderRule(set=(("Cache-Control", "max-age=60"),))
@@ -332,9 +341,11 @@ async def test_ttl_from_a_header_rule_does_not_make_a_response_public(
             assert (b"; hit" in replies[-1].cache_status) == bool(hits)
 
 
-async def test_head_request_with_a_session_does_not_affect_others(edge: Any, origin: Any) -> None:
+async def test_head_request_with_a_session_does_not_affect_others(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"cookie") is None:
             await request.respond(b"all", HTML, DATED)
         else:
@@ -352,10 +363,10 @@ async def test_head_request_with_a_session_does_not_affect_others(edge: Any, ori
 
 @pytest.mark.parametrize("word", [b"private", b"no-store"])
 async def test_private_response_does_not_evict_the_shared_one(
-    start_edge: Any, origin: Any, word: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, word: bytes
 ) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         is_bob = request.get(b"cookie") is not None
         lines = [HTML, *([b"Cache-Control: " + word] if is_bob else [])]
         await request.respond(b"bob" if is_bob else b"all", *lines)
@@ -367,12 +378,12 @@ async def test_private_response_does_not_evict_the_shared_one(
 
 
 async def test_session_request_forwards_only_the_clients_conditions(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     """A careless origin compares the ETag of the template, not of the personalized page."""
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"if-none-match") is not None:
             await request.respond(b"", b'ETag: "1"', status=b"304 Not Modified")
         else:
@@ -384,11 +395,13 @@ async def test_session_request_forwards_only_the_clients_conditions(
         assert (await edge.get(b"/", BOB, b'If-None-Match: "1"')).status == 304
 
 
-async def test_private_response_is_not_joined_while_streaming(start_edge: Any, origin: Any) -> None:
+async def test_private_response_is_not_joined_while_streaming(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"cookie") is None:
             await request.send(b"HTTP/1.1 200 OK\r\n" + HTML + b"\r\nContent-Length: 5\r\n\r\ngue")
             await release.wait()
@@ -412,13 +425,13 @@ async def test_private_response_is_not_joined_while_streaming(start_edge: Any, o
 
 
 async def test_session_requests_collapse_only_for_public_responses(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     release = asyncio.Event()
 
     def holds(path: bytes, *lines: bytes) -> None:
         @origin.on(path)
-        async def respond(request: Any) -> None:
+        async def respond(request: OriginRequest) -> None:
             await release.wait()
             await request.respond(request.get(b"cookie") or b"", HTML, *lines)
 
@@ -436,13 +449,13 @@ async def test_session_requests_collapse_only_for_public_responses(
 
 
 async def test_session_request_revalidates_a_public_response_anonymously(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     """If the origin stops sending a TTL when the response expires, the anonymous copy stays."""
     lines = [HTML, b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9"]
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(request.get(b"cookie") or b"guest", *lines)
 
     await edge.get(b"/")
@@ -455,7 +468,7 @@ async def test_session_request_revalidates_a_public_response_anonymously(
 
 
 async def test_who_may_have_signed_in_can_pass_the_cache_whatever_his_cookie_is_called(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     """Next.js lets all share a page that its middleware guards; a picture is shared by any rule."""
     greets(origin, b"/members", HTML, STATED)

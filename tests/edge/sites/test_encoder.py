@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from random import Random
-from typing import Any
 
 import pytest
 
 from neuro.config.sites.rules import CompressionConfig
 from tests.support.content_codings import CODINGS, DECODERS
+from tests.support.edge import StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import TEXT, site
 
 PIECES = (b"a", b"text " * 20_000, Random(1).randbytes(300_000))
@@ -18,12 +19,12 @@ PIECES = (b"a", b"text " * 20_000, Random(1).randbytes(300_000))
 @pytest.mark.parametrize("length", [None, 500_000, 1 << 40])
 @pytest.mark.parametrize("coding", CODINGS)
 async def test_everything_before_a_pause_of_the_origin_can_be_decoded(
-    start_edge: Any, origin: Any, coding: bytes, length: int | None
+    start_edge: StartEdge, origin: ScriptedOrigin, coding: bytes, length: int | None
 ) -> None:
     may_continue = asyncio.Semaphore(0)
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         framing = b"Connection: close" if length is None else b"Content-Length: %d" % length
         lines = (b"HTTP/1.1 200 OK", TEXT, b"Cache-Control: no-store", framing)
         await request.send(b"\r\n".join(lines) + b"\r\n\r\n")

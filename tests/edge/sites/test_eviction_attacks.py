@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
+
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=600"
 TAG = b'ETag: "1"'
 EXPIRED = (b"Cache-Control: max-age=0, stale-if-error=600", TAG, b"Content-Type: image/png")
 
 
-async def survives(edge: Any, origin: Any, path: bytes, *request: bytes) -> bool:
+async def survives(edge: Edge, origin: ScriptedOrigin, path: bytes, *request: bytes) -> bool:
     """Whether the response stored for `path` is still a hit after `request`."""
     origin.gives(path, b"stored", FRESH)
     await edge.get(path)
@@ -19,7 +20,9 @@ async def survives(edge: Any, origin: Any, path: bytes, *request: bytes) -> bool
     return b"hit" in (await edge.get(path)).cache_status
 
 
-async def test_destination_is_ignored_unless_webdav_reports_success(edge: Any, origin: Any) -> None:
+async def test_destination_is_ignored_unless_webdav_reports_success(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     """Source: RFC 4918 sections 9.8.5 and 9.9.4."""
     for status in (b"200 OK", b"202 X", b"301 X", b"302 X"):
         origin.gives(b"/", b"", status=status)
@@ -27,7 +30,7 @@ async def test_destination_is_ignored_unless_webdav_reports_success(edge: Any, o
             assert await survives(edge, origin, b"/file", method, b"/", b"Destination: /file")
 
 
-async def test_safe_methods_do_not_invalidate(edge: Any, origin: Any) -> None:
+async def test_safe_methods_do_not_invalidate(edge: Edge, origin: ScriptedOrigin) -> None:
     for method in (b"PROPFIND", b"REPORT", b"SEARCH", b"QUERY"):
         assert await survives(edge, origin, b"/file", method, b"/file"), method
 
@@ -43,14 +46,14 @@ async def test_safe_methods_do_not_invalidate(edge: Any, origin: Any) -> None:
     ],
 )
 async def test_redirect_invalidates_its_location_only_after_a_form(
-    edge: Any, origin: Any, status: int, path: bytes, is_kept: bool
+    edge: Edge, origin: ScriptedOrigin, status: int, path: bytes, is_kept: bool
 ) -> None:
     origin.gives(b"/go", b"", b"Location: " + path, status=b"%d X" % status)
     assert await survives(edge, origin, path, b"POST", b"/go") is is_kept
 
 
 async def test_redirect_to_https_does_not_invalidate_the_https_copy(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     https = b"X-Forwarded-Proto: https"
     async with start_edge(origin.url, trusted_proxies=("127.0.0.1",)) as edge:
@@ -63,7 +66,7 @@ async def test_redirect_to_https_does_not_invalidate_the_https_copy(
 
 @pytest.mark.parametrize("vary", [(), (b"Vary: Accept-Encoding",)], ids=["plain", "variant"])
 async def test_post_that_returns_the_stored_etag_does_not_invalidate(
-    edge: Any, origin: Any, vary: tuple[bytes, ...]
+    edge: Edge, origin: ScriptedOrigin, vary: tuple[bytes, ...]
 ) -> None:
     origin.gives(b"/file", b"old", FRESH, TAG, *vary)
     await edge.get(b"/file")
@@ -74,7 +77,9 @@ async def test_post_that_returns_the_stored_etag_does_not_invalidate(
     assert (await edge.get(b"/file")).body == b"new"
 
 
-async def test_response_for_one_client_keeps_the_stale_fallback(edge: Any, origin: Any) -> None:
+async def test_response_for_one_client_keeps_the_stale_fallback(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     private = b"Cache-Control: private"
     cases = [
         *((status, (), ()) for status in (400, 406, 414, 429, 431)),
@@ -91,7 +96,7 @@ async def test_response_for_one_client_keeps_the_stale_fallback(edge: Any, origi
 
 
 async def test_request_directives_do_not_remove_a_fresh_response(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with start_edge(origin.url, ignore_request_cache_control=False) as edge:
         origin.gives(b"/", b"stored", FRESH)
@@ -103,7 +108,9 @@ async def test_request_directives_do_not_remove_a_fresh_response(
         assert origin.counts[b"/"] == 3
 
 
-async def test_repeated_hits_of_one_client_count_once(start_edge: Any, origin: Any) -> None:
+async def test_repeated_hits_of_one_client_count_once(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     async with start_edge(origin.url, trusted_proxies=("127.0.0.1",)) as edge:
         counts = []
         for path, clients in ((b"/one", [1] * 20), (b"/many", range(20))):
@@ -111,6 +118,7 @@ async def test_repeated_hits_of_one_client_count_once(start_edge: Any, origin: A
             for client in clients:
                 await edge.get(path, b"X-Forwarded-For: 192.0.2.%d" % client)
             found = edge.slab.acquire(b"http://site.test" + path, touch=False)
+            assert found is not None
             counts.append(found.usage()["access_count"])
             found.release()
     # A new minute may begin, and two addresses may have the same tag.

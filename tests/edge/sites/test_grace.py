@@ -7,8 +7,11 @@ from typing import Any
 import pytest
 
 from neuro.config.sites.rules import TtlRule
+from tests.support.edge import Edge, StartEdge
 from tests.support.explain import explain
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import site
+from tests.support.waiting import Until
 
 HOUR_MS = 3_600_000
 OLD = b"Age: 100"
@@ -33,7 +36,7 @@ def rule(mode: str = "cap", **grace: Any) -> Any:
     ],
 )
 async def test_stale_response_is_served_unless_the_origin_forbids_it(
-    start_edge: Any, origin: Any, mode: str, control: bytes, status: int
+    start_edge: StartEdge, origin: ScriptedOrigin, mode: str, control: bytes, status: int
 ) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: " + control, OLD)
     async with start_edge(origin.url, rules=rule(mode, stale_if_error_ms=HOUR_MS)) as edge:
@@ -45,7 +48,7 @@ async def test_stale_response_is_served_unless_the_origin_forbids_it(
 
 
 async def test_s_maxage_response_is_served_stale_after_revalidation(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     lines = (b"Cache-Control: s-maxage=10", b'ETag: "1"', OLD)
     origin.gives(b"/a", b"page", *lines)
@@ -60,7 +63,7 @@ async def test_s_maxage_response_is_served_stale_after_revalidation(
 
 
 async def test_revalidation_against_a_dead_application_is_not_reported_as_rejected(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=10", OLD)
     async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=HOUR_MS)) as edge:
@@ -71,7 +74,7 @@ async def test_revalidation_against_a_dead_application_is_not_reported_as_reject
         assert "origin_error" in str(explain(edge, b"/a")["events"])
 
 
-async def test_a_rule_takes_grace_away_too(start_edge: Any, origin: Any) -> None:
+async def test_a_rule_takes_grace_away_too(start_edge: StartEdge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=10, stale-while-revalidate=999", OLD)
     async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=0)) as edge:
         await edge.get(b"/a")
@@ -80,7 +83,7 @@ async def test_a_rule_takes_grace_away_too(start_edge: Any, origin: Any) -> None
 
 @pytest.mark.parametrize("person", [b"Cookie: session=1", b"Authorization: Basic YTpi"])
 async def test_private_response_with_zero_ttl_is_not_shared(
-    start_edge: Any, origin: Any, person: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, person: bytes
 ) -> None:
     lines = (b"Cache-Control: public, max-age=0", b"Content-Type: image/png")
     async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=HOUR_MS)) as edge:
@@ -90,7 +93,7 @@ async def test_private_response_with_zero_ttl_is_not_shared(
         assert (await edge.get(b"/me")).body == b"shared"
 
 
-async def test_an_origin_cannot_speak_for_the_operator(edge: Any, origin: Any) -> None:
+async def test_an_origin_cannot_speak_for_the_operator(edge: Edge, origin: ScriptedOrigin) -> None:
     grace = b"NeuroCache-Grace: stale-while-revalidate=999"
     origin.gives(b"/a", b"page", b"Cache-Control: s-maxage=10", grace, OLD)
     await edge.get(b"/a")

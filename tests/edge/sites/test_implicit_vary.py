@@ -10,8 +10,11 @@ from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache import variant_key
 from neuro.engine.explain_query import parse_explain_query
+from tests.support.edge import Edge, StartEdge
 from tests.support.peer_cluster import run_cluster
 from tests.support.prefetch import GENEROUS, refresh
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 SCRIPT = (b"Accept: application/json", b"X-Requested-With: XMLHttpRequest")
 PAGE = b"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8"
@@ -82,11 +85,11 @@ OF_FRAMEWORKS = [
 """Requests whose responses are not shared unless the origin sends `Vary`."""
 
 
-def echo_request_headers(origin: Any, path: bytes = b"/", *more: bytes) -> None:
+def echo_request_headers(origin: ScriptedOrigin, path: bytes = b"/", *more: bytes) -> None:
     """Make the origin echo the request headers without sending `Vary`."""
 
     @origin.on(path)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(describe(request.lines), b"Content-Type: text/html", FRESH, *more)
 
 
@@ -101,7 +104,7 @@ def expected(lines: tuple[bytes, ...]) -> bytes:
 
 @pytest.mark.parametrize("lines", [*APART, *DISGUISED], ids=lambda lines: lines[0].decode())
 async def test_each_request_type_has_its_own_variant(
-    edge: Any, origin: Any, lines: tuple[bytes, ...]
+    edge: Edge, origin: ScriptedOrigin, lines: tuple[bytes, ...]
 ) -> None:
     echo_request_headers(origin)
     ahead = b"page" if b"prefetch" in lines[0] else None
@@ -112,7 +115,7 @@ async def test_each_request_type_has_its_own_variant(
     assert edge.service.stats()["hits_native"] == 4
 
 
-async def test_request_types_do_not_affect_each_other(edge: Any, origin: Any) -> None:
+async def test_request_types_do_not_affect_each_other(edge: Edge, origin: ScriptedOrigin) -> None:
     echo_request_headers(origin)
     for _ in range(2):
         for lines in APART:
@@ -123,7 +126,7 @@ async def test_request_types_do_not_affect_each_other(edge: Any, origin: Any) ->
 
 @pytest.mark.parametrize("rules", [None, KEYED], ids=["natively", "by Python"])
 async def test_browser_prefetch_may_use_the_navigation_response(
-    start_edge: Any, origin: Any, rules: SiteConfig | None
+    start_edge: StartEdge, origin: ScriptedOrigin, rules: SiteConfig | None
 ) -> None:
     echo_request_headers(origin)
     ahead = (b"Sec-Purpose: prefetch", PAGE)
@@ -134,15 +137,17 @@ async def test_browser_prefetch_may_use_the_navigation_response(
         assert origin.counts[b"/"] == 2
 
 
-async def test_browsers_and_tools_share_one_copy(edge: Any, origin: Any) -> None:
+async def test_browsers_and_tools_share_one_copy(edge: Edge, origin: ScriptedOrigin) -> None:
     echo_request_headers(origin)
     assert {(await edge.get(b"/", *lines)).body for lines in ALIKE} == {b"page"}
     assert origin.counts[b"/"] == 1
 
 
-async def test_an_app_cannot_put_its_part_of_a_page_into_the_cache(edge: Any, origin: Any) -> None:
+async def test_an_app_cannot_put_its_part_of_a_page_into_the_cache(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         is_part = request.get(b"x-requested-with") is not None
         lines = (FRESH, b"Content-Location: /") if request.method == b"POST" else (FRESH,)
         await request.respond(b"part" if is_part else b"page", *lines)
@@ -153,7 +158,9 @@ async def test_an_app_cannot_put_its_part_of_a_page_into_the_cache(edge: Any, or
     assert (await edge.get(b"/")).body == b"page"
 
 
-async def test_a_site_that_knows_apps_by_name_still_can(start_edge: Any, origin: Any) -> None:
+async def test_a_site_that_knows_apps_by_name_still_can(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin)
     key = KeyConfig(headers=("X-Requested-With",))
     rules = SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), key=key)
@@ -163,7 +170,7 @@ async def test_a_site_that_knows_apps_by_name_still_can(start_edge: Any, origin:
         assert origin.counts[b"/"] == 2
 
 
-async def test_feed_readers_share_one_copy(edge: Any, origin: Any) -> None:
+async def test_feed_readers_share_one_copy(edge: Edge, origin: ScriptedOrigin) -> None:
     echo_request_headers(origin)
     responses = {(await edge.get(b"/", line)).body for line in READERS}
     assert len(responses) == origin.counts[b"/"] == 1
@@ -175,7 +182,9 @@ async def test_feed_readers_share_one_copy(edge: Any, origin: Any) -> None:
     assert b"*/*" not in only
 
 
-async def test_arbitrary_request_types_do_not_evict_common_variants(edge: Any, origin: Any) -> None:
+async def test_arbitrary_request_types_do_not_evict_common_variants(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin)
     await edge.get(b"/")
     await edge.get(b"/", *SCRIPT)
@@ -189,12 +198,12 @@ async def test_arbitrary_request_types_do_not_evict_common_variants(edge: Any, o
 
 @pytest.mark.parametrize("line", OF_FRAMEWORKS, ids=bytes.decode)
 async def test_a_part_of_a_page_is_not_taken_for_the_page(
-    edge: Any, origin: Any, line: bytes
+    edge: Edge, origin: ScriptedOrigin, line: bytes
 ) -> None:
     name = line.partition(b":")[0]
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(b"part" if request.get(name) else b"page", FRESH)
 
     assert (await edge.get(b"/", line)).body == b"part"
@@ -202,7 +211,9 @@ async def test_a_part_of_a_page_is_not_taken_for_the_page(
     assert b"; hit" in (await edge.get(b"/")).cache_status
 
 
-async def test_unsafe_method_invalidates_all_request_types(edge: Any, origin: Any) -> None:
+async def test_unsafe_method_invalidates_all_request_types(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin)
 
     async def send_all() -> int:
@@ -215,17 +226,19 @@ async def test_unsafe_method_invalidates_all_request_types(edge: Any, origin: An
     assert await send_all() == 3 + 1 + 3
 
 
-async def test_xhr_post_response_is_not_stored_as_the_document(edge: Any, origin: Any) -> None:
+async def test_xhr_post_response_is_not_stored_as_the_document(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin, b"/", b"Content-Location: /")
     await edge.request(b"POST", b"/", *SCRIPT, body=b"x")
     assert (await edge.get(b"/")).body == b"page"
 
 
 async def test_stale_variant_is_revalidated_with_its_request_type(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         stale = b"Cache-Control: max-age=0, stale-while-revalidate=600"
         await request.respond(describe(request.lines), stale)
 
@@ -235,11 +248,14 @@ async def test_stale_variant_is_revalidated_with_its_request_type(
     assert describe(origin.requests[-1].lines) == expected(SCRIPT)
 
 
-async def test_refresh_ahead_uses_the_variants_request_type(start_edge: Any, origin: Any) -> None:
+async def test_refresh_ahead_uses_the_variants_request_type(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         await edge.get(b"/", *SCRIPT)
         found = edge.service.explainer._cache.read_key(b"http://site.test/#")
+        assert found is not None
         meta = found.stored.meta
         key = variant_key(found.stored.key, meta.nonce, meta.variants[0])
         assert key is not None
@@ -249,7 +265,9 @@ async def test_refresh_ahead_uses_the_variants_request_type(start_edge: Any, ori
         assert (await edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
 
 
-async def test_peers_return_the_variant_of_the_request_type(start_edge: Any, origin: Any) -> None:
+async def test_peers_return_the_variant_of_the_request_type(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin)
     async with run_cluster(start_edge, origin.url, count=2) as group:
         for node in group.ranked(b"/") * 2:
@@ -258,7 +276,9 @@ async def test_peers_return_the_variant_of_the_request_type(start_edge: Any, ori
         assert origin.counts[b"/"] == 2
 
 
-async def test_peers_share_browser_prefetch_responses(start_edge: Any, origin: Any) -> None:
+async def test_peers_share_browser_prefetch_responses(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin)
     ahead = (b"Sec-Purpose: prefetch", PAGE)
     async with run_cluster(start_edge, origin.url, count=2) as group:
@@ -270,7 +290,9 @@ async def test_peers_share_browser_prefetch_responses(start_edge: Any, origin: A
         assert origin.counts[b"/"] == 2
 
 
-async def test_disabling_implicit_vary_stores_one_variant(start_edge: Any, origin: Any) -> None:
+async def test_disabling_implicit_vary_stores_one_variant(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     echo_request_headers(origin)
     key = KeyConfig(ignored_headers=("accept", "Content-Type", "X-Requested-With", "Sec-*"))
     rules = SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), key=key)
@@ -278,7 +300,7 @@ async def test_disabling_implicit_vary_stores_one_variant(start_edge: Any, origi
         assert {(await edge.get(b"/", *lines)).body for lines in [(), *APART]} == {b"page"}
 
 
-async def test_explain_reports_the_request_type(edge: Any, origin: Any) -> None:
+async def test_explain_reports_the_request_type(edge: Edge, origin: ScriptedOrigin) -> None:
     echo_request_headers(origin)
     fields = [line.decode().partition(": ")[::2] for line in SCRIPT]
     query = parse_explain_query(url="http://site.test/", headers=fields)

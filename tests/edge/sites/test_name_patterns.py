@@ -10,20 +10,22 @@ import pytest
 from neuro.engine.cache.purge_rule import PurgeInvalid
 from neuro.engine.http.headers import Headers
 from neuro.features.purge.request_parser import parse_method, parse_selectors
+from tests.support.edge import StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=600"
 
 
-def echo(origin: Any, name: bytes, *lines: bytes) -> None:
+def echo(origin: ScriptedOrigin, name: bytes, *lines: bytes) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(request.get(name) or b"none", *lines)
 
 
 @pytest.mark.parametrize("pattern", ["cart_*", "*_id", "c*t_*", "*", "cart.*"])
 async def test_key_cookie_pattern_separates_clients(
-    start_edge: Any, origin: Any, pattern: str
+    start_edge: StartEdge, origin: ScriptedOrigin, pattern: str
 ) -> None:
     echo(origin, b"cookie", FRESH)
     cookies = (b"cart_id=1", b"cart_id=2", b"cart_b_id=1", b"cart_id=1; cart_b_id=1")
@@ -44,7 +46,7 @@ async def test_key_cookie_pattern_separates_clients(
     ],
 )
 async def test_bypass_pattern_skips_a_cached_response(
-    start_edge: Any, origin: Any, rule: str, line: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, rule: str, line: bytes
 ) -> None:
     origin.gives(b"/", b"page", FRESH)
     async with start_edge(origin.url, rules=read_site(f"[[site.bypass]]\n{rule}")) as edge:
@@ -54,7 +56,7 @@ async def test_bypass_pattern_skips_a_cached_response(
 
 
 async def test_ignored_cookie_and_header_patterns_keep_responses_shared(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/", b"page", b"Content-Type: text/html")
     rules = read_site('key = { ignored_cookies = ["*_ab*x"], ignored_headers = ["X-*-Id"] }')
@@ -69,7 +71,7 @@ async def test_ignored_cookie_and_header_patterns_keep_responses_shared(
 
 @pytest.mark.parametrize("pattern", ["X-Internal-*", "*-user", "X-Internal-.*", "*"])
 async def test_request_header_pattern_is_removed(
-    start_edge: Any, origin: Any, pattern: str
+    start_edge: StartEdge, origin: ScriptedOrigin, pattern: str
 ) -> None:
     echo(origin, b"x-internal-user", FRESH, b"Vary: X-Internal-User")
     rules = read_site(f'[[site.request_headers]]\nremove = ["{pattern}"]')
@@ -81,7 +83,9 @@ async def test_request_header_pattern_is_removed(
     assert all(request.get(b"host") for request in origin.requests)
 
 
-async def test_response_header_pattern_is_removed(start_edge: Any, origin: Any) -> None:
+async def test_response_header_pattern_is_removed(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/", b"page", FRESH, b"X-Amz-Id: 1", b"X-Kept: 1")
     rules = read_site('[[site.response_headers]]\nremove = ["x-amz-*"]')
     async with start_edge(origin.url, rules=rules) as edge:
@@ -90,7 +94,7 @@ async def test_response_header_pattern_is_removed(start_edge: Any, origin: Any) 
             assert (response.get(b"x-amz-id"), response.get(b"x-kept")) == (None, b"1")
 
 
-async def test_user_agent_pattern_matches(start_edge: Any, origin: Any) -> None:
+async def test_user_agent_pattern_matches(start_edge: StartEdge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/", b"page", FRESH)
     rules = read_site('[[site.client]]\nuser_agents = ["*GPT*bot"]')
     async with start_edge(origin.url, rules=rules) as edge:
@@ -98,7 +102,9 @@ async def test_user_agent_pattern_matches(start_edge: Any, origin: Any) -> None:
         assert (await edge.get(b"/", b"User-Agent: Mozilla/5.0 (GPTBot/1.2)")).status == 403
 
 
-async def test_cors_patterns_are_expanded_in_a_preflight(start_edge: Any, origin: Any) -> None:
+async def test_cors_patterns_are_expanded_in_a_preflight(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     rules = read_site(
         '[site.cors]\norigins = ["https://a.test"]\ncredentials = true\n'
         'methods = ["*"]\nheaders = ["Content-Type", "X-App-*"]'

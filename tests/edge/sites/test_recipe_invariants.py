@@ -24,7 +24,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from email.utils import formatdate
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from zlib import crc32
 
 import pytest
@@ -335,15 +335,17 @@ class Result:
 
 @contextlib.asynccontextmanager
 async def run_nodes(origin: ScriptedOrigin, rules: str, count: int) -> AsyncIterator[list[Edge]]:
-    options = {"rules": read_site(rules), "slice_bytes": SLICE_BYTES}
+    options: dict[str, Any] = {"rules": read_site(rules), "slice_bytes": SLICE_BYTES}
     if count == 1:
-        async with run_edge(origin.url, **options) as edge:  # type: ignore[arg-type]
+        async with run_edge(origin.url, **options) as edge:
             yield [edge]
         return
 
-    def start_edge(url: str, **own: object) -> contextlib.AbstractAsyncContextManager[Edge]:
-        name = str(own["cdn_id"]).replace("node", "neurocache")
-        return run_edge(url, **own | options | {"cdn_id": name})  # type: ignore[arg-type]
+    def start_edge(
+        origin_url: str | None, **own: Any
+    ) -> contextlib.AbstractAsyncContextManager[Edge]:
+        own["cdn_id"] = own["cdn_id"].replace("node", "neurocache")
+        return run_edge(origin_url, **own | options)
 
     async with run_cluster(start_edge, origin.url, count=count) as cluster:
         yield [member.edge for member in cluster.members.values()]

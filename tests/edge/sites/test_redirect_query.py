@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Any
 
 import pytest
 
 from neuro.config.sites.schema import KeyConfig
-from tests.support.edge import poll_until
+from tests.support.edge import StartEdge, poll_until
 from tests.support.peer_cluster import run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import FRESH, site
 
 TRACKING = site(key=KeyConfig(ignore_tracking_parameters=True, query_sort=True))
@@ -47,7 +47,7 @@ LOCATIONS = [
 
 
 async def test_parameters_return_only_if_the_origin_would_pass_them_on(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with start_edge(origin.url, rules=TRACKING) as edge:
         for query, location, expected in LOCATIONS:
@@ -56,12 +56,12 @@ async def test_parameters_return_only_if_the_origin_would_pass_them_on(
 
 
 async def test_each_client_of_a_shared_redirect_gets_its_own_parameters(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     may_start, may_end = asyncio.Event(), asyncio.Event()
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await may_start.wait()
         head = b"HTTP/1.1 302 Found\r\nLocation: /b\r\nContent-Length: 100000\r\n%s\r\n\r\n" % FRESH
         await request.send(head + b"x" * 99_999)
@@ -88,7 +88,7 @@ async def test_each_client_of_a_shared_redirect_gets_its_own_parameters(
 
 
 async def test_bypassed_redirect_is_unchanged_only_if_the_origin_has_seen_the_parameters(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"", b"Location: /b", status=FOUND)
     async with start_edge(origin.url, rules=TRACKING) as edge:
@@ -97,7 +97,7 @@ async def test_bypassed_redirect_is_unchanged_only_if_the_origin_has_seen_the_pa
     assert [request.target for request in origin.requests] == [b"/a?gclid=7", b"/a"]
 
 
-async def test_signature_does_not_return(start_edge: Any, origin: Any) -> None:
+async def test_signature_does_not_return(start_edge: StartEdge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"", b"Location: /b", status=FOUND)
     async with start_edge(origin.url, rules=site(key=KeyConfig(query="none"))) as edge:
         assert (await edge.get(b"/a?nc_signature=x&c=1")).get(b"location") == b"/b?c=1"
@@ -106,7 +106,7 @@ async def test_signature_does_not_return(start_edge: Any, origin: Any) -> None:
 @pytest.mark.parametrize("cache_control", [FRESH, NO_STORE])
 @pytest.mark.usefixtures("patient_peers")
 async def test_redirect_from_a_peer_has_only_the_parameters_of_its_client(
-    start_edge: Any, origin: Any, cache_control: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, cache_control: bytes
 ) -> None:
     origin.gives(b"/a", b"", cache_control, b"Location: /b", status=FOUND)
     async with run_cluster(partial(start_edge, rules=TRACKING), origin.url) as cluster:

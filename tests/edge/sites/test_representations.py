@@ -13,7 +13,9 @@ import pytest
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from tests.support.edge import StartEdge
 from tests.support.peer_cluster import run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 BODY = b"".join(b"line %d\n" % (number % 97) for number in range(2500))
 FRESH, HTML = b"Cache-Control: max-age=600", b"Content-Type: text/html"
@@ -36,11 +38,13 @@ def make_site(*encodings: str) -> SiteConfig:
     return SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), compression=compression)
 
 
-def serve(origin: Any, *lines: bytes, compresses: bool = False, tag: bytes = b'"1"') -> None:
+def serve(
+    origin: ScriptedOrigin, *lines: bytes, compresses: bool = False, tag: bytes = b'"1"'
+) -> None:
     """Respond as nginx does by default: without Vary, and uncompressed if the request has Via."""
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         etag, offer = b"ETag: " + tag, request.get(b"accept-encoding") or b""
         if request.get(b"if-match") not in (None, tag):
             await request.respond(b"", status=b"412 Precondition Failed")
@@ -77,7 +81,11 @@ async def check_all_orders(*edges: Any) -> None:
 @pytest.mark.parametrize("control", [FRESH, b"Cache-Control: no-cache", b"Cache-Control: private"])
 @pytest.mark.parametrize("encodings", [(), ("zstd",), ("gzip",)])
 async def test_response_does_not_depend_on_earlier_requests(
-    start_edge: Any, origin: Any, encodings: tuple[str, ...], control: bytes, slice_bytes: int
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    encodings: tuple[str, ...],
+    control: bytes,
+    slice_bytes: int,
 ) -> None:
     is_left_to_node = "gzip" in encodings
     serve(origin, control, HTML if is_left_to_node else TILE, compresses=not is_left_to_node)
@@ -88,7 +96,7 @@ async def test_response_does_not_depend_on_earlier_requests(
 @pytest.mark.usefixtures("patient_peers")
 @pytest.mark.parametrize("compresses", [False, True])
 async def test_response_does_not_depend_on_requests_to_peers(
-    start_edge: Any, origin: Any, compresses: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, compresses: bool
 ) -> None:
     serve(origin, FRESH, HTML, compresses=compresses)
     start = functools.partial(start_edge, rules=make_site() if compresses else make_site("gzip"))
@@ -96,23 +104,25 @@ async def test_response_does_not_depend_on_requests_to_peers(
         await check_all_orders(*(member.edge for member in cluster.ranked(b"/a")))
 
 
-async def test_sliced_compressed_file_does_not_offer_ranges(start_edge: Any, origin: Any) -> None:
+async def test_sliced_compressed_file_does_not_offer_ranges(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     """A cache in front of the node would request slices, and get uncompressed bytes."""
     packed = gzip.compress(BODY, compresslevel=0)
     lines = (FRESH, HTML, b'ETag: "gz"', b"Content-Encoding: gzip", b"Accept-Ranges: bytes")
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(packed, *lines)
 
     async with start_edge(origin.url, slice_bytes=4096, object_bytes_max=16_384) as edge:
         reply = await edge.get(b"/a", BROWSER)
-    assert b"stored" in reply.get(b"cache-status")
+    assert b"stored" in reply.require(b"cache-status")
     assert (reply.body, reply.get(b"accept-ranges")) == (packed, None)
 
 
 async def test_client_with_only_gzip_does_not_disable_compression(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     serve(origin, FRESH, HTML)
     async with start_edge(origin.url, rules=make_site("br")) as edge:
@@ -123,11 +133,11 @@ async def test_client_with_only_gzip_does_not_disable_compression(
 @pytest.mark.parametrize("tag", [b'"1"', b'W/"1"'])
 @pytest.mark.parametrize("control", [FRESH, b"Cache-Control: private"])
 async def test_tag_of_a_compressed_response_works_in_preconditions(
-    start_edge: Any, origin: Any, tag: bytes, control: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, tag: bytes, control: bytes
 ) -> None:
     serve(origin, control, HTML, tag=tag)
     async with start_edge(origin.url, rules=make_site("gzip")) as edge:
-        held = (await edge.get(b"/a", BROWSER)).get(b"etag")
+        held = (await edge.get(b"/a", BROWSER)).require(b"etag")
         assert held.startswith(b"W/")
         assert (await edge.request(b"HEAD", b"/a", BROWSER)).get(b"etag") == held
         for target in (b"/a", b"/a?cold"):
@@ -141,7 +151,7 @@ async def test_tag_of_a_compressed_response_works_in_preconditions(
 
 
 async def test_private_page_is_not_compressed_for_another_site(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     serve(origin, b"Cache-Control: private", HTML)
     async with start_edge(origin.url, rules=make_site("gzip")) as edge:
@@ -151,7 +161,9 @@ async def test_private_page_is_not_compressed_for_another_site(
         assert (reply.get(b"content-encoding"), reply.body) == (None, BODY)
 
 
-async def test_event_stream_is_not_compressed(start_edge: Any, origin: Any) -> None:
+async def test_event_stream_is_not_compressed(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     serve(origin, b"Content-Type: text/event-stream")
     async with start_edge(origin.url, rules=make_site("gzip")) as edge:
         assert (await edge.get(b"/a", BROWSER)).body == BODY
@@ -159,7 +171,7 @@ async def test_event_stream_is_not_compressed(start_edge: Any, origin: Any) -> N
 
 @pytest.mark.parametrize("compresses", [False, True])
 async def test_no_transform_in_a_request_gets_the_coding_of_the_origin(
-    start_edge: Any, origin: Any, compresses: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, compresses: bool
 ) -> None:
     serve(origin, FRESH, HTML, compresses=compresses)
     async with start_edge(origin.url, rules=make_site("gzip")) as edge:
@@ -174,7 +186,7 @@ async def test_no_transform_in_a_request_gets_the_coding_of_the_origin(
 
 @pytest.mark.parametrize("control", [b"Cache-Control: no-cache", b"Cache-Control: private"])
 async def test_page_that_is_not_compressed_for_another_site_keeps_its_cookie(
-    start_edge: Any, origin: Any, control: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, control: bytes
 ) -> None:
     serve(origin, control, HTML, b"Set-Cookie: id=1")
     site = make_site("gzip")
@@ -186,7 +198,7 @@ async def test_page_that_is_not_compressed_for_another_site_keeps_its_cookie(
 
 @pytest.mark.parametrize("lines", [(), (b"Cache-Control: no-transform",), (b"Connection: x",)])
 async def test_unusual_offers_share_variants(
-    start_edge: Any, origin: Any, lines: tuple[bytes, ...]
+    start_edge: StartEdge, origin: ScriptedOrigin, lines: tuple[bytes, ...]
 ) -> None:
     serve(origin, FRESH, HTML)
     forms = (b"gzip, x%d", b"gzip;q=0.%d", b"gzip, gzip, br;q=x%d", b"x%d", b"identity;q=0.%d")
@@ -211,7 +223,11 @@ async def check_resumption(*edges: Any) -> None:
 @pytest.mark.parametrize("control", [FRESH, b"Cache-Control: no-cache", b"Cache-Control: private"])
 @pytest.mark.parametrize("encodings", [(), ("gzip",)])
 async def test_compressed_download_is_not_resumed_with_uncompressed_bytes(
-    start_edge: Any, origin: Any, encodings: tuple[str, ...], control: bytes, slice_bytes: int
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    encodings: tuple[str, ...],
+    control: bytes,
+    slice_bytes: int,
 ) -> None:
     serve(origin, control, HTML, MODIFIED, compresses=not encodings)
     async with start_edge(origin.url, rules=make_site(*encodings), slice_bytes=slice_bytes) as edge:
@@ -222,14 +238,18 @@ async def test_compressed_download_is_not_resumed_with_uncompressed_bytes(
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_compressed_download_is_not_resumed_by_a_peer(start_edge: Any, origin: Any) -> None:
+async def test_compressed_download_is_not_resumed_by_a_peer(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     serve(origin, FRESH, HTML, MODIFIED, compresses=True)
     start = functools.partial(start_edge, slice_bytes=4096)
     async with run_cluster(start, origin.url, count=2) as cluster:
         await check_resumption(*(member.edge for member in cluster.ranked(b"/a")[::-1]))
 
 
-async def test_unquoted_tag_of_a_compressed_response_is_weak(start_edge: Any, origin: Any) -> None:
+async def test_unquoted_tag_of_a_compressed_response_is_weak(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     serve(origin, FRESH, HTML, tag=b"abc")
     async with start_edge(origin.url, rules=make_site("gzip")) as edge:
         assert (await edge.get(b"/a", BROWSER)).get(b"etag") == b"W/abc"

@@ -14,9 +14,11 @@ from neuro.edge.sites.signed_urls import sign
 from neuro.engine.settings import ObjectApiSettings
 from neuro.native import remove_dot_segments
 from tests.support.attack_target import Target, is_hit
+from tests.support.edge import StartEdge
 from tests.support.node_process import DEADLINE_S, request, served
 from tests.support.peer_cluster import run_cluster
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+from tests.support.scripted_origin import ScriptedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -229,7 +231,9 @@ def test_the_object_api_responses_only_on_listed_hosts_and_hosts_without_a_site(
     assert get(node, "objects", b"/other").body == b"/other"
 
 
-async def test_peers_share_a_site_path_below_cache(start_edge: Any, origin: Any) -> None:
+async def test_peers_share_a_site_path_below_cache(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/cache/a", b"page", b"Cache-Control: max-age=600")
     async with run_cluster(start_edge, origin.url, object_api=ObjectApiSettings()) as group:
         for member in group.members.values():

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from typing import Any
+from contextlib import AbstractAsyncContextManager
 
 import pytest
 import pytest_asyncio
 
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import read_site
+from tests.support.waiting import Until
 
 YEAR = b"public, max-age=31536000"
 FRESH = b"Cache-Control: max-age=600"
@@ -28,14 +31,18 @@ X-Frame-Options = "DENY"
 """
 STRIP = 'cache.set_cookie = "strip"\n'
 
+RunSite = Callable[[str], AbstractAsyncContextManager[Edge]]
+
 
 @pytest_asyncio.fixture
-async def run(start_edge: Any, origin: Any) -> AsyncIterator[Callable[[str], Any]]:
+async def run(start_edge: StartEdge, origin: ScriptedOrigin) -> AsyncIterator[RunSite]:
     """Starts a node with the given site rules."""
     yield lambda text: start_edge(origin.url, rules=read_site(text))
 
 
-async def test_ttl_is_not_set_on_errors_or_temporary_redirects(run: Any, origin: Any) -> None:
+async def test_ttl_is_not_set_on_errors_or_temporary_redirects(
+    run: RunSite, origin: ScriptedOrigin
+) -> None:
     async with run(SET_YEAR) as edge:
         for status in (302, 303, 307, 400, 403, 404, 410, 429, 500, 502, 503):
             path = b"/%d" % status
@@ -50,7 +57,7 @@ async def test_ttl_is_not_set_on_errors_or_temporary_redirects(run: Any, origin:
             assert origin.counts[path] == 2
 
 
-async def test_ttl_is_not_set_on_personal_responses(run: Any, origin: Any) -> None:
+async def test_ttl_is_not_set_on_personal_responses(run: RunSite, origin: ScriptedOrigin) -> None:
     cases = [
         (b"GET", (), b"Cache-Control: private"),
         (b"GET", (), b"Cache-Control: no-store"),
@@ -71,14 +78,16 @@ async def test_ttl_is_not_set_on_personal_responses(run: Any, origin: Any) -> No
         assert (await edge.get(b"/a.css", b"Cookie: session=1")).get(b"cache-control") is None
 
 
-async def test_ttl_is_set_if_a_custom_header_is_keyed(run: Any, origin: Any) -> None:
+async def test_ttl_is_set_if_a_custom_header_is_keyed(run: RunSite, origin: ScriptedOrigin) -> None:
     origin.gives(b"/", b"", HTML, b"Vary: X-Currency")
     async with run('key.headers = ["X-Tenant"]' + SET_YEAR) as edge:
         response = await edge.get(b"/", b"X-Currency: EUR", b"X-Tenant: 1")
         assert response.get(b"cache-control") == YEAR
 
 
-async def test_wildcard_keeps_the_headers_that_describe_the_body(run: Any, origin: Any) -> None:
+async def test_wildcard_keeps_the_headers_that_describe_the_body(
+    run: RunSite, origin: ScriptedOrigin
+) -> None:
     lines = (b"Content-Range: bytes 0-1/9", b"Content-Encoding: gzip", b"Content-Language: en")
     origin.gives(b"/", b"ab", *lines, status=b"206 X")
     async with run('[[site.bypass]]\n[[site.response_headers]]\nremove = ["Content-*"]') as edge:
@@ -88,7 +97,7 @@ async def test_wildcard_keeps_the_headers_that_describe_the_body(run: Any, origi
 
 
 async def test_restrictions_are_not_removed_from_errors_or_private_responses(
-    run: Any, origin: Any
+    run: RunSite, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/private", b"", b"Cache-Control: private")
     origin.gives(b"/missing", b"", b"Cache-Control: no-store", status=b"404 X")
@@ -99,14 +108,16 @@ async def test_restrictions_are_not_removed_from_errors_or_private_responses(
 
 @pytest.mark.parametrize("value", ["no-store", "max-age=60"])
 async def test_rule_that_shortens_a_ttl_applies_to_errors(
-    run: Any, origin: Any, value: str
+    run: RunSite, origin: ScriptedOrigin, value: str
 ) -> None:
     origin.gives(b"/", b"", FRESH, status=b"404 X")
     async with run(f'[[site.response_headers]]\nset.Cache-Control = "{value}"') as edge:
         assert (await edge.get(b"/")).get(b"cache-control") == value.encode()
 
 
-async def test_forced_ttl_lets_a_header_rule_replace_private(run: Any, origin: Any) -> None:
+async def test_forced_ttl_lets_a_header_rule_replace_private(
+    run: RunSite, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/", b"", b"Cache-Control: private")
     async with run('[[site.ttl]]\nttl = "1h"\nmode = "force"' + SET_YEAR) as edge:
         assert (await edge.get(b"/")).get(b"cache-control") == YEAR
@@ -114,7 +125,7 @@ async def test_forced_ttl_lets_a_header_rule_replace_private(run: Any, origin: A
 
 @pytest.mark.parametrize("mode", ["default", "override", "force"])
 async def test_ttl_rule_without_status_does_not_store_errors(
-    start_edge: Any, origin: Any, mode: str
+    start_edge: StartEdge, origin: ScriptedOrigin, mode: str
 ) -> None:
     rules = read_site(f'[[site.ttl]]\nttl = "1h"\nmode = "{mode}"')
     async with start_edge(origin.url, rules=rules) as edge:
@@ -125,7 +136,9 @@ async def test_ttl_rule_without_status_does_not_store_errors(
             assert is_hit is (status < 400), status
 
 
-async def test_ttl_rule_without_status_still_shortens_errors(start_edge: Any, origin: Any) -> None:
+async def test_ttl_rule_without_status_still_shortens_errors(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/", b"", FRESH, status=b"404 X")
     rules = read_site('[[site.ttl]]\nttl = "0s"\nmode = "override"')
     async with start_edge(origin.url, rules=rules) as edge:
@@ -134,7 +147,7 @@ async def test_ttl_rule_without_status_still_shortens_errors(start_edge: Any, or
 
 
 async def test_strip_keeps_the_cookie_of_a_response_that_is_not_shared(
-    run: Any, origin: Any
+    run: RunSite, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/private", b"", COOKIE, b"Cache-Control: private, no-store")
     origin.gives(b"/login", b"", COOKIE, b"Location: /", status=b"302 X")
@@ -151,14 +164,18 @@ async def test_strip_keeps_the_cookie_of_a_response_that_is_not_shared(
         assert origin.counts[b"/shared"] == 2
 
 
-async def test_stale_if_error_does_not_strip_the_cookie_of_a_login(run: Any, origin: Any) -> None:
+async def test_stale_if_error_does_not_strip_the_cookie_of_a_login(
+    run: RunSite, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/", b"", COOKIE, b"Cache-Control: max-age=0", b'ETag: "1"')
     async with run(STRIP + '[[site.ttl]]\nttl = "1m"\nmode = "cap"\nstale_if_error = "1h"') as edge:
         for _ in range(2):
             assert (await edge.get(b"/")).get(b"set-cookie") == b"session=1"
 
 
-async def test_cookie_that_is_kept_does_not_get_a_public_ttl(run: Any, origin: Any) -> None:
+async def test_cookie_that_is_kept_does_not_get_a_public_ttl(
+    run: RunSite, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/", b"", COOKIE)
     async with run(STRIP + SET_YEAR) as edge:
         own = await edge.get(b"/", b"X-Unkeyed: 1")
@@ -169,7 +186,7 @@ async def test_cookie_that_is_kept_does_not_get_a_public_ttl(run: Any, origin: A
 
 @pytest.mark.parametrize("sent", [(), (b"X-Unkeyed: 1",)], ids=["plain", "unkeyed"])
 async def test_cookie_of_a_304_reaches_only_its_client(
-    run: Any, origin: Any, sent: tuple[bytes, ...]
+    run: RunSite, origin: ScriptedOrigin, sent: tuple[bytes, ...]
 ) -> None:
     lines = (b"Cache-Control: no-cache", b'ETag: "1"')
     origin.gives(b"/", b"page", *lines)
@@ -183,14 +200,14 @@ async def test_cookie_of_a_304_reaches_only_its_client(
 
 
 async def test_collapsed_requests_each_get_their_own_cookie(
-    run: Any, origin: Any, until: Any
+    run: RunSite, origin: ScriptedOrigin, until: Until
 ) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await release.wait()
-        cookie = b"Set-Cookie: " + request.get(b"user-agent")
+        cookie = b"Set-Cookie: " + request.require(b"user-agent")
         await request.respond(b"", cookie, b"Cache-Control: private")
 
     names = [b"user=%d" % number for number in range(4)]

@@ -31,10 +31,13 @@ from neuro.config.sites.rules import (
 from neuro.config.sites.schema import KeyConfig, SiteCacheConfig, SiteConfig
 from neuro.config.sites.site_value_types import Rate, StatusRange
 from neuro.edge.sites import signed_urls as rules_signed
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import FRESH, TEXT, site
+from tests.support.waiting import Until
 
 
-async def native_hits(edge: Any) -> int:
+async def native_hits(edge: Edge) -> int:
     return int(edge.service.stats()["hits_native"])
 
 
@@ -42,7 +45,7 @@ async def native_hits(edge: Any) -> int:
 
 
 async def test_an_unknown_host_gets_nothing_even_if_the_url_was_stored(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"mine", FRESH)
     async with start_edge(origin.url, rules=site()) as edge:
@@ -62,7 +65,7 @@ async def test_an_unknown_host_gets_nothing_even_if_the_url_was_stored(
 
 
 async def test_tracking_parameters_neither_split_the_cache_nor_reach_the_origin(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
     key = KeyConfig(ignore_tracking_parameters=True, query_sort=True)
@@ -78,11 +81,11 @@ async def test_tracking_parameters_neither_split_the_cache_nor_reach_the_origin(
 
 
 async def test_only_the_start_of_a_user_agent_decides_the_device_class(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
-        await request.respond(request.get(b"x-device-class"), b"Cache-Control: no-store")
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(request.require(b"x-device-class"), b"Cache-Control: no-store")
 
     async with start_edge(origin.url, rules=site(key=KeyConfig(device=True))) as edge:
         for agent, device in (
@@ -95,10 +98,10 @@ async def test_only_the_start_of_a_user_agent_decides_the_device_class(
 
 
 async def test_key_headers_cookies_and_device_separate_responses(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         words = [
             request.get(name) or b"-" for name in (b"x-currency", b"cookie", b"x-device-class")
         ]
@@ -130,7 +133,7 @@ async def test_key_headers_cookies_and_device_separate_responses(
 
 
 async def test_what_was_stored_before_a_key_got_a_header_is_not_used(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"x", FRESH)
     async with start_edge(origin.url, rules=site()) as edge:
@@ -143,7 +146,7 @@ async def test_what_was_stored_before_a_key_got_a_header_is_not_used(
         assert b"hit" not in (await edge.get(b"/a", b"X-Currency: usd")).cache_status
 
 
-async def reload_site(edge: Any, rules: SiteConfig) -> None:
+async def reload_site(edge: Edge, rules: SiteConfig) -> None:
     """Activate other rules, as a reload does."""
 
     settings = edge.service.settings
@@ -184,7 +187,12 @@ async def reload_site(edge: Any, rules: SiteConfig) -> None:
     ],
 )
 async def test_ttl_rules(
-    start_edge: Any, origin: Any, rule: TtlRule, lines: list[bytes], status: int, is_hit: bool
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    rule: TtlRule,
+    lines: list[bytes],
+    status: int,
+    is_hit: bool,
 ) -> None:
     origin.gives(b"/a/x", b"body", *lines, status=b"%d x" % status)
     async with start_edge(origin.url, rules=site(ttl=(rule,))) as edge:
@@ -196,7 +204,7 @@ async def test_ttl_rules(
 
 
 async def test_no_spelling_of_a_private_path_becomes_a_stylesheet(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     """Scenario 22 of the edge: an extension alone never makes a response storable."""
     rule = TtlRule(ttl_ms=60_000, path=("*.css",), mode="override")
@@ -221,7 +229,9 @@ async def test_no_spelling_of_a_private_path_becomes_a_stylesheet(
 # ------------------------------------------------- edits, targets, bypasses
 
 
-async def test_headers_are_edited_both_ways_and_stored_so(start_edge: Any, origin: Any) -> None:
+async def test_headers_are_edited_both_ways_and_stored_so(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Server: secret/1", b"X-Old: 1")
     rules = site(
         request_headers=(RequestHeaderRule(remove=("X-Debug",), set=(("X-Real-IP", "edge"),)),),
@@ -243,7 +253,9 @@ async def test_headers_are_edited_both_ways_and_stored_so(start_edge: Any, origi
     assert origin.requests[0].get(b"x-real-ip") == b"edge"
 
 
-async def test_rewrites_change_the_target_and_not_the_key(start_edge: Any, origin: Any) -> None:
+async def test_rewrites_change_the_target_and_not_the_key(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/public/logo.png", b"png", FRESH)
     rules = site(rewrite=(RewriteRule(path="/assets/*", to="/public/$1"),))
     async with start_edge(origin.url, rules=rules) as edge:
@@ -254,7 +266,9 @@ async def test_rewrites_change_the_target_and_not_the_key(start_edge: Any, origi
     assert origin.requests[0].target == b"/public/logo.png?v=1"
 
 
-async def test_redirects_come_before_what_is_stored(start_edge: Any, origin: Any) -> None:
+async def test_redirects_come_before_what_is_stored(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/old/a", b"x", FRESH)
     async with start_edge(origin.url, rules=site()) as edge:
         await edge.get(b"/old/a")
@@ -280,7 +294,9 @@ async def test_redirects_come_before_what_is_stored(start_edge: Any, origin: Any
             assert (await edge.get(path)).get(b"location") == location
 
 
-async def test_bypasses_hold_for_every_spelling_of_a_path(start_edge: Any, origin: Any) -> None:
+async def test_bypasses_hold_for_every_spelling_of_a_path(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     paths = (b"/account/a", b"/%61ccount/a", b"//account/a", b"/x/../account/a", b"/account;v/a")
     for path in paths:
         origin.gives(path, b"x", FRESH)
@@ -299,7 +315,9 @@ async def test_bypasses_hold_for_every_spelling_of_a_path(start_edge: Any, origi
         assert b"hit" in (await edge.get(b"/free", b"Cookie: a=1")).cache_status
 
 
-async def test_set_cookie_is_rejected_or_stripped(start_edge: Any, origin: Any) -> None:
+async def test_set_cookie_is_rejected_or_stripped(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Set-Cookie: id=1")
     for policy, is_hit in (("no-store", False), ("strip", True)):
         rules = site(cache=SiteCacheConfig(set_cookie=policy))
@@ -324,7 +342,9 @@ def decode(reply: Any) -> bytes:
     return bytes(reply.body)
 
 
-async def test_each_encoding_becomes_a_stored_variant(start_edge: Any, origin: Any) -> None:
+async def test_each_encoding_becomes_a_stored_variant(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body = b"all work and no play " * 5_000
     origin.gives(b"/a", body, FRESH, TEXT, b'ETag: "1"')
     rules = site(compression=CompressionConfig(encodings=("zstd", "br", "gzip")))
@@ -362,7 +382,7 @@ async def test_each_encoding_becomes_a_stored_variant(start_edge: Any, origin: A
     ],
 )
 async def test_what_must_not_be_compressed_is_left_alone(
-    start_edge: Any, origin: Any, body: bytes, lines: list[bytes]
+    start_edge: StartEdge, origin: ScriptedOrigin, body: bytes, lines: list[bytes]
 ) -> None:
     origin.gives(b"/a", body, *lines)
     rules = site(compression=CompressionConfig(encodings=("gzip",)))
@@ -372,11 +392,13 @@ async def test_what_must_not_be_compressed_is_left_alone(
         assert reply.get(b"content-length") == b"%d" % len(body)
 
 
-async def test_compressed_variant_is_revalidated_by_a_304(start_edge: Any, origin: Any) -> None:
+async def test_compressed_variant_is_revalidated_by_a_304(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body = b"all work " * 5_000
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"if-none-match") is not None:
             assert request.get(b"if-none-match") == b'"1"'
             line = b'HTTP/1.1 304 Not Modified\r\nETag: "1"\r\nCache-Control: max-age=600\r\n\r\n'
@@ -394,10 +416,10 @@ async def test_compressed_variant_is_revalidated_by_a_304(start_edge: Any, origi
 
 
 async def test_a_body_that_breaks_off_is_cut_when_compressed_too(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nCache-Control: max-age=60\r\n"
             b"Content-Length: 100000\r\n\r\n" + b"x" * 50_000
@@ -415,7 +437,7 @@ async def test_a_body_that_breaks_off_is_cut_when_compressed_too(
 
 
 async def test_networks_are_let_in_or_not_also_for_what_is_stored(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"x", FRESH)
     async with start_edge(origin.url, rules=site()) as edge:
@@ -430,7 +452,7 @@ async def test_networks_are_let_in_or_not_also_for_what_is_stored(
 
 
 async def test_a_client_over_its_rate_gets_429_with_retry_after(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"x", FRESH)
     limits = LimitsConfig(client_rate=Rate(1, 3_600_000), client_burst=3)
@@ -450,12 +472,12 @@ async def test_a_client_over_its_rate_gets_429_with_retry_after(
 
 
 async def test_requests_in_flight_of_a_client_are_bounded_and_given_back(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"x")
 
@@ -470,7 +492,7 @@ async def test_requests_in_flight_of_a_client_are_bounded_and_given_back(
 
 
 async def test_only_a_valid_signature_opens_a_signed_path(
-    start_edge: Any, origin: Any, tmp_path: Path
+    start_edge: StartEdge, origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     for path in (b"/clip/a", b"/clip/b", b"/free"):
         origin.gives(path, path, FRESH)
@@ -522,7 +544,9 @@ async def test_only_a_valid_signature_opens_a_signed_path(
     }
 
 
-async def test_cors_headers_match_the_requesting_origin(start_edge: Any, origin: Any) -> None:
+async def test_cors_headers_match_the_requesting_origin(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Access-Control-Allow-Origin: https://wrong.test")
     cors = CorsConfig(
         origins=("https://a.test", "https://b.test"), headers=("X-Own",), credentials=True
@@ -550,14 +574,14 @@ async def test_cors_headers_match_the_requesting_origin(start_edge: Any, origin:
 
 
 async def test_error_pages_stand_for_our_errors_and_for_the_origins(
-    start_edge: Any, origin: Any, tmp_path: Path
+    start_edge: StartEdge, origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     page = tmp_path / "sorry.html"
     page.write_text("<h1>Sorry</h1>")
     origin.gives(b"/gone", b"nginx", TEXT, b'ETag: "1"', status=b"404 x")
 
     @origin.on(b"/dead")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         request.cut()
 
     pages = (

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -18,7 +17,8 @@ from neuro.engine.cache.purge_rule import Selector, parse_selector
 from neuro.engine.explain_query import parse_explain_query
 from neuro.util.client_networks import networks_of
 from tests.support.crowded_site import open_crowded_site
-from tests.support.edge import poll_until
+from tests.support.edge import StartEdge, poll_until
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 LIVE = b"Cache-Control: no-store"
 FRESH = b"Cache-Control: max-age=60"
@@ -28,20 +28,20 @@ NAMES_HOST = {**TRUSTED, "trusts_forwarded_host": True}
 HOUR_MS = 3_600_000
 
 
-def redirects_to_https(origin: Any) -> None:
+def redirects_to_https(origin: ScriptedOrigin) -> None:
     """Make the origin act like Django's SECURE_SSL_REDIRECT, with cacheable responses."""
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"x-forwarded-proto") == b"https":
             await request.respond(b"page", FRESH)
         else:
-            location = b"Location: https://" + request.get(b"x-forwarded-host") + b"/page"
+            location = b"Location: https://" + request.require(b"x-forwarded-host") + b"/page"
             await request.respond(b"", FRESH, location, status=b"301 Moved Permanently")
 
 
 async def test_a_redirect_to_https_is_not_served_to_who_came_by_https(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     redirects_to_https(origin)
     async with start_edge(origin.url, **TRUSTED) as edge:
@@ -54,7 +54,7 @@ async def test_a_redirect_to_https_is_not_served_to_who_came_by_https(
 
 
 async def test_forwarding_headers_of_untrusted_clients_are_ignored(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     redirects_to_https(origin)
     async with start_edge(origin.url, trusted_proxies=("10.0.0.0/8", "::1")) as edge:
@@ -63,7 +63,9 @@ async def test_forwarding_headers_of_untrusted_clients_are_ignored(
         assert origin.requests[-1].get(b"x-forwarded-for") == b"127.0.0.1"
 
 
-async def test_the_origin_learns_what_the_proxy_saw(origin: Any, start_edge: Any) -> None:
+async def test_the_origin_learns_what_the_proxy_saw(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     origin.gives(b"/", b"", b"Cache-Control: no-store")
     async with start_edge(origin.url, **NAMES_HOST) as edge:
         lines = (
@@ -81,11 +83,11 @@ async def test_the_origin_learns_what_the_proxy_saw(origin: Any, start_edge: Any
 
 
 async def test_the_host_that_the_proxy_names_chooses_the_site_and_the_key(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
-        await request.respond(request.get(b"x-forwarded-host"), FRESH)
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(request.require(b"x-forwarded-host"), FRESH)
 
     async with start_edge(origin.url, **NAMES_HOST) as edge:
         for _ in range(2):
@@ -94,7 +96,7 @@ async def test_the_host_that_the_proxy_names_chooses_the_site_and_the_key(
 
 
 async def test_rules_and_limits_are_for_the_client_and_not_for_the_proxy(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     origin.gives(b"/", b"body", FRESH)
     rules = SiteConfig(
@@ -113,7 +115,9 @@ async def test_rules_and_limits_are_for_the_client_and_not_for_the_proxy(
         assert await send(b"198.51.100.2") == 200
 
 
-async def test_one_connection_of_a_proxy_carries_many_clients(origin: Any, start_edge: Any) -> None:
+async def test_one_connection_of_a_proxy_carries_many_clients(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     origin.gives(b"/", b"", b"Cache-Control: no-store")
     async with start_edge(origin.url, **TRUSTED) as edge:
         client = await edge.connect()
@@ -145,7 +149,9 @@ def test_a_purge_means_a_page_by_either_scheme(selector: Selector) -> None:
     assert not selector.matches(b"cache:/cache/a", ())
 
 
-async def test_unsafe_method_invalidates_both_schemes(origin: Any, start_edge: Any) -> None:
+async def test_unsafe_method_invalidates_both_schemes(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     origin.gives(b"/", b"body", FRESH)
     async with start_edge(origin.url, **TRUSTED) as edge:
         for lines in ((), (BY_TLS,)):
@@ -155,7 +161,9 @@ async def test_unsafe_method_invalidates_both_schemes(origin: Any, start_edge: A
             assert (await edge.get(b"/", *lines)).cache_status.startswith(b"NeuroCache; fwd=")
 
 
-async def test_explain_uses_the_requested_scheme(origin: Any, start_edge: Any) -> None:
+async def test_explain_uses_the_requested_scheme(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     redirects_to_https(origin)
     for options, status in ((TRUSTED, 200), ({}, 301)):
         async with start_edge(origin.url, **options) as edge:
@@ -166,7 +174,7 @@ async def test_explain_uses_the_requested_scheme(origin: Any, start_edge: Any) -
 
 
 async def test_https_redirect_rule_admits_forwarded_https_requests(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
     rules = SiteConfig(
@@ -182,7 +190,7 @@ async def test_https_redirect_rule_admits_forwarded_https_requests(
 
 
 async def test_a_proxy_that_is_not_trusted_is_named_once(
-    origin: Any, start_edge: Any, caplog: pytest.LogCaptureFixture
+    origin: ScriptedOrigin, start_edge: StartEdge, caplog: pytest.LogCaptureFixture
 ) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: no-store")
     async with start_edge(origin.url) as edge:
@@ -195,7 +203,9 @@ async def test_a_proxy_that_is_not_trusted_is_named_once(
 # -- An application behind the node sees the real host and client, not forged ones.
 
 
-async def test_local_origin_receives_the_requested_host(origin: Any, start_edge: Any) -> None:
+async def test_local_origin_receives_the_requested_host(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     origin.gives(b"/", b"", LIVE)
     own = b"127.0.0.1:%d" % origin.port
     for pass_host, expected in ((None, b"site.test"), (True, b"site.test"), (False, own)):
@@ -206,7 +216,7 @@ async def test_local_origin_receives_the_requested_host(origin: Any, start_edge:
 
 
 async def test_redirect_to_the_origin_is_rewritten_to_the_requested_host(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     location = b"Location: " + origin.url.encode() + b"/new"
     origin.gives(b"/old", b"", FRESH, location, status=b"301 Moved Permanently")
@@ -227,7 +237,7 @@ NEVER = (b"Proxy", b"X-Original-URL", b"X-Rewrite-URL", b"X-HTTP-Method-Override
 
 
 async def test_what_only_a_proxy_knows_is_passed_on_from_trusted_ones(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     origin.gives(b"/", b"", LIVE)
     lines = [name + b": 6.6.6.6" for name in CLAIMS + NEVER]
@@ -267,7 +277,7 @@ def test_names_of_one_client_are_the_same_and_those_of_others_differ() -> None:
 
 @pytest.mark.parametrize(("step", "expected"), [(0x1, 4), (0x100, 16), (0x1_0000, 20)])
 async def test_network_has_the_concurrency_of_a_few_clients(
-    origin: Any, tmp_path: Path, step: int, expected: int
+    origin: ScriptedOrigin, tmp_path: Path, step: int, expected: int
 ) -> None:
     """Within a /56, within a /48, and anywhere."""
     clients = [

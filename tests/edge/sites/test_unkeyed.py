@@ -10,8 +10,10 @@ import pytest
 from neuro.config.sites.rules import RequestHeaderRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from tests.support.edge import Edge, StartEdge
 from tests.support.explain import explain
-from tests.support.waiting import wait_for
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until, wait_for
 
 FRESH = b"Cache-Control: max-age=600"
 EVIL = b"X-Evil: <script>"
@@ -21,15 +23,17 @@ def site(**rules: Any) -> SiteConfig:
     return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), **rules)
 
 
-def reflects(origin: Any, path: bytes, *lines: bytes, name: bytes = b"x-evil") -> None:
+def reflects(origin: ScriptedOrigin, path: bytes, *lines: bytes, name: bytes = b"x-evil") -> None:
     """Make the origin reflect a request header into its response."""
 
     @origin.on(path)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(request.get(name) or b"clean", *lines)
 
 
-async def test_response_to_an_unkeyed_header_is_not_stored(edge: Any, origin: Any) -> None:
+async def test_response_to_an_unkeyed_header_is_not_stored(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     reflects(origin, b"/a", FRESH)
     own = await edge.get(b"/a", EVIL)
     assert own.body == b"<script>"
@@ -41,7 +45,7 @@ async def test_response_to_an_unkeyed_header_is_not_stored(edge: Any, origin: An
 
 
 async def test_client_cannot_strip_location_from_cached_next_js_redirects(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     """CVE-2026-44572; what its routers fetch by the same field may be stored."""
     data = b"X-NextJS-Data: 1"
@@ -53,7 +57,7 @@ async def test_client_cannot_strip_location_from_cached_next_js_redirects(
 
 
 async def test_headers_added_by_a_node_do_not_prevent_caching_upstream(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     """Two installations in a row, or a shield: both keep what they get."""
     reflects(origin, b"/a", FRESH)
@@ -67,12 +71,12 @@ async def test_headers_added_by_a_node_do_not_prevent_caching_upstream(
 
 
 async def test_requests_do_not_collapse_onto_one_with_an_unkeyed_header(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"x-evil") is not None:
             await release.wait()
         await request.respond(request.get(b"x-evil") or b"clean", FRESH)
@@ -87,11 +91,13 @@ async def test_requests_do_not_collapse_onto_one_with_an_unkeyed_header(
     assert origin.counts[b"/a"] == 2
 
 
-async def test_a_body_still_arriving_is_not_joined(edge: Any, origin: Any, until: Any) -> None:
+async def test_a_body_still_arriving_is_not_joined(
+    edge: Edge, origin: ScriptedOrigin, until: Until
+) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"x-evil") is None:
             await request.respond(b"clean", FRESH)
             return
@@ -107,7 +113,7 @@ async def test_a_body_still_arriving_is_not_joined(edge: Any, origin: Any, until
 
 
 async def test_background_revalidation_omits_unkeyed_headers(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     reflects(origin, b"/a", b"Cache-Control: max-age=0, stale-while-revalidate=600")
     await edge.get(b"/a")
@@ -118,9 +124,11 @@ async def test_background_revalidation_omits_unkeyed_headers(
     assert (await edge.get(b"/a")).body == b"clean"
 
 
-async def test_304_to_an_unkeyed_header_does_not_refresh(edge: Any, origin: Any) -> None:
+async def test_304_to_an_unkeyed_header_does_not_refresh(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"if-none-match") is None:
             await request.respond(b"clean", b"Cache-Control: max-age=0", b'ETag: "1"')
             return
@@ -134,9 +142,11 @@ async def test_304_to_an_unkeyed_header_does_not_refresh(edge: Any, origin: Any)
     assert origin.counts[b"/a"] == 3
 
 
-async def test_response_to_an_unkeyed_header_evicts_nothing(edge: Any, origin: Any) -> None:
+async def test_response_to_an_unkeyed_header_evicts_nothing(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"x-evil") is not None:
             await request.respond(b"no", b"Cache-Control: no-store", status=b"404 Not Found")
         elif request.get(b"if-none-match") is not None:
@@ -152,12 +162,14 @@ async def test_response_to_an_unkeyed_header_evicts_nothing(edge: Any, origin: A
     assert client.status == 200
 
 
-async def test_slices_are_fetched_without_unknown_headers(start_edge: Any, origin: Any) -> None:
+async def test_slices_are_fetched_without_unknown_headers(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body = bytes(range(256)) * 1024
     slice_bytes = 65_536
 
     @origin.on(b"/big")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         data = body if request.get(b"x-evil") is None else b"!" * len(body)
         wanted = (request.get(b"range") or b"").removeprefix(b"bytes=")
         if not wanted:
@@ -177,7 +189,7 @@ async def test_slices_are_fetched_without_unknown_headers(start_edge: Any, origi
         assert (await edge.get(b"/big")).body == body
 
 
-async def test_a_header_in_vary_is_a_part_of_the_key(edge: Any, origin: Any) -> None:
+async def test_a_header_in_vary_is_a_part_of_the_key(edge: Edge, origin: ScriptedOrigin) -> None:
     reflects(origin, b"/a", FRESH, b"Vary: RSC", name=b"rsc")
     assert (await edge.get(b"/a", b"RSC: 1")).body == b"1"
     assert (await edge.get(b"/a")).body == b"clean"
@@ -198,7 +210,7 @@ async def test_a_header_in_vary_is_a_part_of_the_key(edge: Any, origin: Any) -> 
     ],
 )
 async def test_the_operator_says_what_becomes_of_a_header(
-    start_edge: Any, origin: Any, rules: dict[str, Any]
+    start_edge: StartEdge, origin: ScriptedOrigin, rules: dict[str, Any]
 ) -> None:
     reflects(origin, b"/a", FRESH)
     async with start_edge(origin.url, rules=site(**rules)) as edge:
@@ -206,13 +218,15 @@ async def test_the_operator_says_what_becomes_of_a_header(
         assert b"hit" in (await edge.get(b"/a", EVIL)).cache_status
 
 
-async def test_post_response_with_an_unkeyed_header_is_not_stored(edge: Any, origin: Any) -> None:
+async def test_post_response_with_an_unkeyed_header_is_not_stored(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     reflects(origin, b"/a", FRESH, b"Content-Location: /a")
     assert (await edge.request(b"POST", b"/a", EVIL, body=b"x")).body == b"<script>"
     assert (await edge.get(b"/a")).body == b"clean"
 
 
-async def test_explain_lists_unkeyed_headers(edge: Any, origin: Any) -> None:
+async def test_explain_lists_unkeyed_headers(edge: Edge, origin: ScriptedOrigin) -> None:
     reflects(origin, b"/a", FRESH)
     await edge.get(b"/a", EVIL)
     await wait_for(lambda: explain(edge, b"/a")["storability"])
@@ -222,12 +236,12 @@ async def test_explain_lists_unkeyed_headers(edge: Any, origin: Any) -> None:
 
 
 async def test_a_stored_part_is_not_completed_with_an_unknown_header(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     body = b"0123456789" * 10
 
     @origin.on(b"/p")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         data = body if request.get(b"x-evil") is None else b"!" * len(body)
         wanted = request.get(b"range")
         if wanted is None:
@@ -246,12 +260,12 @@ async def test_a_stored_part_is_not_completed_with_an_unknown_header(
 
 
 async def test_requests_with_equal_unkeyed_headers_collapse(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await release.wait()
         await request.respond(request.get(b"rsc") or b"page", FRESH, b"Vary: RSC")
 
@@ -272,7 +286,7 @@ async def test_requests_with_equal_unkeyed_headers_collapse(
     ],
 )
 async def test_a_trusted_proxy_that_hands_on_what_clients_claim_poisons_nothing(
-    start_edge: Any, origin: Any, name: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, name: bytes
 ) -> None:
     reflects(origin, b"/a", FRESH, name=name)
     async with start_edge(

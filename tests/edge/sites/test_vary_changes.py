@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
+from tests.support.edge import Edge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import reload_site
 
 FRESH = b"Cache-Control: max-age=600"
 WIDE, NARROW = b"Vary: Accept-Language, Cookie", b"Vary: Accept-Language"
 
 
-def echo_cookie(origin: Any, *lines: bytes) -> None:
+def echo_cookie(origin: ScriptedOrigin, *lines: bytes) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(request.get(b"cookie") or b"none", *lines)
 
 
@@ -24,7 +24,7 @@ def echo_cookie(origin: Any, *lines: bytes) -> None:
     ids=["expired", "kept fresh with the same validator"],
 )
 async def test_name_removed_from_vary_stops_selecting(
-    edge: Any, origin: Any, old: tuple[bytes, ...]
+    edge: Edge, origin: ScriptedOrigin, old: tuple[bytes, ...]
 ) -> None:
     origin.gives(b"/", b"page", WIDE, *old)
     await edge.get(b"/", b"Cookie: _ga=0")
@@ -35,7 +35,7 @@ async def test_name_removed_from_vary_stops_selecting(
 
 
 async def test_name_keeps_selecting_while_a_fresh_variant_depends_on_it(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     echo_cookie(origin, WIDE, FRESH)
     await edge.get(b"/", b"Cookie: user=bob")
@@ -45,7 +45,9 @@ async def test_name_keeps_selecting_while_a_fresh_variant_depends_on_it(
     assert origin.counts[b"/"] == 2
 
 
-async def test_key_cookies_replace_vary_cookie_after_a_reload(edge: Any, origin: Any) -> None:
+async def test_key_cookies_replace_vary_cookie_after_a_reload(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     echo_cookie(origin, b"Vary: Cookie", FRESH)
     await edge.get(b"/", b"Cookie: _ga=0")
     await reload_site(edge, 'key.cookies = ["lang"]')
@@ -56,7 +58,7 @@ async def test_key_cookies_replace_vary_cookie_after_a_reload(edge: Any, origin:
 
 
 async def test_vary_cookie_applies_again_when_key_cookies_are_removed(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     echo_cookie(origin, b"Vary: Cookie", FRESH)
     await reload_site(edge, 'key.cookies = ["lang"]')

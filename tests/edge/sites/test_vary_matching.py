@@ -10,7 +10,9 @@ import pytest
 from neuro.config.sites.rules import CompressionConfig, RequestHeaderRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from tests.support.waiting import DEADLINE_S
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import DEADLINE_S, Until
 
 FRESH = b"Cache-Control: max-age=600"
 
@@ -19,16 +21,18 @@ def site(**rules: Any) -> SiteConfig:
     return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), **rules)
 
 
-def varies(origin: Any, path: bytes, name: bytes) -> None:
+def varies(origin: ScriptedOrigin, path: bytes, name: bytes) -> None:
     """Make the origin select by a header and list it in `Vary`."""
 
     @origin.on(path)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         value = request.get(name) or b"none"
         await request.respond(value, FRESH, b"Vary: " + name, b"Content-Type: text/plain")
 
 
-async def test_a_header_that_connection_lists_selects_nothing(edge: Any, origin: Any) -> None:
+async def test_a_header_that_connection_lists_selects_nothing(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     varies(origin, b"/n", b"RSC")
     assert (await edge.get(b"/n", b"RSC: 1", b"Connection: RSC")).body == b"none"
     assert (await edge.get(b"/n", b"RSC: 1")).body == b"1"
@@ -53,7 +57,7 @@ async def test_a_header_that_connection_lists_selects_nothing(edge: Any, origin:
     ],
 )
 async def test_a_header_that_this_node_writes_or_drops_selects_by_what_the_origin_saw(
-    edge: Any, origin: Any, name: bytes, expected: bytes | None
+    edge: Edge, origin: ScriptedOrigin, name: bytes, expected: bytes | None
 ) -> None:
     varies(origin, b"/n", name)
     first = await edge.get(b"/n", *([] if name == b"Host" else [name + b": evil"]))
@@ -63,7 +67,9 @@ async def test_a_header_that_this_node_writes_or_drops_selects_by_what_the_origi
     assert b"hit" in second.cache_status
 
 
-async def test_accept_encoding_selects_by_its_normal_form(edge: Any, origin: Any) -> None:
+async def test_accept_encoding_selects_by_its_normal_form(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     varies(origin, b"/n", b"Accept-Encoding")
     first = await edge.get(b"/n", b"Accept-Encoding: gzip;q=1.0, BR")
     assert first.body == b"br,gzip"
@@ -80,7 +86,7 @@ async def test_accept_encoding_selects_by_its_normal_form(edge: Any, origin: Any
     ],
 )
 async def test_edits_of_the_site_come_before_vary(
-    start_edge: Any, origin: Any, edit: RequestHeaderRule, value: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, edit: RequestHeaderRule, value: bytes
 ) -> None:
     varies(origin, b"/n", b"Cookie")
     async with start_edge(origin.url, rules=site(request_headers=(edit,))) as edge:
@@ -91,7 +97,7 @@ async def test_edits_of_the_site_come_before_vary(
 
 
 async def test_credentials_added_by_the_site_do_not_make_a_response_private(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     varies(origin, b"/n", b"Authorization")
     edit = RequestHeaderRule(set=(("Authorization", "Basic b3Vycw=="),))
@@ -103,7 +109,7 @@ async def test_credentials_added_by_the_site_do_not_make_a_response_private(
 
 
 async def test_site_may_request_identity_and_compress_at_the_edge(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/n", b"text " * 1_000, FRESH, b"Content-Type: text/plain")
     edit = RequestHeaderRule(set=(("Accept-Encoding", "identity"),))
@@ -118,11 +124,11 @@ async def test_site_may_request_identity_and_compress_at_the_edge(
 # --------------------------------------------------------------- what a 304 changes
 
 
-def changes_its_mind(origin: Any, *later: bytes, first: tuple[bytes, ...] = ()) -> None:
+def changes_its_mind(origin: ScriptedOrigin, *later: bytes, first: tuple[bytes, ...] = ()) -> None:
     """Make the origin serve a public response, then send other headers on revalidation."""
 
     @origin.on(b"/n")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         who = request.get(b"cookie") or b"guest"
         tag = b'ETag: "v1"'
         if request.get(b"if-none-match") == b'"v1"' and who != b"carol":
@@ -133,7 +139,7 @@ def changes_its_mind(origin: Any, *later: bytes, first: tuple[bytes, ...] = ()) 
             await request.respond(who, b'ETag: "%b"' % who, *later)
 
 
-async def test_a_304_may_add_what_selects(edge: Any, origin: Any) -> None:
+async def test_a_304_may_add_what_selects(edge: Edge, origin: ScriptedOrigin) -> None:
     changes_its_mind(origin, FRESH, b"Vary: Cookie")
     await edge.get(b"/n", b"Cookie: bob")
     assert (await edge.get(b"/n", b"Cookie: bob")).get(b"vary") == b"Cookie"
@@ -146,7 +152,7 @@ async def test_a_304_may_add_what_selects(edge: Any, origin: Any) -> None:
     assert origin.counts[b"/n"] == 4
 
 
-async def test_a_304_may_add_to_what_selects_already(edge: Any, origin: Any) -> None:
+async def test_a_304_may_add_to_what_selects_already(edge: Edge, origin: ScriptedOrigin) -> None:
     encoding = b"Vary: Accept-Encoding"
     changes_its_mind(origin, FRESH, b"Vary: Cookie", first=(encoding,))
     gzip = b"Accept-Encoding: gzip"
@@ -159,14 +165,14 @@ async def test_a_304_may_add_to_what_selects_already(edge: Any, origin: Any) -> 
 
 
 async def test_a_304_in_the_background_may_add_what_selects(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     stale = b"Cache-Control: max-age=0, stale-while-revalidate=60"
     changes_its_mind(origin, FRESH, b"Vary: Cookie", first=(stale,))
     origin_respond = origin.paths[b"/n"]
 
     @origin.on(b"/n")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if origin.counts[b"/n"] == 1:
             await request.respond(b"bob", b'ETag: "v1"', stale)
         else:
@@ -191,7 +197,7 @@ async def test_a_304_in_the_background_may_add_what_selects(
         b"Cache-Control: max-age=600\r\nVary: a,b,c,d,e,f,g,h,i",
     ],
 )
-async def test_a_304_may_end_the_sharing(edge: Any, origin: Any, line: bytes) -> None:
+async def test_a_304_may_end_the_sharing(edge: Edge, origin: ScriptedOrigin, line: bytes) -> None:
     changes_its_mind(origin, line)
     await edge.get(b"/n", b"Cookie: bob")
     assert (await edge.get(b"/n", b"Cookie: bob")).body == b"bob"
@@ -200,9 +206,9 @@ async def test_a_304_may_end_the_sharing(edge: Any, origin: Any, line: bytes) ->
     assert origin.requests[-1].get(b"if-none-match") is None
 
 
-async def test_a_head_may_add_what_selects(edge: Any, origin: Any) -> None:
+async def test_a_head_may_add_what_selects(edge: Edge, origin: ScriptedOrigin) -> None:
     @origin.on(b"/n")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         who = request.get(b"cookie") or b"bob"
         lines = [b'ETag: "v1"', FRESH, b"Vary: Cookie"]
         if origin.counts[b"/n"] == 1:
@@ -218,12 +224,12 @@ async def test_a_head_may_add_what_selects(edge: Any, origin: Any) -> None:
 
 
 async def test_encoding_is_not_served_to_a_client_that_did_not_accept_it(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     """As nginx does by default: `gzip on` without `gzip_vary`."""
 
     @origin.on(b"/n")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if b"gzip" in (request.get(b"accept-encoding") or b""):
             await request.respond(b"packed", FRESH, b"Content-Encoding: gzip")
         else:
@@ -236,9 +242,11 @@ async def test_encoding_is_not_served_to_a_client_that_did_not_accept_it(
     assert (await edge.get(b"/n")).body == b"plain"
 
 
-async def test_access_for_one_web_origin_is_not_given_to_another(edge: Any, origin: Any) -> None:
+async def test_access_for_one_web_origin_is_not_given_to_another(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/n")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         requester = request.get(b"origin") or b"https://own.test"
         await request.respond(b"x", FRESH, b"Access-Control-Allow-Origin: " + requester)
 
@@ -252,11 +260,13 @@ async def test_access_for_one_web_origin_is_not_given_to_another(edge: Any, orig
 @pytest.mark.parametrize(
     "status", [b"400 Bad Request", b"406 Not Acceptable", b"415 No", b"431 No"]
 )
-async def test_client_error_response_is_not_stored(edge: Any, origin: Any, status: bytes) -> None:
+async def test_client_error_response_is_not_stored(
+    edge: Edge, origin: ScriptedOrigin, status: bytes
+) -> None:
     """Cache-poisoned denial of service, through an ignored header with a bad value."""
 
     @origin.on(b"/n")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         is_odd = len(request.get(b"user-agent") or b"") > 8_000
         await request.respond(b"x", FRESH, status=status if is_odd else b"200 OK")
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from tests.support.edge import Edge, poll_until, run_edge
@@ -211,7 +209,7 @@ async def test_variants_of_a_long_url_are_stored_and_revalidated(
 @pytest.mark.parametrize("new", [500, 502, 503, 504])
 @pytest.mark.parametrize("stored", [200, 404, 500, 502, 503])
 async def test_stale_response_replaces_an_error_unless_it_is_one_itself(
-    edge: Any, origin: Any, stored: int, new: int
+    edge: Edge, origin: ScriptedOrigin, stored: int, new: int
 ) -> None:
     lifetime = b"Cache-Control: public, max-age=600, stale-if-error=6000"
     origin.gives(b"/", b"old", lifetime, b"Age: 700", status=b"%d X" % stored)

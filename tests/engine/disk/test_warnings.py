@@ -32,6 +32,7 @@ from tests.engine.slab.slab_driver import MIB, put
 from tests.support.admin_node import run_admin
 from tests.support.node_process import served, wait_until
 from tests.support.ports import reserve_port
+from tests.support.waiting import Until
 from tests.telemetry.samples import slab_stats
 
 
@@ -160,7 +161,7 @@ class SlowScan(ObjectStore):
 
 
 async def test_a_long_scan_says_how_much_it_has_found_so_far(
-    folder: Path, caplog: pytest.LogCaptureFixture, until: Any
+    folder: Path, caplog: pytest.LogCaptureFixture, until: Until
 ) -> None:
     async with run_admin(folder) as admin:
         document: Any = describe_status(admin.services)
@@ -182,7 +183,7 @@ async def test_a_long_scan_says_how_much_it_has_found_so_far(
 
 
 async def test_a_cache_that_outgrows_its_memory_names_the_size_that_it_needs(
-    path: str, caplog: pytest.LogCaptureFixture, until: Any
+    path: str, caplog: pytest.LogCaptureFixture, until: Until
 ) -> None:
     with contextlib.closing(ObjectStore.open(16 * MIB, path=path)) as store:
         for number in range(9_000):

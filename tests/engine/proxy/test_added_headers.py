@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 
-from tests.support.edge import Edge, Reply
+from tests.support.edge import Edge, Reply, StartEdge
 from tests.support.http2_client import get_over_http2
 from tests.support.prefetch import AGENT, GENEROUS
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
 
 NGINX_BUFFER_BYTES = 4_096
@@ -24,7 +24,7 @@ response_headers = [{ path = ["/ruled"], set = { Content-Security-Policy = "%s" 
 
 
 @pytest.fixture
-async def edge(origin: Any, start_edge: Any) -> AsyncIterator[Edge]:
+async def edge(origin: ScriptedOrigin, start_edge: StartEdge) -> AsyncIterator[Edge]:
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as running:
         yield running
 
@@ -35,10 +35,10 @@ def measure_head(reply: Reply) -> int:
 
 
 async def test_early_hints_of_the_origin_do_not_go_to_an_http1_proxy(
-    origin: Any, edge: Edge
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n")
         await request.respond(b"page", b"Cache-Control: no-store")
 
@@ -49,7 +49,7 @@ async def test_early_hints_of_the_origin_do_not_go_to_an_http1_proxy(
 
 
 async def test_added_headers_leave_the_head_within_the_buffer_of_nginx(
-    origin: Any, edge: Edge
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     has_rules = {}
     for target, policy_bytes in (
@@ -72,7 +72,9 @@ async def test_added_headers_leave_the_head_within_the_buffer_of_nginx(
     assert not has_rules[b"/larger"]
 
 
-async def test_large_head_keeps_the_headers_of_the_origin(origin: Any, edge: Edge) -> None:
+async def test_large_head_keeps_the_headers_of_the_origin(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     own = {
         b"Link": b"</%b>; rel=preload; as=style" % (b"a" * 5_000),
         b"Speculation-Rules": b'"/rules.json"',

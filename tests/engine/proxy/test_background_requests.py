@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
@@ -13,14 +14,18 @@ import pytest
 from neuro.config.sites.access import AccessRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.edge import background_fetcher
+from neuro.edge.browser_headers import BROWSER_HEADERS
 from neuro.engine.background_fetches import FetchOutcome
+from tests.support.edge import Edge, StartEdge
 from tests.support.nginx import Nginx, wait_for
 from tests.support.node_process import read_nginx_log
 from tests.support.parsing import wait_for_parser
 from tests.support.peer_cluster import run_cluster
 from tests.support.prefetch import AGENT, GENEROUS, refresh
 from tests.support.programs import find_program
-from tests.support.waiting import DEADLINE_S
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import DEADLINE_S, Until
 
 STAFF, OUTSIDER = "127.0.0.1", "127.0.0.50"
 FRESH = b"Cache-Control: max-age=600"
@@ -68,7 +73,7 @@ def nginx(tmp_path: Path) -> Iterator[Nginx]:
         process.wait(DEADLINE_S)
 
 
-async def request_from(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:
+async def request_from(edge: Edge, address: str, target: bytes, *lines: bytes) -> Any:
     """Send a request from this client address and return the response."""
     client = await edge.connect(local_addr=(address, 0))
     try:
@@ -78,17 +83,17 @@ async def request_from(edge: Any, address: str, target: bytes, *lines: bytes) ->
         client.close()
 
 
-async def settle(edge: Any, until: Any) -> None:
+async def settle(edge: Edge, until: Until) -> None:
     await until(lambda: edge.service.stats()["background_tasks"] == 0)
 
 
 @pytest.mark.needs("nginx")
 async def test_prefetch_cannot_expose_localhost_only_urls(
-    start_edge: Any, nginx: Nginx, until: Any
+    start_edge: StartEdge, nginx: Nginx, until: Until
 ) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url, prediction=GENEROUS) as edge:
-        parts = edge.service.prediction.scheduler.outcomes["subresources"]
+        parts = edge.prediction.scheduler.outcomes["subresources"]
         assert b"/intern/" in (await request_from(edge, OUTSIDER, b"/page", AGENT)).body
         await until(lambda: parts.failed + parts.fetched > 0)
         stolen = await request_from(edge, OUTSIDER, b"/intern/report.txt", AGENT)
@@ -98,7 +103,9 @@ async def test_prefetch_cannot_expose_localhost_only_urls(
 
 
 @pytest.mark.needs("nginx")
-async def test_page_is_refreshed_as_an_anonymous_client(start_edge: Any, nginx: Nginx) -> None:
+async def test_page_is_refreshed_as_an_anonymous_client(
+    start_edge: StartEdge, nginx: Nginx
+) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url, prediction=GENEROUS) as edge:
         assert (await request_from(edge, OUTSIDER, b"/fresh")).body == b"public"
@@ -108,7 +115,7 @@ async def test_page_is_refreshed_as_an_anonymous_client(start_edge: Any, nginx: 
 
 @pytest.mark.needs("nginx")
 async def test_client_that_triggers_revalidation_cannot_shape_the_response(
-    start_edge: Any, nginx: Nginx, until: Any
+    start_edge: StartEdge, nginx: Nginx, until: Until
 ) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url) as edge:
@@ -119,7 +126,7 @@ async def test_client_that_triggers_revalidation_cannot_shape_the_response(
 
 
 async def test_background_revalidation_leaks_nothing_about_its_client(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
     wanted = (b"User-Agent: Firefox", b"Accept-Language: de")
@@ -137,12 +144,12 @@ async def test_background_revalidation_leaks_nothing_about_its_client(
     for line in wanted:
         name, _, value = line.partition(b": ")
         assert requested.get(name) == value
-    address = ip_address(requested.get(b"x-forwarded-for").decode())
+    address = ip_address(requested.require(b"x-forwarded-for").decode())
     assert address.is_global, "frameworks count all others as their own network"
 
 
 async def test_custom_client_address_header_is_anonymized(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     """With proxies in front of the node. nginx also accepts X-Real-IP, and other servers other
     headers.
@@ -163,23 +170,23 @@ async def test_custom_client_address_header_is_anonymized(
 
 
 async def test_what_selects_a_response_selects_its_refresh_too(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(request.get(b"cookie") or b"", *STALE, b"Vary: Cookie")
 
     async with start_edge(origin.url) as edge:
         for count in (1, 2):
             assert (await edge.get(b"/a", b"Cookie: plan=gold")).body == b"plan=gold"
-            await until(lambda count=count: origin.counts[b"/a"] == count)
+            await until(partial(lambda count: origin.counts[b"/a"] == count, count))
             await settle(edge, until)
         assert (await edge.get(b"/a", b"Cookie: plan=gold")).body == b"plan=gold"
 
 
 @pytest.mark.parametrize("cookie", [b"wp_Lang=de", b"wp.Lang=de", b"a=1, wp_Lang=de"])
 async def test_of_many_cookies_a_refresh_has_those_that_are_in_the_key(
-    start_edge: Any, origin: Any, until: Any, cookie: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until, cookie: bytes
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
     rules = SiteConfig(
@@ -196,7 +203,7 @@ async def test_of_many_cookies_a_refresh_has_those_that_are_in_the_key(
     ("key", "is_refreshed"), [(KeyConfig(cookies=("Lang",)), False), (KeyConfig(device=True), True)]
 )
 async def test_device_variant_is_refreshed_without_a_client_but_a_cookie_variant_is_not(
-    start_edge: Any, origin: Any, key: KeyConfig, is_refreshed: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, key: KeyConfig, is_refreshed: bool
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
@@ -204,7 +211,7 @@ async def test_device_variant_is_refreshed_without_a_client_but_a_cookie_variant
         await edge.get(b"/a", b"Cookie: Lang=de", b"User-Agent: iPhone")
         keys = [stored.key for stored in edge.service.store.scan()]
         (variant,) = set(keys) - {KEY}
-        started = edge.service.prediction.fetcher.revalidate(variant)
+        started = edge.prediction.fetcher.revalidate(variant)
         is_skipped = started is None or (await started).outcome == FetchOutcome.SKIPPED
         assert is_skipped != is_refreshed
         assert {stored.key for stored in edge.service.store.scan()} == set(keys)
@@ -223,9 +230,9 @@ async def test_device_variant_is_refreshed_without_a_client_but_a_cookie_variant
 )
 @pytest.mark.parametrize("first", [(FRESH,), STALE])
 async def test_anonymous_fallback_does_not_replace_the_users_response(
-    start_edge: Any,
-    origin: Any,
-    until: Any,
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    until: Until,
     first: tuple[bytes, ...],
     status: bytes,
     lines: tuple[bytes, ...],
@@ -233,7 +240,7 @@ async def test_anonymous_fallback_does_not_replace_the_users_response(
     """The site identifies users by a cookie but marks the page as public."""
 
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"cookie"):
             await request.respond(b"page", *first)
         else:
@@ -252,10 +259,10 @@ async def test_anonymous_fallback_does_not_replace_the_users_response(
 
 
 async def test_anonymous_fallback_does_not_replace_it_on_a_peer_either(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"x-forwarded-for") == b"127.0.0.1":
             await request.respond(b"page", *STALE)
         else:
@@ -274,7 +281,7 @@ async def test_anonymous_fallback_does_not_replace_it_on_a_peer_either(
 
 
 async def test_deleted_page_is_gone_after_one_stale_hit(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
     async with start_edge(origin.url) as edge:
@@ -286,7 +293,7 @@ async def test_deleted_page_is_gone_after_one_stale_hit(
 
 
 async def test_an_origin_that_fails_leaves_a_stale_page_as_it_was(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
     async with start_edge(origin.url) as edge:
@@ -298,7 +305,7 @@ async def test_an_origin_that_fails_leaves_a_stale_page_as_it_was(
 
 
 async def test_refresh_through_a_peer_identifies_no_client(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
@@ -315,11 +322,13 @@ async def test_refresh_through_a_peer_identifies_no_client(
     assert b"127.0.0.1" not in later
 
 
-async def test_no_prefetch_if_anonymous_clients_are_denied(start_edge: Any, origin: Any) -> None:
+async def test_no_prefetch_if_anonymous_clients_are_denied(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     access = AccessRule(allow=(ip_network("127.0.0.0/8"),))
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), access=(access,))
     async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
-        assert edge.service.prediction.fetcher.find_public_site(KEY) is None
+        assert edge.prediction.fetcher.find_public_site(KEY) is None
 
 
 @pytest.mark.parametrize(
@@ -331,15 +340,22 @@ async def test_no_prefetch_if_anonymous_clients_are_denied(start_edge: Any, orig
     ],
 )
 async def test_url_denied_to_clients_is_not_prefetched(
-    start_edge: Any, origin: Any, until: Any, status: bytes, line: bytes
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    until: Until,
+    status: bytes,
+    line: bytes,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     origin.gives(b"/a", b"no", line, status=status)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        fetcher = edge.service.prediction.fetcher
+        fetcher = edge.prediction.fetcher
         assert fetcher.needs_prefetch(KEY)
+        plain_miss = fetcher.peek_public(KEY, BROWSER_HEADERS)
         await edge.get(b"/a")
         edge.slab.delete(KEY)
-        fetcher._would_fetch = lambda *_: True  # As after hit-for-miss has expired.
+        # As after hit-for-miss has expired, which would otherwise prevent the prefetch by itself.
+        monkeypatch.setattr(background_fetcher, "peek", lambda *_: plain_miss)
         await until(lambda: not fetcher.needs_prefetch(KEY))
 
 
@@ -347,28 +363,32 @@ async def test_url_denied_to_clients_is_not_prefetched(
     "url", [b"localhost/cache/a", b"site.test/.neurocache/next/a", b"site.test/x/../a"]
 )
 async def test_synthetic_responses_are_not_prefetched(
-    start_edge: Any, origin: Any, url: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, url: bytes
 ) -> None:
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        assert edge.service.prediction.fetcher.find_public_site(b"http://" + url) is None
+        assert edge.prediction.fetcher.find_public_site(b"http://" + url) is None
 
 
 async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     origin.gives(b"/a", b"<img src=/b.png>", FRESH, b"Content-Type: text/html")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        predictor = edge.service.prediction.predictor
+        predictor = edge.prediction.predictor
         pages = predictor.documents
-        pop_new, pages.pop_new_subresources = pages.pop_new_subresources, list  # Not the pipeline.
+        pop_new = pages.pop_new_subresources
+        monkeypatch.setattr(pages, "pop_new_subresources", list)  # The pipeline must not take them.
         await edge.get(b"/a")  # A non-browser client, which does not count as a user.
         stored = edge.slab.acquire(KEY)
-        pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=False)
-        await wait_for_parser(edge.service.prediction.parser)
+        assert stored is not None
+        url = predictor.objects.read(stored.handle)
+        assert url is not None
+        pages.parse(url, stored.handle, was_served=False)
+        await wait_for_parser(edge.prediction.parser)
         assert pages.get_links(stored.handle) is not None
         assert pop_new() == []
-        pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=True)
-        await wait_for_parser(edge.service.prediction.parser)
+        pages.parse(url, stored.handle, was_served=True)
+        await wait_for_parser(edge.prediction.parser)
         assert pop_new() == ["http://site.test/b.png"]
-        assert edge.service.prediction.describe()["parsing"]["results"]["parsed"] == 1
+        assert edge.prediction.describe()["parsing"]["results"]["parsed"] == 1
         stored.release()

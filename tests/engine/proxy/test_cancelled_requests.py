@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from typing import Any
+from functools import partial
 
 import pytest
 
 from neuro.config.sites.access import LimitsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from tests.support.edge import Edge, StartEdge
 from tests.support.peer_cluster import run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 SIZE = 8 << 20
 SLICE = 65_536
@@ -23,7 +26,7 @@ def site(in_flight_max: int, counts: str = "all") -> SiteConfig:
     return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), limits=limits)
 
 
-async def request_and_cancel(edge: Any, target: bytes, *lines: bytes) -> None:
+async def request_and_cancel(edge: Edge, target: bytes, *lines: bytes) -> None:
     """Send a request and disconnect after the response headers."""
     client = await edge.connect()
     client.send(b"GET", target, lines)
@@ -34,13 +37,13 @@ async def request_and_cancel(edge: Any, target: bytes, *lines: bytes) -> None:
 class Slow:
     """An origin path whose response does not finish until `go_on` is set."""
 
-    def __init__(self, origin: Any, *, begins: bool = True) -> None:
+    def __init__(self, origin: ScriptedOrigin, *, begins: bool = True) -> None:
         self.go_on = asyncio.Event()
         self.begins = begins
         origin.on(b"/slow")(self.respond)
         origin.gives(b"/other", b"y", FRESH)
 
-    async def respond(self, request: Any) -> None:
+    async def respond(self, request: OriginRequest) -> None:
         head = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n%s\r\n\r\n" % (SIZE, FRESH)
         respond = head + bytes(SIZE)
         begun = len(head) + 1_000 if self.begins else 0
@@ -57,7 +60,7 @@ class Slow:
 @pytest.mark.parametrize("begins", [False, True], ids=["no-head-yet", "body-on-its-way"])
 @pytest.mark.slow
 async def test_cancelled_request_counts_until_its_fetch_ends(
-    start_edge: Any, origin: Any, until: Any, begins: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until, begins: bool
 ) -> None:
     """Otherwise a client could occupy the origin with any number of cancelled requests."""
     slow = Slow(origin, begins=begins)
@@ -65,7 +68,7 @@ async def test_cancelled_request_counts_until_its_fetch_ends(
         for count in (1, 2):
             client = await edge.connect()
             client.send(b"GET", b"/slow?%d" % count)
-            await until(lambda count=count: len(origin.requests) == count)
+            await until(partial(lambda count: len(origin.requests) == count, count))
             if begins:
                 await client.read_head()
             client.close()
@@ -78,7 +81,7 @@ async def test_cancelled_request_counts_until_its_fetch_ends(
 
 
 async def test_cancelled_peer_fetch_counts_until_it_ends(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     slow = Slow(origin)
     start = functools.partial(start_edge, rules=site(1))
@@ -94,12 +97,12 @@ async def test_cancelled_peer_fetch_counts_until_it_ends(
 
 @pytest.mark.parametrize("counts", ["all", "misses"])
 async def test_cancelled_slice_fetch_counts_until_it_ends(
-    start_edge: Any, origin: Any, until: Any, counts: str
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until, counts: str
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/clip")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         first = int((request.get(b"range") or b"bytes=0-").partition(b"=")[2].partition(b"-")[0])
         lines = (FRESH, b'ETag: "1"', b"Content-Range: bytes %d-%d/%d")
         head = b"\r\n".join(lines) % (first, first + SLICE - 1, 40 * SLICE)
@@ -123,12 +126,12 @@ async def test_cancelled_slice_fetch_counts_until_it_ends(
 
 
 async def test_uncacheable_fetch_is_aborted_with_its_client(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     has_ended = asyncio.Event()
 
     @origin.on(b"/form")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.wait_until_closed()
         has_ended.set()
 

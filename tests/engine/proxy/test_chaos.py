@@ -6,10 +6,11 @@ import asyncio
 import hashlib
 import os
 import random
-from typing import Any
 
 import pytest
 
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.seeds import choose_seed
 
 MIB = 1 << 20
@@ -27,10 +28,10 @@ def length_of(name: bytes) -> int:
     return random.Random(name).choice((0, 1, 700, 5_000, 70_000, 300_000, 1_500_000))
 
 
-def program(origin: Any, rng: random.Random) -> None:
+def program(origin: ScriptedOrigin, rng: random.Random) -> None:
     """Program the origin so that each path behaves differently and sometimes fails midway."""
 
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         name = request.target
         body = content(name, length_of(name))
         kind = random.Random(name + b"kind").randrange(6)
@@ -70,7 +71,7 @@ def program(origin: Any, rng: random.Random) -> None:
         origin.on(b"/k%d" % index)(respond)
 
 
-async def request_once(edge: Any, rng: random.Random) -> None:
+async def request_once(edge: Edge, rng: random.Random) -> None:
     index = rng.randrange(KEY_COUNT) if rng.random() < 0.5 else rng.randrange(5)
     name = b"/k%d" % index
     body = content(name, length_of(name))
@@ -100,7 +101,7 @@ async def request_once(edge: Any, rng: random.Random) -> None:
             assert (reply.body == body) or not reply.is_whole
 
 
-async def object_once(edge: Any, rng: random.Random) -> None:
+async def object_once(edge: Edge, rng: random.Random) -> None:
     """Run one object API operation. Bodies encode their length, so a mix of two is detected."""
     key = b"/cache/o%d" % rng.randrange(6)
     action = rng.random()
@@ -118,7 +119,9 @@ async def object_once(edge: Any, rng: random.Random) -> None:
 
 
 @pytest.mark.slow
-async def test_random_clients_and_a_failing_origin(start_edge: Any, origin: Any) -> None:
+async def test_random_clients_and_a_failing_origin(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     seed = int(os.environ.get("NEUROCACHE_TEST_SEED", choose_seed(1)))
     print(f"repeat with NEUROCACHE_TEST_SEED={seed}")
     program(origin, random.Random(seed))

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
 from neuro.engine.settings import UpstreamTimeouts
 from tests.engine.engine_driver import listen_settings
 from tests.engine.proxy_driver import buffering
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 HEAD = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\n"
 LENGTH = b"Content-Length: 3000000"
@@ -18,36 +19,34 @@ WAIT_S = 30.0
 PIECE = b"x" * 100_000
 
 
-def begin_and_read_on(origin: Any) -> asyncio.Future[Any]:
-    """Make the origin respond at once and keep reading. Return a future of its request."""
-    begun: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+def begin_and_read_on(origin: ScriptedOrigin) -> asyncio.Event:
+    """Make the origin respond at once and keep reading. Return an event for the connection's end."""
+    closed = asyncio.Event()
 
     @origin.on(b"/early")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(HEAD + b"Content-Length: 6\r\n\r\nhel")
-        begun.set_result(request)
-        try:
-            request.end = await request.reader.read(-1)
-        except ConnectionResetError:  # The node resets a request whose body is incomplete.
-            request.end = None
+        await request.wait_until_closed()
+        closed.set()
         request.writer.close()
 
-    return begun
+    return closed
 
 
-async def ends(request: Any) -> None:
-    """Wait until the origin sees its connection close."""
-    async with asyncio.timeout(WAIT_S):
-        while not hasattr(request, "end"):
-            await asyncio.sleep(0.005)
+def stop_reading(request: OriginRequest) -> None:
+    transport = request.writer.transport
+    assert hasattr(transport, "pause_reading")  # A writer's type declares only the sending half.
+    transport.pause_reading()
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_echo_is_streamed_incrementally(edge: Any, origin: Any, is_chunked: bool) -> None:
+async def test_echo_is_streamed_incrementally(
+    edge: Edge, origin: ScriptedOrigin, is_chunked: bool
+) -> None:
     count = 30
 
     @origin.on(b"/echo")
-    async def echo(request: Any) -> None:
+    async def echo(request: OriginRequest) -> None:
         await request.send(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
         left = count * len(PIECE)
         while left:
@@ -88,9 +87,9 @@ async def test_echo_is_streamed_incrementally(edge: Any, origin: Any, is_chunked
 @pytest.mark.parametrize("is_reset", [False, True])
 @pytest.mark.parametrize("piece_count", [1, 20])
 async def test_a_client_that_leaves_ends_both_sides(
-    edge: Any, origin: Any, is_reset: bool, piece_count: int
+    edge: Edge, origin: ScriptedOrigin, is_reset: bool, piece_count: int
 ) -> None:
-    begun = begin_and_read_on(origin)
+    closed = begin_and_read_on(origin)
     client = await edge.connect()
     client.send(b"POST", b"/early", [LENGTH])
     client.writer.write(PIECE * piece_count)
@@ -99,17 +98,17 @@ async def test_a_client_that_leaves_ends_both_sides(
         client.close()
     else:
         client.writer.close()
-    await ends(await begun)
+    await asyncio.wait_for(closed.wait(), WAIT_S)
 
 
 async def test_a_client_that_leaves_is_noticed_while_the_origin_does_not_read(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     ended = asyncio.Event()
 
     @origin.on(b"/busy")
-    async def think(request: Any) -> None:
-        request.writer.transport.pause_reading()
+    async def think(request: OriginRequest) -> None:
+        stop_reading(request)
         try:
             while not request.writer.transport.is_closing():
                 await request.send(b"HTTP/1.1 102 Processing\r\n\r\n")
@@ -129,9 +128,9 @@ async def test_a_client_that_leaves_is_noticed_while_the_origin_does_not_read(
 
 @pytest.mark.slow
 async def test_a_client_that_stalls_is_aborted_although_its_response_has_begun(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
-    begun = begin_and_read_on(origin)
+    closed = begin_and_read_on(origin)
     listen = listen_settings(port=0, body_timeout_ms=3_000)
     async with start_edge(origin.url, listen=listen, rules=buffering("off")) as edge:
         client = await edge.connect()
@@ -141,16 +140,16 @@ async def test_a_client_that_stalls_is_aborted_although_its_response_has_begun(
         await client.read_body(reply)
         client.close()
         assert (reply.body, reply.is_whole) == (b"hel", False)
-        await ends(await begun)
+        await asyncio.wait_for(closed.wait(), WAIT_S)
 
 
 @pytest.mark.slow
 async def test_an_origin_that_reads_no_further_still_gives_its_response(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/refused")
-    async def refuse(request: Any) -> None:
-        request.writer.transport.pause_reading()
+    async def refuse(request: OriginRequest) -> None:
+        stop_reading(request)
         await request.send(HEAD + b"Content-Length: 10\r\n\r\n")
         for digit in b"0123456789":
             await asyncio.sleep(0.4)  # In total, longer than the timeout between bytes.
@@ -169,10 +168,10 @@ async def test_an_origin_that_reads_no_further_still_gives_its_response(
 
 
 async def test_client_that_sends_before_reading_gets_the_early_response(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/no")
-    async def refuse(request: Any) -> None:
+    async def refuse(request: OriginRequest) -> None:
         await request.respond(b"too large", status=b"413 Content Too Large")
         request.cut()
 
@@ -189,10 +188,10 @@ async def test_client_that_sends_before_reading_gets_the_early_response(
 
 @pytest.mark.slow
 async def test_final_response_instead_of_continue_is_not_aborted(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/expect")
-    async def refuse(request: Any) -> None:
+    async def refuse(request: OriginRequest) -> None:
         await request.send(HEAD + b"Content-Length: 3\r\n\r\n")
         for digit in b"012":
             await asyncio.sleep(0.5)  # In total, longer than the request body timeout.

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from neuro.config import load_config
 from neuro.engine.settings import UpstreamTimeouts
 from neuro.util.fd_limits import raise_limit
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 SLOW_COUNT = 16
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -28,10 +30,10 @@ CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
     ids=["one-byte", "a-tenth", "expect", "chunked"],
 )
 async def test_slow_uploads_leave_space_for_a_miss(
-    start_edge: Any, origin: Any, head: list[bytes], begun: bytes
+    start_edge: StartEdge, origin: ScriptedOrigin, head: list[bytes], begun: bytes
 ) -> None:
     @origin.on(b"/up")
-    async def take(request: Any) -> None:
+    async def take(request: OriginRequest) -> None:
         await request.read_body()
 
     origin.gives(b"/miss", b"here", b"Cache-Control: no-store")
@@ -45,9 +47,11 @@ async def test_slow_uploads_leave_space_for_a_miss(
             client.close()
 
 
-async def test_slow_uploads_make_space_for_another_upload(start_edge: Any, origin: Any) -> None:
+async def test_slow_uploads_make_space_for_another_upload(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/up")
-    async def take(request: Any) -> None:
+    async def take(request: OriginRequest) -> None:
         await request.respond(await request.read_body())
 
     async with start_edge(origin.url, connections_max=4) as edge:
@@ -62,7 +66,9 @@ async def test_slow_uploads_make_space_for_another_upload(start_edge: Any, origi
 
 
 @pytest.mark.slow
-async def test_slow_readers_are_evicted_when_others_wait(start_edge: Any, origin: Any) -> None:
+async def test_slow_readers_are_evicted_when_others_wait(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body = b"z" * (24 << 20)  # This exceeds all socket buffers on the path.
     origin.gives(b"/large", body, b"Cache-Control: no-store")
     origin.gives(b"/miss", b"here", b"Cache-Control: no-store")
@@ -76,11 +82,13 @@ async def test_slow_readers_are_evicted_when_others_wait(start_edge: Any, origin
             client.close()
 
 
-async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> None:
+async def test_full_pool_is_a_503(
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
+) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/busy")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"x")
 
@@ -105,9 +113,11 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
     ],
     ids=["events", "events-with-a-tag", "endless-text", "drip"],
 )
-async def test_unread_streams_end(start_edge: Any, origin: Any, lines: list[bytes]) -> None:
+async def test_unread_streams_end(
+    start_edge: StartEdge, origin: ScriptedOrigin, lines: list[bytes]
+) -> None:
     @origin.on(b"/stream")
-    async def drip(request: Any) -> None:
+    async def drip(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + b"\r\n".join(lines) + b"\r\n\r\nevent\n\n")
         await request.reader.read()
 
@@ -123,10 +133,12 @@ async def test_unread_streams_end(start_edge: Any, origin: Any, lines: list[byte
 
 
 @pytest.mark.slow
-async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -> None:
+async def test_slow_fill_with_a_reader_continues(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
 
     @origin.on(b"/drip")
-    async def drip(request: Any) -> None:
+    async def drip(request: OriginRequest) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\nCache-Control: max-age=9\r\nContent-Length: 9\r\n\r\n"
         )
@@ -141,12 +153,14 @@ async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -
 
 
 @pytest.mark.slow
-async def test_waiters_on_an_unshareable_response_do_not_serialize(edge: Any, origin: Any) -> None:
+async def test_waiters_on_an_unshareable_response_do_not_serialize(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     """The origin responds only after all three requests have arrived."""
     all_arrived = asyncio.Barrier(3)
 
     @origin.on(b"/slow")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await all_arrived.wait()
         await request.respond(b"yours", b"Cache-Control: no-store")
 
@@ -156,10 +170,10 @@ async def test_waiters_on_an_unshareable_response_do_not_serialize(edge: Any, or
 
 
 async def test_live_streams_leave_space_for_the_pages_of_a_site(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/events")
-    async def drip(request: Any) -> None:
+    async def drip(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\nevent\n\n")
         await request.reader.read()
 
@@ -175,10 +189,10 @@ async def test_live_streams_leave_space_for_the_pages_of_a_site(
 
 
 async def test_abandoned_slow_responses_are_evicted(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     @origin.on(b"/slow")
-    async def think(request: Any) -> None:
+    async def think(request: OriginRequest) -> None:
         await request.reader.read()
 
     origin.gives(b"/page", b"here", b"Cache-Control: no-store")
@@ -196,10 +210,10 @@ EVENTS = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\nevent\n\n"
 
 
 async def test_excess_live_stream_is_rejected_but_pages_are_not(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/events")
-    async def drip(request: Any) -> None:
+    async def drip(request: OriginRequest) -> None:
         await request.send(EVENTS)
         await request.reader.read()
 
@@ -216,18 +230,18 @@ async def test_excess_live_stream_is_rejected_but_pages_are_not(
 
 @pytest.mark.slow
 async def test_hundreds_of_long_polls_and_streams_block_no_client(
-    start_edge: Any, origin: Any, until: Any, tmp_path: Path
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until, tmp_path: Path
 ) -> None:
     count, go_on = 300, asyncio.Event()
     assert raise_limit(16 * count) >= 16 * count
 
     @origin.on(b"/events")
-    async def drip(request: Any) -> None:
+    async def drip(request: OriginRequest) -> None:
         await request.send(EVENTS)
         await request.reader.read()
 
     @origin.on(b"/poll")
-    async def think(request: Any) -> None:
+    async def think(request: OriginRequest) -> None:
         await request.read_body()
         await go_on.wait()
         await request.respond(b"item")

@@ -17,6 +17,9 @@ from neuro.engine.event_dispatcher import (
     FairRequestQueue,
 )
 from neuro.engine.settings import EdgeLimits
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 CROWD_COUNT = 200
 DEADLINE_S = 30
@@ -96,7 +99,7 @@ def test_requests_begin_while_the_loop_has_other_work() -> None:
 
 
 def send_request(
-    edge: Any, target: bytes, *lines: bytes, address: str = "127.0.0.1"
+    edge: Edge, target: bytes, *lines: bytes, address: str = "127.0.0.1"
 ) -> socket.socket:
     """Send a request without yielding to the loop, so that all wait for the next iteration."""
     client = socket.create_connection(("127.0.0.1", edge.service.port), source_address=(address, 0))
@@ -105,9 +108,9 @@ def send_request(
     return client
 
 
-def wait_for(edge: Any, name: str, count: int) -> None:
+def wait_for_requests(edge: Edge, count: int) -> None:
     end_s = time.monotonic() + DEADLINE_S
-    while edge.service.stats()[name] != count:
+    while edge.service.stats()["requests_in_flight"] != count:
         assert time.monotonic() < end_s
         time.sleep(0.001)
 
@@ -115,7 +118,7 @@ def wait_for(edge: Any, name: str, count: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_behind_proxy", [False, True])
 async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
-    start_edge: Any, origin: Any, until: Any, is_behind_proxy: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until, is_behind_proxy: bool
 ) -> None:
     origin.gives(b"/page", b"here", b"Cache-Control: no-store")
     trusted = ("127.0.0.1",) if is_behind_proxy else ()
@@ -125,12 +128,12 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
             # An IPv6 network counts as one client, however many addresses it uses.
             name = FORWARDED % (b"2001:db8:7:%x::1" % number)
             clients.append(send_request(edge, b"/page?%d" % number, name))
-        wait_for(edge, "requests_in_flight", CROWD_COUNT)
+        wait_for_requests(edge, CROWD_COUNT)
         if is_behind_proxy:
             clients.append(send_request(edge, b"/page?other", FORWARDED % b"2001:db8:8::1"))
         else:
             clients.append(send_request(edge, b"/page?other", address="127.0.0.2"))
-        wait_for(edge, "requests_in_flight", CROWD_COUNT + 1)
+        wait_for_requests(edge, CROWD_COUNT + 1)
         await until(lambda: len(origin.requests) == CROWD_COUNT + 1)
         order = [request.target for request in origin.requests]
         assert order.index(b"/page?other") < CROWD_COUNT / 4
@@ -139,12 +142,12 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
 
 
 async def test_a_queued_request_whose_client_has_left_is_never_sent(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     all_left = asyncio.Event()
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await all_left.wait()
         await request.respond(b"here", b"Cache-Control: no-store")
 
@@ -161,11 +164,13 @@ async def test_a_queued_request_whose_client_has_left_is_never_sent(
         assert [request.target for request in origin.requests] == [b"/page?first", b"/page?last"]
 
 
-async def test_collapsed_requests_resume_in_turns(start_edge: Any, origin: Any, until: Any) -> None:
+async def test_collapsed_requests_resume_in_turns(
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
+) -> None:
     all_wait = asyncio.Event()
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await all_wait.wait()
         # Each follower now fetches for itself, so the origin sees the order in which they resume.
         await request.respond(b"here", b"Cache-Control: no-store")

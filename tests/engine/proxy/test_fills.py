@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from typing import Any
 
 import pytest
+
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 MIB = 1 << 20
 FRESH = b"Cache-Control: max-age=600"
@@ -17,7 +20,9 @@ def pattern(length: int, seed: bytes = b"s") -> bytes:
     return (block * (length // len(block) + 1))[:length]
 
 
-async def test_miss_is_stored_and_then_hit_without_the_origin(edge: Any, origin: Any) -> None:
+async def test_miss_is_stored_and_then_hit_without_the_origin(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     first = await edge.get(b"/a")
     second = await edge.get(b"/a")
@@ -32,13 +37,13 @@ async def test_miss_is_stored_and_then_hit_without_the_origin(edge: Any, origin:
 @pytest.mark.parametrize("is_chunked", [False, True])
 @pytest.mark.slow
 async def test_two_hundred_clients_cause_one_request_and_read_while_it_fills(
-    edge: Any, origin: Any, until: Any, is_chunked: bool
+    edge: Edge, origin: ScriptedOrigin, until: Until, is_chunked: bool
 ) -> None:
     body = pattern(2 * MIB)
     half, go_on = len(body) // 2, asyncio.Event()
 
     @origin.on(b"/big")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if is_chunked:
             await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
             await request.send(b"Transfer-Encoding: chunked\r\n\r\n%x\r\n" % half)
@@ -83,11 +88,13 @@ async def test_two_hundred_clients_cause_one_request_and_read_while_it_fills(
     assert origin.counts[b"/big"] == 1
 
 
-async def test_fill_continues_when_its_client_leaves(edge: Any, origin: Any, until: Any) -> None:
+async def test_fill_continues_when_its_client_leaves(
+    edge: Edge, origin: ScriptedOrigin, until: Until
+) -> None:
     body, go_on = pattern(MIB), asyncio.Event()
 
     @origin.on(b"/left")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: %d\r\n\r\n" % len(body)
         )
@@ -107,12 +114,12 @@ async def test_fill_continues_when_its_client_leaves(edge: Any, origin: Any, unt
 
 
 async def test_client_that_leaves_before_the_head_does_not_stop_the_fill(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/early")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"late but stored", FRESH)
 
@@ -129,12 +136,12 @@ async def test_client_that_leaves_before_the_head_does_not_stop_the_fill(
 
 @pytest.mark.parametrize("is_chunked", [False, True])
 async def test_truncated_body_aborts_all_readers_and_is_not_stored(
-    edge: Any, origin: Any, until: Any, is_chunked: bool
+    edge: Edge, origin: ScriptedOrigin, until: Until, is_chunked: bool
 ) -> None:
     cut = asyncio.Event()
 
     @origin.on(b"/cut")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         framing = b"Transfer-Encoding: chunked" if is_chunked else b"Content-Length: 2000"
         data = b"3e8\r\n" + b"x" * 1000 + b"\r\n" if is_chunked else b"x" * 1000
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n" + framing + b"\r\n\r\n" + data)
@@ -161,10 +168,10 @@ async def test_truncated_body_aborts_all_readers_and_is_not_stored(
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 3_000])
 async def test_a_body_that_is_aborted_short_reaches_every_client_as_far_as_it_came(
-    edge: Any, origin: Any, size: int
+    edge: Edge, origin: ScriptedOrigin, size: int
 ) -> None:
     @origin.on(b"/short")
-    async def cut(request: Any) -> None:
+    async def cut(request: OriginRequest) -> None:
         head = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 9999\r\n\r\n"
         await request.send(head + b"x" * size)
         request.writer.close()
@@ -191,10 +198,10 @@ async def test_a_body_that_is_aborted_short_reaches_every_client_as_far_as_it_ca
     ],
 )
 async def test_malformed_response_is_a_502_and_is_not_stored(
-    edge: Any, origin: Any, response: bytes
+    edge: Edge, origin: ScriptedOrigin, response: bytes
 ) -> None:
     @origin.on(b"/bad")
-    async def bad(request: Any) -> None:
+    async def bad(request: OriginRequest) -> None:
         await request.send(response)
 
     reply = await edge.get(b"/bad")
@@ -207,10 +214,10 @@ async def test_malformed_response_is_a_502_and_is_not_stored(
 
 
 async def test_extra_bytes_after_the_response_are_neither_sent_nor_stored(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/extra")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: 5\r\n\r\nhello"
             b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\npoison"
@@ -224,13 +231,13 @@ async def test_extra_bytes_after_the_response_are_neither_sent_nor_stored(
 
 
 async def test_uncacheable_key_is_fetched_in_parallel_from_the_second_round(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
     go_on.set()
 
     @origin.on(b"/private")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"mine", b"Cache-Control: private")
 
@@ -244,13 +251,13 @@ async def test_uncacheable_key_is_fetched_in_parallel_from_the_second_round(
 
 
 async def test_readers_of_an_uncacheable_response_fetch_for_themselves(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
     number = iter(range(100))
 
     @origin.on(b"/mine")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"%d" % next(number), b"Cache-Control: no-store")
 
@@ -262,12 +269,12 @@ async def test_readers_of_an_uncacheable_response_fetch_for_themselves(
 
 
 async def test_unknown_length_beyond_the_limit_reaches_the_first_client_whole(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     body, go_on = pattern(3 * MIB), asyncio.Event()
 
     @origin.on(b"/endless")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
         await request.send(b"Transfer-Encoding: chunked\r\n\r\n")
         await request.send(b"5\r\n" + body[:5] + b"\r\n")
@@ -298,12 +305,12 @@ async def test_unknown_length_beyond_the_limit_reaches_the_first_client_whole(
 
 
 async def test_request_that_comes_after_the_overflow_fetches_for_itself(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: StartEdge, origin: ScriptedOrigin, until: Until
 ) -> None:
     body, go_on = pattern(2 * MIB), asyncio.Event()
 
     @origin.on(b"/over")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if origin.counts[b"/over"] > 1:
             await request.respond(b"mine", FRESH)
             return
@@ -323,7 +330,7 @@ async def test_request_that_comes_after_the_overflow_fetches_for_itself(
 
 
 async def test_body_larger_than_the_limit_is_streamed_and_not_stored(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     body = pattern(3 * MIB)
     origin.gives(b"/large", body, FRESH)
@@ -334,12 +341,14 @@ async def test_body_larger_than_the_limit_is_streamed_and_not_stored(
         assert edge.slab.stats()["objects_live"] == 0
 
 
-async def test_full_slab_passes_through_and_hits_continue(start_edge: Any, origin: Any) -> None:
+async def test_full_slab_passes_through_and_hits_continue(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     stop = asyncio.Event()
     origin.gives(b"/hot", b"hot", FRESH)
 
     @origin.on(b"/slow")
-    async def slow(request: Any) -> None:
+    async def slow(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: 4000000\r\n\r\n")
         await stop.wait()
         request.cut()
@@ -358,7 +367,7 @@ async def test_full_slab_passes_through_and_hits_continue(start_edge: Any, origi
 
 
 async def test_a_response_that_came_whole_is_stored_before_its_client_is_served(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/small", b"hello", FRESH)
     for number in range(20):
@@ -372,7 +381,7 @@ async def test_a_response_that_came_whole_is_stored_before_its_client_is_served(
 @pytest.mark.parametrize("is_chunked", [False, True])
 @pytest.mark.slow
 async def test_slow_fills_leave_space_for_hot_objects(
-    start_edge: Any, origin: Any, is_chunked: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, is_chunked: bool
 ) -> None:
     """Enough concurrent cold files to fill the cache, none of which completes."""
     wanted = [b"/wanted%d" % number for number in range(4)]
@@ -390,7 +399,7 @@ async def test_slow_fills_leave_space_for_hot_objects(
         for number in range(24):
 
             @origin.on(b"/cold%d" % number)
-            async def respond(request: Any) -> None:
+            async def respond(request: OriginRequest) -> None:
                 await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
                 await request.send(framing + b"\r\n\r\n" + begin)
                 await go_on.wait()

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from tests.engine.engine_driver import listen_settings
-from tests.support.edge import CALM, poll_until
+from tests.support.edge import CALM, StartEdge, poll_until
 from tests.support.peer_cluster import run_cluster
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import FRESH
@@ -29,7 +28,7 @@ QUIET = replace(CALM, between_bytes_ms=100)
     [b"text/event-stream; charset=utf-8", b"application/x-ndjson", b"text/plain\r\n" + FRESH],
 )
 async def test_response_without_a_length_may_be_silent_for_longer_than_one_with_a_length(
-    origin: ScriptedOrigin, start_edge: Any, lines: bytes, node_count: int
+    origin: ScriptedOrigin, start_edge: StartEdge, lines: bytes, node_count: int
 ) -> None:
     origin.on(b"/events")(lambda request: request.send(HEAD % lines + EVENT))
     origin.on(b"/page")(lambda r: r.send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na"))
@@ -53,7 +52,7 @@ async def test_response_without_a_length_may_be_silent_for_longer_than_one_with_
     ("media_type", "idle_timeout_ms"), [(b"text/plain", 600), (b"text/html", 600_000)]
 )
 async def test_stalled_fill_ends_after_the_idle_timeout_or_earlier_if_it_is_a_page(
-    origin: ScriptedOrigin, start_edge: Any, media_type: bytes, idle_timeout_ms: int
+    origin: ScriptedOrigin, start_edge: StartEdge, media_type: bytes, idle_timeout_ms: int
 ) -> None:
     may_start = asyncio.Event()
 
@@ -76,7 +75,7 @@ async def test_stalled_fill_ends_after_the_idle_timeout_or_earlier_if_it_is_a_pa
 
 
 async def test_quiet_stream_frees_its_origin_slot_and_ends_when_its_client_leaves(
-    origin: ScriptedOrigin, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     has_ended = asyncio.Event()
 
@@ -99,9 +98,11 @@ async def test_quiet_stream_frees_its_origin_slot_and_ends_when_its_client_leave
         await has_ended.wait()
 
 
-async def test_client_with_all_stream_slots_loses_its_newest(start_edge: Any, origin: Any) -> None:
+async def test_client_with_all_stream_slots_loses_its_newest(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/events")
-    async def stream(request: Any) -> None:
+    async def stream(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n")
         await request.reader.read()
 

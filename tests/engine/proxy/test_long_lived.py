@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import socket
 import subprocess
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
@@ -17,7 +17,7 @@ from websockets.exceptions import ConnectionClosed
 from neuro.config.sites.access import LimitsConfig
 from tests.engine.proxy.websocket_chat import WAIT_S, run_chat, say
 from tests.engine.proxy_driver import UPGRADE_HEADERS, read_exactly, run_proxy
-from tests.support.edge import Client, Edge, site_rules
+from tests.support.edge import Client, Edge, StartEdge, site_rules
 from tests.support.ports import reserve_port
 from tests.support.programs import find_program
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
@@ -85,7 +85,7 @@ async def wait_for(port: int) -> None:
 async def chain(
     tmp_path: Path,
     origin: ScriptedOrigin,
-    start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]],
+    start_edge: StartEdge,
 ) -> AsyncIterator[Chain]:
     front, back = reserve_port(), reserve_port()
     async with run_chat() as chat, start_edge(f"http://127.0.0.1:{back}") as edge:

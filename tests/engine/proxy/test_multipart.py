@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from email.parser import BytesParser
 from typing import Any
 
 import pytest
 
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.video import SLICE, Video
 
 BODY = bytes(range(256)) * 400
@@ -43,7 +44,7 @@ def part(body: bytes, first: int, last: int) -> tuple[bytes, bytes]:
 
 
 async def test_section_15_3_7_2_several_ranges_are_parts_of_one_body(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     origin.gives(b"/a", BODY, *LINES)
     await edge.get(b"/a")
@@ -71,7 +72,7 @@ async def test_section_15_3_7_2_several_ranges_are_parts_of_one_body(
     ],
 )
 async def test_ranges_that_come_to_one_are_served_as_one(
-    origin: Any, edge: Any, value: bytes, content_range: bytes
+    origin: ScriptedOrigin, edge: Edge, value: bytes, content_range: bytes
 ) -> None:
     origin.gives(b"/a", BODY, *LINES)
     await edge.get(b"/a")
@@ -86,7 +87,7 @@ async def test_ranges_that_come_to_one_are_served_as_one(
     "value", [b",".join([b"0-"] * 1000), b"0-1,x-3", b"5-4,0-1", b",".join([b"1-2"] * 65)]
 )
 async def test_too_many_or_malformed_ranges_get_the_whole_once(
-    origin: Any, edge: Any, value: bytes
+    origin: ScriptedOrigin, edge: Edge, value: bytes
 ) -> None:
     origin.gives(b"/a", BODY, *LINES)
     await edge.get(b"/a")
@@ -94,14 +95,16 @@ async def test_too_many_or_malformed_ranges_get_the_whole_once(
     assert (reply.status, reply.body) == (200, BODY)
 
 
-async def test_ranges_that_all_lie_outside_are_not_satisfiable(origin: Any, edge: Any) -> None:
+async def test_ranges_that_all_lie_outside_are_not_satisfiable(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     origin.gives(b"/a", BODY, *LINES)
     await edge.get(b"/a")
     reply = await edge.get(b"/a", b"Range: bytes=999999-,888888-999999")
     assert (reply.status, reply.get(b"content-range")) == (416, b"bytes */102400")
 
 
-async def test_if_range_guards_several_ranges_too(origin: Any, edge: Any) -> None:
+async def test_if_range_guards_several_ranges_too(origin: ScriptedOrigin, edge: Edge) -> None:
     origin.gives(b"/a", BODY, *LINES)
     await edge.get(b"/a")
     lines = (b"Range: bytes=0-9,500-509",)
@@ -111,9 +114,9 @@ async def test_if_range_guards_several_ranges_too(origin: Any, edge: Any) -> Non
     assert (await edge.get(b"/a", *lines, b'If-None-Match: "a"')).status == 304
 
 
-async def test_parts_of_a_cold_body_come_from_its_fill(origin: Any, edge: Any) -> None:
+async def test_parts_of_a_cold_body_come_from_its_fill(origin: ScriptedOrigin, edge: Edge) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(BODY, *LINES)
 
     reply = await edge.get(b"/a", b"Range: bytes=0-9,90000-90009")
@@ -121,7 +124,7 @@ async def test_parts_of_a_cold_body_come_from_its_fill(origin: Any, edge: Any) -
 
 
 async def test_parts_of_a_video_come_from_slices(
-    origin: Any, start_edge: Callable[..., Any]
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     video = Video(origin, 40 * SLICE)
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=1 << 20) as edge:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
+from tests.support.edge import StartEdge
 from tests.support.nginx import Nginx, nginx, wait_for
 
 __all__ = ["nginx"]  # A fixture.
@@ -14,7 +13,7 @@ pytestmark = pytest.mark.needs("nginx")
 
 
 async def test_nginx_origin_is_cached_validated_and_kept_alive(
-    start_edge: Any, nginx: Nginx
+    start_edge: StartEdge, nginx: Nginx
 ) -> None:
     await wait_for(nginx.port)
     large = bytes(range(256)) * 8_192
@@ -36,7 +35,7 @@ async def test_nginx_origin_is_cached_validated_and_kept_alive(
     assert served.count("/stale/b.bin 304") == 2
 
 
-async def test_nginx_gzip_variants_are_kept_apart(start_edge: Any, nginx: Nginx) -> None:
+async def test_nginx_gzip_variants_are_kept_apart(start_edge: StartEdge, nginx: Nginx) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url) as edge:
         for _ in range(2):

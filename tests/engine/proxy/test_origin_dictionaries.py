@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
+from tests.support.edge import StartEdge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
 
 
 @pytest.mark.parametrize("vary", [b"Accept-Encoding", b"Available-Dictionary"])
 async def test_deltas_of_the_origin_are_cached_for_each_dictionary(
-    origin: ScriptedOrigin, start_edge: Any, vary: bytes
+    origin: ScriptedOrigin, start_edge: StartEdge, vary: bytes
 ) -> None:
     @origin.on(b"/own")
     async def respond(request: OriginRequest) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from typing import Any
 
 import pytest
 
 from neuro.engine.settings import UpstreamTimeouts
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 MIB = 1 << 20
 HUGE = (
@@ -45,7 +47,7 @@ ODD_LINES = (
 
 
 async def test_forwarded_request_names_the_client_and_drops_spoofed_headers(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/f", b"x")
     await edge.get(
@@ -82,7 +84,9 @@ async def test_forwarded_request_names_the_client_and_drops_spoofed_headers(
         assert request.get(name) is None, name
 
 
-async def test_response_loses_hop_by_hop_headers_and_gains_via(edge: Any, origin: Any) -> None:
+async def test_response_loses_hop_by_hop_headers_and_gains_via(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     origin.gives(
         b"/g",
         b"x",
@@ -99,14 +103,14 @@ async def test_response_loses_hop_by_hop_headers_and_gains_via(edge: Any, origin
     assert reply.get(b"date") is not None
 
 
-async def test_loop_is_served_with_508(edge: Any, origin: Any) -> None:
+async def test_loop_is_served_with_508(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/loop", b"x")
     reply = await edge.get(b"/loop", *[b"CDN-Loop: other, neurocache-1; x=1"] * 4)
     assert reply.status == 508
     assert origin.requests == []
 
 
-async def test_node_without_a_site_says_what_to_do(start_edge: Any) -> None:
+async def test_node_without_a_site_says_what_to_do(start_edge: StartEdge) -> None:
     async with start_edge(None) as edge:
         reply = await edge.get(b"/any")
         assert reply.status == 404
@@ -114,14 +118,16 @@ async def test_node_without_a_site_says_what_to_do(start_edge: Any) -> None:
 
 
 @pytest.mark.parametrize("method", [b"TRACE", b"CONNECT"])
-async def test_methods_that_a_proxy_must_not_pass_on(edge: Any, origin: Any, method: bytes) -> None:
+async def test_methods_that_a_proxy_must_not_pass_on(
+    edge: Edge, origin: ScriptedOrigin, method: bytes
+) -> None:
     target = b"site.test:443" if method == b"CONNECT" else b"/"
     reply = await edge.request(method, target)
     assert reply.status in (400, 405, 501)
     assert origin.requests == []
 
 
-async def test_upgrade_is_served_without_switching(edge: Any, origin: Any) -> None:
+async def test_upgrade_is_served_without_switching(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/ws", b"plain", b"Cache-Control: no-store")
     client = await edge.connect()
     client.send(b"GET", b"/ws", [b"Connection: Upgrade", b"Upgrade: websocket"])
@@ -133,12 +139,14 @@ async def test_upgrade_is_served_without_switching(edge: Any, origin: Any) -> No
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_request_body_is_streamed_whole(edge: Any, origin: Any, is_chunked: bool) -> None:
+async def test_request_body_is_streamed_whole(
+    edge: Edge, origin: ScriptedOrigin, is_chunked: bool
+) -> None:
     body = bytes(range(256)) * 4096 * 3
     received = []
 
     @origin.on(b"/up")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         received.append(await request.read_body())
         await request.respond(b"thanks")
 
@@ -163,15 +171,15 @@ async def test_request_body_is_streamed_whole(edge: Any, origin: Any, is_chunked
 
 
 async def test_continue_comes_from_the_origin_and_a_rejection_without_it(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/yes")
-    async def accept(request: Any) -> None:
+    async def accept(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 100 Continue\r\n\r\n")
         await request.respond(await request.read_body())
 
     @origin.on(b"/no")
-    async def refuse(request: Any) -> None:
+    async def refuse(request: OriginRequest) -> None:
         await request.respond(b"no", b"Connection: close", status=b"417 Expectation Failed")
 
     lines = [b"Expect: 100-continue", b"Content-Length: 4"]
@@ -187,9 +195,11 @@ async def test_continue_comes_from_the_origin_and_a_rejection_without_it(
 
 
 @pytest.mark.needs("curl")
-async def test_early_hints_are_passed_on_before_the_response(edge: Any, origin: Any) -> None:
+async def test_early_hints_are_passed_on_before_the_response(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/hints")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n")
         await request.respond(b"page")
 
@@ -214,10 +224,10 @@ async def test_early_hints_are_passed_on_before_the_response(edge: Any, origin: 
     [(b"", 504), (b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhe", 200)],
 )
 async def test_silent_origin_runs_into_its_deadlines(
-    start_edge: Any, origin: Any, script: bytes, status: int
+    start_edge: StartEdge, origin: ScriptedOrigin, script: bytes, status: int
 ) -> None:
     @origin.on(b"/mute")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(script)
         await request.reader.read()
 
@@ -230,7 +240,7 @@ async def test_silent_origin_runs_into_its_deadlines(
         assert reply.is_whole == (status == 504)
 
 
-async def test_dead_origin_is_a_502_while_hits_continue(edge: Any, origin: Any) -> None:
+async def test_dead_origin_is_a_502_while_hits_continue(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/hit", b"still here", b"Cache-Control: max-age=600")
     await edge.get(b"/hit")
     await origin.stop()
@@ -240,12 +250,14 @@ async def test_dead_origin_is_a_502_while_hits_continue(edge: Any, origin: Any) 
 
 
 @pytest.mark.slow
-async def test_large_uncacheable_body_passes_at_the_readers_pace(edge: Any, origin: Any) -> None:
+async def test_large_uncacheable_body_passes_at_the_readers_pace(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     total, sent = 192 * MIB, 0
     block = b"z" * 65_536
 
     @origin.on(b"/huge")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         nonlocal sent
         await request.send(
             b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nContent-Length: %d\r\n\r\n" % total
@@ -272,12 +284,12 @@ async def test_large_uncacheable_body_passes_at_the_readers_pace(edge: Any, orig
 
 
 async def test_client_that_leaves_an_uncacheable_body_ends_the_origins_work(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     is_cut = asyncio.Event()
 
     @origin.on(b"/drip")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\nx")
         await request.wait_until_closed()
         is_cut.set()
@@ -291,11 +303,13 @@ async def test_client_that_leaves_an_uncacheable_body_ends_the_origins_work(
     await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
 
 
-async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, origin: Any) -> None:
+async def test_client_that_leaves_an_upload_ends_the_forwarded_one(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     is_cut = asyncio.Event()
 
     @origin.on(b"/up")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.wait_until_closed()
         is_cut.set()
 
@@ -311,7 +325,7 @@ async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, or
 
 
 async def test_handler_that_fails_responses_500_and_the_node_lives_on(
-    edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
+    edge: Edge, origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def explode(*_args: object, **_options: object) -> None:
         raise ZeroDivisionError
@@ -324,11 +338,13 @@ async def test_handler_that_fails_responses_500_and_the_node_lives_on(
     assert edge.service.stats()["handler_failures"] == 1
 
 
-async def test_drain_finishes_what_is_in_flight(edge: Any, origin: Any, until: Any) -> None:
+async def test_drain_finishes_what_is_in_flight(
+    edge: Edge, origin: ScriptedOrigin, until: Until
+) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/last")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"done")
 
@@ -343,7 +359,7 @@ async def test_drain_finishes_what_is_in_flight(edge: Any, origin: Any, until: A
 
 @pytest.mark.parametrize("is_refused_by_object_api", [False, True])
 async def test_unread_body_of_a_rejected_request_is_never_a_request(
-    start_edge: Any, is_refused_by_object_api: bool
+    start_edge: StartEdge, is_refused_by_object_api: bool
 ) -> None:
     smuggled = b"PUT /cache/smuggled HTTP/1.1\r\nHost: site.test\r\nContent-Length: 1\r\n\r\nx"
     target = b"/cache/" if is_refused_by_object_api else b"/unknown"
@@ -363,13 +379,13 @@ async def test_unread_body_of_a_rejected_request_is_never_a_request(
 
 @pytest.mark.slow
 async def test_thousand_clients_on_a_cold_url_cause_one_request(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
     body = b"m" * 100_000
 
     @origin.on(b"/cold")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(body, b"Cache-Control: max-age=600")
 
@@ -389,13 +405,15 @@ async def test_thousand_clients_on_a_cold_url_cause_one_request(
 
 
 @pytest.mark.slow
-async def test_odd_heads_are_served_or_a_502_and_never_a_500(edge: Any, origin: Any) -> None:
+async def test_odd_heads_are_served_or_a_502_and_never_a_500(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     """A failure prints the response headers."""
     chance = random.Random(1)
     heads: dict[bytes, bytes] = {}
 
     @origin.on(b"/odd")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(heads[request.target])
         request.writer.close()
 
@@ -418,10 +436,10 @@ async def test_odd_heads_are_served_or_a_502_and_never_a_500(edge: Any, origin: 
 
 
 async def test_a_502_leaves_its_reason_in_the_log_a_few_times(
-    edge: Any, origin: Any, caplog: pytest.LogCaptureFixture
+    edge: Edge, origin: ScriptedOrigin, caplog: pytest.LogCaptureFixture
 ) -> None:
     @origin.on(b"/bad")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Length: 18446744073709551616\r\n\r\n")
 
     with caplog.at_level(logging.WARNING, "neuro.edge"):

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
+
+from tests.support.edge import Edge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=60"
 TARGET = b"Content-Location: /x"
@@ -27,10 +28,10 @@ TARGET = b"Content-Location: /x"
     ],
 )
 async def test_response_is_stored_only_if_it_is_fresh_and_names_the_target(
-    edge: Any, origin: Any, status: int, lines: tuple[bytes, ...], is_stored: bool
+    edge: Edge, origin: ScriptedOrigin, status: int, lines: tuple[bytes, ...], is_stored: bool
 ) -> None:
     @origin.on(b"/x")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(b"posted", *lines, status=b"%d Status" % status)
 
     assert (await edge.request(b"POST", b"/x", body=b"ab")).body == b"posted"

@@ -11,7 +11,7 @@ import pytest
 from neuro.config.sites.rules import ErrorPage
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, StatusRange
-from tests.support.edge import Edge
+from tests.support.edge import Edge, StartEdge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=3600"
@@ -171,7 +171,7 @@ async def test_stale_page_is_served_if_the_application_behind_a_proxy_is_down(
 
 @pytest.mark.parametrize(("replaces", "replaced"), [(None, {502, 504}), (False, set())])
 async def test_error_page_replaces_only_proxy_errors(
-    start_edge: Any,
+    start_edge: StartEdge,
     origin: ScriptedOrigin,
     tmp_path: Path,
     replaces: bool | None,

@@ -20,8 +20,10 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from tests.support.content_codings import DECODERS
+from tests.support.edge import Edge, StartEdge
 from tests.support.peer_cluster import run_cluster
 from tests.support.ranges import Span, parse_range
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 BODY = b"".join(b"%d bottles of beer on the wall\n" % number for number in range(6_000))
 SLICE = 65_536
@@ -80,7 +82,7 @@ PATHS = (
 
 @contextlib.asynccontextmanager
 async def run_path(
-    path: Path, start_edge: Any, origin: Any
+    path: Path, start_edge: StartEdge, origin: ScriptedOrigin
 ) -> AsyncIterator[Callable[[bytes], Any]]:
     """Yield a function that returns the edge to use for a target."""
     rules = SiteConfig(
@@ -105,13 +107,15 @@ def digest_of(body: bytes) -> bytes:
     return b"sha-256=:" + base64.b64encode(hashlib.sha256(body).digest()) + b":"
 
 
-def give(origin: Any, path: Path, body: bytes, *lines: bytes, digest: bytes = b"") -> None:
+def give(
+    origin: ScriptedOrigin, path: Path, body: bytes, *lines: bytes, digest: bytes = b""
+) -> None:
     """Program an origin that supports ranges and conditional requests."""
     etag = b'"v1"'
     digest = digest or digest_of(body)
 
     @origin.on(path.target)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         own = [*path.lines, b"ETag: " + etag, b"Accept-Ranges: bytes", *lines]
         tags = request.get(b"if-none-match") or b""
         if etag in tags:
@@ -134,7 +138,7 @@ def give(origin: Any, path: Path, body: bytes, *lines: bytes, digest: bytes = b"
 Promise = Callable[[Path, Any, Any], Any]
 
 
-async def keeps_the_body(path: Path, edge: Any, origin: Any) -> None:
+async def keeps_the_body(path: Path, edge: Edge, origin: ScriptedOrigin) -> None:
     give(origin, path, BODY)
     for is_again in (False, True):
         reply = await edge.get(path.target, *path.request_headers)
@@ -146,11 +150,11 @@ async def keeps_the_body(path: Path, edge: Any, origin: Any) -> None:
         assert any(word in reply.cache_status for word in (b"hit", b"fwd-status=304")) is is_hit
 
 
-async def streams_each_event(path: Path, edge: Any, origin: Any) -> None:
+async def streams_each_event(path: Path, edge: Edge, origin: ScriptedOrigin) -> None:
     heard = asyncio.Event()
 
     @origin.on(path.target)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         head = [b"HTTP/1.1 200 OK", *path.lines, b"Transfer-Encoding: chunked"]
         # An event stream is never compressed, so other text stands in for it.
         media_type = b"text/plain" if path.coding else b"text/event-stream"
@@ -180,9 +184,9 @@ async def streams_each_event(path: Path, edge: Any, origin: Any) -> None:
     client.close()
 
 
-async def cuts_what_breaks_off(path: Path, edge: Any, origin: Any) -> None:
+async def cuts_what_breaks_off(path: Path, edge: Edge, origin: ScriptedOrigin) -> None:
     @origin.on(path.target)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         head = [b"HTTP/1.1 200 OK", *path.lines, b"Content-Length: %d" % len(BODY)]
         await request.send(b"\r\n".join(head) + b"\r\n\r\n" + BODY[:-1])
         request.cut()
@@ -193,7 +197,9 @@ async def cuts_what_breaks_off(path: Path, edge: Any, origin: Any) -> None:
     assert path.decode(await edge.get(path.target, *path.request_headers)) == BODY
 
 
-async def is_consistent_for_head_and_conditionals(path: Path, edge: Any, origin: Any) -> None:
+async def is_consistent_for_head_and_conditionals(
+    path: Path, edge: Edge, origin: ScriptedOrigin
+) -> None:
     give(origin, path, BODY)
     names = (b"etag", b"vary", b"content-encoding", b"content-type", b"cache-control")
     early = await edge.request(b"HEAD", path.target, *path.request_headers)
@@ -204,13 +210,15 @@ async def is_consistent_for_head_and_conditionals(path: Path, edge: Any, origin:
         assert head.get(b"content-length") in (None, b"%d" % len(reply.body))
     for target in (path.target, path.target + b"?new", path.target + b"?new"):
         same = await edge.get(
-            target, *path.request_headers, b"If-None-Match: " + reply.get(b"etag")
+            target, *path.request_headers, b"If-None-Match: " + reply.require(b"etag")
         )
         assert (same.status, same.get(b"etag")) == (304, reply.get(b"etag"))
         assert same.get(b"vary") == reply.get(b"vary")
 
 
-async def serves_ranges_of_the_uncompressed_body(path: Path, edge: Any, origin: Any) -> None:
+async def serves_ranges_of_the_uncompressed_body(
+    path: Path, edge: Edge, origin: ScriptedOrigin
+) -> None:
     give(origin, path, BODY)
     whole = await edge.get(path.target, *path.request_headers)
     for value in (b"bytes=10-19", b"bytes=10-19,30-39", b"bytes=%d-" % (1 << 30)):
@@ -224,14 +232,14 @@ async def serves_ranges_of_the_uncompressed_body(path: Path, edge: Any, origin: 
         else:
             assert (part.status, value) == (416, b"bytes=%d-" % (1 << 30))
     # A client that has a prefix must never get the remainder of different bytes.
-    tag = whole.get(b"etag")
+    tag = whole.require(b"etag")
     rest = await edge.get(
         path.target, *path.request_headers, b"Range: bytes=100-", b"If-Range: " + tag
     )
     assert rest.body == (whole.body[100:] if rest.status == 206 else BODY)
 
 
-async def joins_parts_and_the_whole(path: Path, edge: Any, origin: Any) -> None:
+async def joins_parts_and_the_whole(path: Path, edge: Edge, origin: ScriptedOrigin) -> None:
     give(origin, path, BODY)
     for value in (b"bytes=0-99999", b"bytes=100000-", b"bytes=-1", b"bytes=70000-130000"):
         part = await edge.get(path.target, *path.request_headers, b"Range: " + value)
@@ -248,14 +256,18 @@ async def joins_parts_and_the_whole(path: Path, edge: Any, origin: Any) -> None:
         assert whole.get(b"content-digest") in (None, digest_of(whole.body))
 
 
-async def keeps_nothing_whose_digest_is_wrong(path: Path, edge: Any, origin: Any) -> None:
+async def keeps_nothing_whose_digest_is_wrong(
+    path: Path, edge: Edge, origin: ScriptedOrigin
+) -> None:
     give(origin, path, BODY[: SLICE // 2], digest=digest_of(b"other"))
     for count in (1, 2):
         await edge.get(path.target, *path.request_headers)
         assert origin.counts[path.target] >= count
 
 
-async def transforms_nothing_against_the_origins_will(path: Path, edge: Any, origin: Any) -> None:
+async def transforms_nothing_against_the_origins_will(
+    path: Path, edge: Edge, origin: ScriptedOrigin
+) -> None:
     give(origin, path, BODY, b"Cache-Control: no-transform")
     for _ in range(2):
         reply = await edge.get(path.target, *path.request_headers)
@@ -263,7 +275,9 @@ async def transforms_nothing_against_the_origins_will(path: Path, edge: Any, ori
         assert reply.get(b"etag") == b'"v1"'
 
 
-async def transforms_nothing_against_the_clients_will(path: Path, edge: Any, origin: Any) -> None:
+async def transforms_nothing_against_the_clients_will(
+    path: Path, edge: Edge, origin: ScriptedOrigin
+) -> None:
     give(origin, path, BODY)
     for line in (b"Cache-Control: max-age=9", b"Cache-Control: no-transform") * 2:
         reply = await edge.get(path.target, *path.request_headers, line)
@@ -271,7 +285,7 @@ async def transforms_nothing_against_the_clients_will(path: Path, edge: Any, ori
         assert DECODERS[reply.get(b"content-encoding")]()(reply.body) == BODY
 
 
-async def sends_empty_bodies(path: Path, edge: Any, origin: Any) -> None:
+async def sends_empty_bodies(path: Path, edge: Edge, origin: ScriptedOrigin) -> None:
     give(origin, path, b"")
     for _ in range(2):
         reply = await edge.get(path.target, *path.request_headers)
@@ -294,7 +308,9 @@ PROMISES: tuple[Promise, ...] = (
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.name)
 @pytest.mark.slow
-async def test_invariant_holds_on_every_path(path: Path, start_edge: Any, origin: Any) -> None:
+async def test_invariant_holds_on_every_path(
+    path: Path, start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     async with run_path(path, start_edge, origin) as edge_for:
         for promise in PROMISES:
             target = b"/" + promise.__name__.encode()

@@ -5,20 +5,22 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from typing import Any
 
 import pytest
 
 from neuro.engine.http.dates import format_date, parse_date_s
+from tests.support.edge import Edge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 FRESH = b"Cache-Control: max-age=600"
 BODY = os.urandom(300_000)
 OLD = b"Last-Modified: " + format_date(int(time.time()) - 864_000)
 
 
-async def test_vary_keeps_variants_apart_and_hits_each(edge: Any, origin: Any) -> None:
+async def test_vary_keeps_variants_apart_and_hits_each(edge: Edge, origin: ScriptedOrigin) -> None:
     @origin.on(b"/v")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         language = request.get(b"accept-language") or b"none"
         await request.respond(b"in " + language, FRESH, b"Vary: Accept-Language")
 
@@ -29,11 +31,13 @@ async def test_vary_keeps_variants_apart_and_hits_each(edge: Any, origin: Any) -
     assert origin.counts[b"/v"] == 3
 
 
-async def test_readers_of_another_variant_get_their_own(edge: Any, origin: Any, until: Any) -> None:
+async def test_readers_of_another_variant_get_their_own(
+    edge: Edge, origin: ScriptedOrigin, until: Until
+) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/v")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(request.get(b"x-kind") or b"", FRESH, b"Vary: X-Kind")
 
@@ -47,7 +51,7 @@ async def test_readers_of_another_variant_get_their_own(edge: Any, origin: Any, 
     assert origin.counts[b"/v"] <= 4
 
 
-async def test_vary_star_is_never_reused(edge: Any, origin: Any) -> None:
+async def test_vary_star_is_never_reused(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/star", b"x", FRESH, b"Vary: *")
     for count in (1, 2):
         await edge.get(b"/star")
@@ -56,12 +60,12 @@ async def test_vary_star_is_never_reused(edge: Any, origin: Any) -> None:
 
 @pytest.mark.parametrize("extra", [[], [b"X-New: 1"]])
 async def test_stale_object_is_revalidated_and_a_304_freshens_it(
-    edge: Any, origin: Any, extra: list[bytes]
+    edge: Edge, origin: ScriptedOrigin, extra: list[bytes]
 ) -> None:
     body = b"b" * 300_000
 
     @origin.on(b"/r")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"if-none-match") == b'"1"':
             lines = [b"HTTP/1.1 304 Not Modified", b'ETag: "1"', FRESH, *extra, b"", b""]
             await request.send(b"\r\n".join(lines))
@@ -78,11 +82,13 @@ async def test_stale_object_is_revalidated_and_a_304_freshens_it(
     assert third.get(b"x-new") == (b"1" if extra else None)
 
 
-async def test_validator_that_no_longer_holds_brings_the_new_body(edge: Any, origin: Any) -> None:
+async def test_validator_that_no_longer_holds_brings_the_new_body(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     version = iter((b"1", b"2"))
 
     @origin.on(b"/r")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         tag = next(version)
         await request.respond(b"v" + tag, b"Cache-Control: max-age=0", b'ETag: "' + tag + b'"')
 
@@ -92,7 +98,7 @@ async def test_validator_that_no_longer_holds_brings_the_new_body(edge: Any, ori
 
 
 async def test_client_conditional_is_served_on_miss_hit_and_revalidation(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/c", b"body", FRESH, b'ETag: "1"')
     miss = await edge.get(b"/c", b'If-None-Match: "1"')
@@ -105,10 +111,10 @@ async def test_client_conditional_is_served_on_miss_hit_and_revalidation(
 
 @pytest.mark.parametrize("is_chunked", [False, True])
 async def test_cacheable_head_is_forwarded_and_causes_no_other_request(
-    edge: Any, origin: Any, until: Any, is_chunked: bool
+    edge: Edge, origin: ScriptedOrigin, until: Until, is_chunked: bool
 ) -> None:
     @origin.on(b"/h")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if is_chunked:
             await request.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n")
             body = b"4\r\nbody\r\n0\r\n\r\n" * (request.method == b"GET")
@@ -126,7 +132,7 @@ async def test_cacheable_head_is_forwarded_and_causes_no_other_request(
     assert [request.method for request in origin.requests] == [b"HEAD", b"GET"]
 
 
-async def test_uncacheable_head_is_forwarded_as_head(edge: Any, origin: Any) -> None:
+async def test_uncacheable_head_is_forwarded_as_head(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/h", b"body", b"Cache-Control: no-store")
     for _ in range(3):
         reply = await edge.request(b"HEAD", b"/h")
@@ -135,10 +141,10 @@ async def test_uncacheable_head_is_forwarded_as_head(edge: Any, origin: Any) -> 
 
 
 async def test_range_on_a_miss_is_forwarded_and_does_not_pull_the_whole(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/range")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"range") == b"bytes=2-3":
             await request.respond(
                 b"cd",
@@ -161,13 +167,13 @@ async def test_range_on_a_miss_is_forwarded_and_does_not_pull_the_whole(
 
 
 async def test_stale_while_revalidate_serves_at_once_and_requests_once(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
     go_on.set()
 
     @origin.on(b"/swr")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(
             b"%d" % origin.counts[b"/swr"], b"Cache-Control: max-age=0, stale-while-revalidate=60"
@@ -188,12 +194,12 @@ async def test_stale_while_revalidate_serves_at_once_and_requests_once(
 
 @pytest.mark.parametrize("failure", ["status", "cut", "down"])
 async def test_stale_if_error_responses_when_the_origin_fails(
-    edge: Any, origin: Any, failure: str
+    edge: Edge, origin: ScriptedOrigin, failure: str
 ) -> None:
     is_broken = False
 
     @origin.on(b"/sie")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if not is_broken:
             await request.respond(b"good", b"Cache-Control: max-age=0, stale-if-error=60")
         elif failure == "status":
@@ -211,7 +217,9 @@ async def test_stale_if_error_responses_when_the_origin_fails(
     assert b"detail=" in reply.cache_status
 
 
-async def test_must_revalidate_forbids_the_stale_response(edge: Any, origin: Any) -> None:
+async def test_must_revalidate_forbids_the_stale_response(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     origin.gives(
         b"/must",
         b"good",
@@ -224,12 +232,12 @@ async def test_must_revalidate_forbids_the_stale_response(edge: Any, origin: Any
 
 
 async def test_failed_leader_fails_its_readers_without_a_storm(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/storm")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.send(b"nonsense\r\n\r\n")
 
@@ -242,7 +250,7 @@ async def test_failed_leader_fails_its_readers_without_a_storm(
 
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"DELETE", b"PATCH", b"WEIRD"])
 async def test_unsafe_request_invalidates_what_is_stored(
-    edge: Any, origin: Any, method: bytes
+    edge: Edge, origin: ScriptedOrigin, method: bytes
 ) -> None:
     origin.gives(b"/u", b"x", FRESH)
     await edge.get(b"/u")
@@ -251,9 +259,11 @@ async def test_unsafe_request_invalidates_what_is_stored(
     assert origin.counts[b"/u"] == 3
 
 
-async def test_failed_unsafe_request_invalidates_nothing(edge: Any, origin: Any) -> None:
+async def test_failed_unsafe_request_invalidates_nothing(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/u")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         is_get = request.method == b"GET"
         await request.respond(b"x", FRESH, status=b"200 OK" if is_get else b"403 Forbidden")
 
@@ -264,12 +274,12 @@ async def test_failed_unsafe_request_invalidates_nothing(edge: Any, origin: Any)
 
 
 async def test_post_during_a_fill_keeps_the_fill_out_of_the_slab(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/race")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.method == b"POST":
             await request.respond(b"done")
             return
@@ -285,9 +295,11 @@ async def test_post_during_a_fill_keeps_the_fill_out_of_the_slab(
     assert edge.slab.stats()["objects_live"] == 0
 
 
-async def test_authorized_response_is_not_given_to_others(edge: Any, origin: Any) -> None:
+async def test_authorized_response_is_not_given_to_others(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/auth")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(request.get(b"authorization") or b"anonymous", FRESH)
 
     secret = await edge.get(b"/auth", b"Authorization: Basic c2VjcmV0")
@@ -296,16 +308,16 @@ async def test_authorized_response_is_not_given_to_others(edge: Any, origin: Any
     assert (await edge.get(b"/auth", b"Authorization: Basic eA==")).body == b"Basic eA=="
 
 
-async def test_set_cookie_is_passed_on_and_never_stored(edge: Any, origin: Any) -> None:
+async def test_set_cookie_is_passed_on_and_never_stored(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/cookie", b"x", FRESH, b"Set-Cookie: id=1")
     for count in (1, 2):
         assert (await edge.get(b"/cookie")).get(b"set-cookie") == b"id=1"
         assert origin.counts[b"/cookie"] == count
 
 
-async def test_no_content_is_stored_and_hit(edge: Any, origin: Any) -> None:
+async def test_no_content_is_stored_and_hit(edge: Edge, origin: ScriptedOrigin) -> None:
     @origin.on(b"/empty")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 204 No Content\r\n" + FRESH + b"\r\n\r\n")
 
     for _ in range(3):
@@ -313,9 +325,11 @@ async def test_no_content_is_stored_and_hit(edge: Any, origin: Any) -> None:
     assert origin.counts[b"/empty"] == 1
 
 
-async def test_empty_body_of_unknown_length_is_stored_and_hit(edge: Any, origin: Any) -> None:
+async def test_empty_body_of_unknown_length_is_stored_and_hit(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/zero")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
         )
@@ -327,10 +341,10 @@ async def test_empty_body_of_unknown_length_is_stored_and_hit(edge: Any, origin:
 
 
 async def test_background_304_freshens_while_nobody_else_holds_the_object(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     @origin.on(b"/bg")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"if-none-match"):
             lines = [b"HTTP/1.1 304 Not Modified", b"Cache-Control: max-age=600", b"", b""]
             await request.send(b"\r\n".join(lines))
@@ -350,13 +364,13 @@ async def test_background_304_freshens_while_nobody_else_holds_the_object(
 
 
 async def test_readers_share_the_stale_response_when_the_origin_errs(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
     is_broken = False
 
     @origin.on(b"/weak")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if is_broken:
             await go_on.wait()
             await request.respond(b"oops", status=b"503 Service Unavailable")
@@ -374,13 +388,13 @@ async def test_readers_share_the_stale_response_when_the_origin_errs(
 
 @pytest.mark.parametrize("scheme", [b"NTLM", b"Negotiate", b"negotiate"])
 async def test_authenticated_connection_is_not_shared(
-    edge: Any, origin: Any, scheme: bytes
+    edge: Edge, origin: ScriptedOrigin, scheme: bytes
 ) -> None:
     """Windows authenticates connections, not requests (RFC 4559 section 6)."""
     names: dict[int, bytes] = {}
 
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"authorization") is not None:
             names[id(request.writer)] = b"ann"
         name = names.get(id(request.writer), b"anonymous")
@@ -399,14 +413,14 @@ async def test_authenticated_connection_is_not_shared(
 class Dated:
     """An origin path with a test-controlled clock. `lines` are added to each response."""
 
-    def __init__(self, origin: Any, now_s: int, lifetime_s: int = 0) -> None:
+    def __init__(self, origin: ScriptedOrigin, now_s: int, lifetime_s: int = 0) -> None:
         self.now_s = now_s
         self.lifetime_s = lifetime_s
         self.expires = False
         self.control = b"max-age=%d" % lifetime_s
         origin.on(b"/a")(self.respond)
 
-    async def respond(self, request: Any) -> None:
+    async def respond(self, request: OriginRequest) -> None:
         lines = [b'ETag: "a"', b"Date: " + format_date(self.now_s)]
         lines.append(b"Cache-Control: " + self.control)
         if self.expires:
@@ -418,7 +432,7 @@ class Dated:
             await request.respond(BODY, *lines)
 
 
-def handle_of(edge: Any) -> int:
+def handle_of(edge: Edge) -> int:
     stored = edge.slab.acquire(b"http://site.test/a")
     assert stored is not None
     handle: int = stored.handle
@@ -428,7 +442,7 @@ def handle_of(edge: Any) -> int:
 
 @pytest.mark.parametrize("has_expires", [False, True])
 async def test_section_4_3_4_dates_move_and_the_body_stays(
-    origin: Any, edge: Any, has_expires: bool
+    origin: ScriptedOrigin, edge: Edge, has_expires: bool
 ) -> None:
     now_s = edge.service.clock.wall_s()
     dated = Dated(origin, now_s - 600)
@@ -446,7 +460,9 @@ async def test_section_4_3_4_dates_move_and_the_body_stays(
     assert fresh.get(b"cache-control") == b"max-age=600"
 
 
-async def test_revalidated_date_is_served_to_all_clients(origin: Any, edge: Any) -> None:
+async def test_revalidated_date_is_served_to_all_clients(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     now_s = edge.service.clock.wall_s()
     dated = Dated(origin, now_s - 600, lifetime_s=300)
     dated.expires = True
@@ -459,12 +475,12 @@ async def test_revalidated_date_is_served_to_all_clients(origin: Any, edge: Any)
     for more in lines:
         reply = await edge.get(b"/a", *more)
         assert b"hit" in reply.cache_status
-        date_s = parse_date_s(reply.get(b"date"), now_s)
+        date_s = parse_date_s(reply.require(b"date"), now_s)
         assert date_s is not None
         assert now_s - 5 <= date_s <= dated.now_s
-        assert int(reply.get(b"age")) <= 20
+        assert int(reply.require(b"age")) <= 20
         if reply.status != 304:
-            assert parse_date_s(reply.get(b"expires"), now_s) == date_s + 300
+            assert parse_date_s(reply.require(b"expires"), now_s) == date_s + 300
 
 
 # -- Without explicit freshness, a client's request for revalidation is honored.
@@ -488,12 +504,12 @@ async def test_revalidated_date_is_served_to_all_clients(origin: Any, edge: Any)
     ],
 )
 async def test_heuristically_fresh_response_is_revalidated_on_request(
-    edge: Any, origin: Any, stated: bytes | None, wish: bytes, is_requested: bool
+    edge: Edge, origin: ScriptedOrigin, stated: bytes | None, wish: bytes, is_requested: bool
 ) -> None:
     version = b'"1"'
 
     @origin.on(b"/dists/InRelease")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         lines = [OLD, b"ETag: " + version, *([] if stated is None else [stated])]
         if request.get(b"if-none-match") == version:
             head = b"".join(line + b"\r\n" for line in lines)

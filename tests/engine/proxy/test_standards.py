@@ -5,11 +5,12 @@ from __future__ import annotations
 import base64
 import hashlib
 import time
-from typing import Any
 
 import pytest
 
 from neuro.engine.http.dates import format_date
+from tests.support.edge import Edge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 FAR = b"Cache-Control: max-age=3600"
 FRESH = b"Cache-Control: max-age=60"
@@ -17,10 +18,10 @@ FRESH = b"Cache-Control: max-age=60"
 
 @pytest.mark.parametrize("status", [b"102 Processing", b"103 Early Hints"])
 async def test_9110_15_2_an_interim_response_is_passed_on_and_the_final_one_stored(
-    edge: Any, origin: Any, status: bytes
+    edge: Edge, origin: ScriptedOrigin, status: bytes
 ) -> None:
     @origin.on(b"/i")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         link = b"Link: </a.css>; rel=preload"
         await request.send(b"HTTP/1.1 " + status + b"\r\n" + link + b"\r\n\r\n")
         await request.respond(b"x", FAR)
@@ -51,7 +52,7 @@ async def test_9110_15_2_an_interim_response_is_passed_on_and_the_final_one_stor
     ],
 )
 async def test_9213_2_2_the_targeted_header_decides(
-    edge: Any, origin: Any, lines: list[bytes], is_reused: bool
+    edge: Edge, origin: ScriptedOrigin, lines: list[bytes], is_reused: bool
 ) -> None:
     origin.gives(b"/t", b"x", b"Date: " + format_date(int(time.time())), *lines)
     first = await edge.get(b"/t")
@@ -65,7 +66,7 @@ async def test_9213_2_2_the_targeted_header_decides(
     ("lifetime", "age"), [(2**31 - 1, 2**31 - 8), (2**32 - 1, 2**31 - 2), (2**32 - 1, 2**31 + 9)]
 )
 async def test_9111_5_1_age_from_before_1970_is_never_reduced(
-    edge: Any, origin: Any, lifetime: int, age: int
+    edge: Edge, origin: ScriptedOrigin, lifetime: int, age: int
 ) -> None:
     origin.gives(b"/old", b"x", b"Cache-Control: max-age=%d" % lifetime, b"Age: %d" % age)
     await edge.get(b"/old")
@@ -76,7 +77,7 @@ async def test_9111_5_1_age_from_before_1970_is_never_reduced(
 
 
 async def test_9110_12_5_4_the_stored_language_that_a_request_likes_best_is_served(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     lines = (FAR, b"Vary: Accept-Language", b"Content-Language: de")
     origin.gives(b"/l", b"hallo", *lines)
@@ -89,7 +90,9 @@ async def test_9110_12_5_4_the_stored_language_that_a_request_likes_best_is_serv
         assert origin.counts[b"/l"] == count + 1, other
 
 
-async def test_9110_7_6_2_options_with_no_hops_left_are_served_here(edge: Any, origin: Any) -> None:
+async def test_9110_7_6_2_options_with_no_hops_left_are_served_here(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/o", b"", status=b"200 OK")
     reply = await edge.request(b"OPTIONS", b"/o", b"Max-Forwards: 0")
     assert (reply.status, origin.counts[b"/o"]) == (204, 0)
@@ -100,7 +103,7 @@ async def test_9110_7_6_2_options_with_no_hops_left_are_served_here(edge: Any, o
 
 @pytest.mark.parametrize("rule", [FAR, b"Cache-Control: no-store"])
 async def test_9211_2_what_caches_before_this_one_say_is_kept_for_the_request_they_had(
-    edge: Any, origin: Any, rule: bytes
+    edge: Edge, origin: ScriptedOrigin, rule: bytes
 ) -> None:
     origin.gives(b"/chain", b"x", rule, b"Cache-Status: Shield; hit")
     lines = (await edge.get(b"/chain")).lines
@@ -111,10 +114,10 @@ async def test_9211_2_what_caches_before_this_one_say_is_kept_for_the_request_th
 
 
 async def test_9112_6_3_an_unknown_transfer_coding_ends_with_the_connection(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/odd")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: identity\r\n" + FAR)
         await request.send(b"\r\n\r\nwhole")
         request.writer.close()
@@ -127,7 +130,7 @@ async def test_9112_6_3_an_unknown_transfer_coding_ends_with_the_connection(
 
 
 async def test_a_second_length_or_a_length_alongside_a_coding_is_stored_by_nobody(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     for path, head in (
         (b"/two", b"Content-Length: 1\r\nContent-Length: 2"),
@@ -136,7 +139,7 @@ async def test_a_second_length_or_a_length_alongside_a_coding_is_stored_by_nobod
     ):
 
         @origin.on(path)
-        async def respond(request: Any, head: bytes = head) -> None:
+        async def respond(request: OriginRequest, head: bytes = head) -> None:
             await request.send(b"HTTP/1.1 200 OK\r\n" + head + b"\r\n" + FAR + b"\r\n\r\nx")
             request.writer.close()
 
@@ -152,7 +155,7 @@ async def test_a_second_length_or_a_length_alongside_a_coding_is_stored_by_nobod
     ],
 )
 async def test_9112_3_non_ascii_url_is_redirected_to_its_encoded_form(
-    edge: Any, origin: Any, target: bytes, encoded: bytes
+    edge: Edge, origin: ScriptedOrigin, target: bytes, encoded: bytes
 ) -> None:
     origin.gives(encoded, b"x", FAR)
     for _ in range(2):
@@ -173,7 +176,7 @@ def digest_line(name: bytes, body: bytes, algorithm: str = "sha-256") -> bytes:
 @pytest.mark.parametrize("name", [b"Content-Digest", b"Repr-Digest"])
 @pytest.mark.parametrize("algorithm", ["sha-256", "sha-512"])
 async def test_9530_content_with_the_stated_digest_is_stored(
-    edge: Any, origin: Any, name: bytes, algorithm: str
+    edge: Edge, origin: ScriptedOrigin, name: bytes, algorithm: str
 ) -> None:
     origin.gives(b"/d", b"body", FRESH, digest_line(name, b"body", algorithm))
     await edge.get(b"/d")
@@ -183,7 +186,7 @@ async def test_9530_content_with_the_stated_digest_is_stored(
 
 @pytest.mark.parametrize("name", [b"Content-Digest", b"Repr-Digest"])
 async def test_9530_content_with_another_digest_is_delivered_and_never_stored(
-    edge: Any, origin: Any, name: bytes
+    edge: Edge, origin: ScriptedOrigin, name: bytes
 ) -> None:
     origin.gives(b"/bad", b"body", FRESH, digest_line(name, b"other"))
     assert (await edge.get(b"/bad")).body == b"body"
@@ -192,7 +195,7 @@ async def test_9530_content_with_another_digest_is_delivered_and_never_stored(
 
 
 async def test_9530_malformed_digest_header_does_not_prevent_storing(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/odd", b"body", FRESH, b"Content-Digest: sha-256=nonsense, md5=:AAAA:")
     await edge.get(b"/odd")
@@ -201,7 +204,7 @@ async def test_9530_malformed_digest_header_does_not_prevent_storing(
 
 
 async def test_9875_an_unsafe_request_invalidates_the_groups_that_its_response_names(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/one", b"1", FRESH, b'Cache-Groups: "cart", "all"')
     origin.gives(b"/two", b"2", FRESH, b'Cache-Groups: "all"', b"Vary: Accept-Language")
@@ -219,13 +222,13 @@ async def test_9875_an_unsafe_request_invalidates_the_groups_that_its_response_n
     ("method", "status"), [(b"GET", b"200 OK"), (b"POST", b"500 Internal Server Error")]
 )
 async def test_9875_3_safe_methods_and_errors_invalidate_no_group(
-    edge: Any, origin: Any, method: bytes, status: bytes
+    edge: Edge, origin: ScriptedOrigin, method: bytes, status: bytes
 ) -> None:
     origin.gives(b"/kept", b"1", FRESH, b'Cache-Groups: "g"')
     await edge.get(b"/kept")
 
     @origin.on(b"/try")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(b"", b'Cache-Group-Invalidation: "g"', status=status)
 
     await edge.request(method, b"/try")
@@ -234,7 +237,7 @@ async def test_9875_3_safe_methods_and_errors_invalidate_no_group(
 
 
 async def test_surrogate_control_rules_and_does_not_reach_the_client(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/s", b"s", b"Cache-Control: no-store", b"Surrogate-Control: max-age=60")
     first = await edge.get(b"/s")
@@ -246,14 +249,14 @@ async def test_surrogate_control_rules_and_does_not_reach_the_client(
     assert origin.requests[0].get(b"surrogate-capability") == b'NeuroCache="Surrogate/1.0"'
 
 
-async def test_9209_an_error_of_ours_says_what_failed(edge: Any, origin: Any) -> None:
+async def test_9209_an_error_of_ours_says_what_failed(edge: Edge, origin: ScriptedOrigin) -> None:
     await origin.stop()
     reply = await edge.get(b"/gone")
     assert reply.status == 502
     assert reply.get(b"proxy-status") == b"NeuroCache; error=connection_refused"
 
 
-async def test_9209_a_loop_is_named(edge: Any) -> None:
+async def test_9209_a_loop_is_named(edge: Edge) -> None:
     reply = await edge.get(b"/", *[b"CDN-Loop: neurocache-1"] * 4)
     assert (reply.status, reply.get(b"proxy-status")) == (
         508,

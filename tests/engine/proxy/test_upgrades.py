@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any
 
 import pytest
 
 from tests.engine.proxy_driver import buffering
-from tests.support.edge import Client, Edge
+from tests.support.edge import Client, Edge, StartEdge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %b\r\n\r\n"
@@ -29,7 +28,7 @@ async def offer(edge: Edge, protocols: bytes, rest: bytes, length: int = 0) -> C
 @pytest.mark.parametrize("mode", ["auto", "off"])
 @pytest.mark.parametrize("body", [b"", b"{}"])
 async def test_origin_chooses_an_offered_protocol_after_the_body(
-    start_edge: Any, origin: ScriptedOrigin, body: bytes, mode: str
+    start_edge: StartEdge, origin: ScriptedOrigin, body: bytes, mode: str
 ) -> None:
     @origin.on(b"/a")
     async def echo(request: OriginRequest) -> None:
@@ -76,7 +75,7 @@ async def test_early_bytes_go_nowhere_without_a_101_for_an_offered_protocol(
 
 
 async def test_101_before_the_end_of_the_body_is_an_origin_error(
-    start_edge: Any, origin: ScriptedOrigin
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.on(b"/a")(lambda request: request.send(SWITCH % b"tcp"))
     async with start_edge(origin.url, rules=buffering("off")) as edge, asyncio.timeout(30):

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import secrets
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +19,9 @@ from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.engine.engine_driver import listen_settings
 from tests.engine.proxy.websocket_chat import MIB, WAIT_S, Chat, run_chat, say
 from tests.support.certificate_files import certificate
-from tests.support.edge import Client, Edge
+from tests.support.edge import Client, Edge, StartEdge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 __all__ = ["certificate"]  # A fixture.
 UPGRADE_HEADERS = (b"Connection: Upgrade", b"Upgrade: websocket")
@@ -34,9 +35,7 @@ async def chat() -> AsyncIterator[Chat]:
 
 
 @pytest_asyncio.fixture
-async def site(
-    chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
-) -> AsyncIterator[Edge]:
+async def site(chat: Chat, start_edge: StartEdge) -> AsyncIterator[Edge]:
     async with start_edge(chat.url) as edge:
         yield edge
 
@@ -63,7 +62,7 @@ async def test_messages_of_every_size_come_back(site: Edge, chat: Chat) -> None:
 
 
 async def test_many_talk_at_once_and_ordinary_requests_continue(
-    chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
+    chat: Chat, start_edge: StartEdge
 ) -> None:
     async with (
         start_edge(chat.url, connections_max=2) as edge,
@@ -96,7 +95,7 @@ async def test_a_rejection_reaches_the_client(site: Edge) -> None:
 
 
 async def test_the_death_of_one_end_is_seen_at_the_other(
-    site: Edge, chat: Chat, until: Callable[[Callable[[], bool]], Any]
+    site: Edge, chat: Chat, until: Until
 ) -> None:
     async with enter(site) as client:
         await client.send("die")
@@ -112,7 +111,7 @@ async def test_the_death_of_one_end_is_seen_at_the_other(
 
 @pytest.mark.slow
 async def test_idle_connection_closes_and_a_full_node_returns_an_error(
-    chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
+    chat: Chat, start_edge: StartEdge
 ) -> None:
     listen = listen_settings(tunnels_max=1, tunnel_idle_timeout_ms=2_500)
     async with start_edge(chat.url, listen=listen) as edge, enter(edge) as client:
@@ -129,7 +128,7 @@ async def test_idle_connection_closes_and_a_full_node_returns_an_error(
 
 
 async def test_largest_holder_is_evicted_when_all_slots_are_taken(
-    chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
+    chat: Chat, start_edge: StartEdge
 ) -> None:
     """Otherwise one client could lock out all others for as long as it stays connected."""
     async with (
@@ -165,7 +164,7 @@ async def test_connections_get_the_drain_period_and_a_close_frame(site: Edge, ch
 
 async def test_an_origin_behind_tls_is_reached_the_same_way(
     certificate: tuple[Path, Path],
-    start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]],
+    start_edge: StartEdge,
 ) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*certificate)

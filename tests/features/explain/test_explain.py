@@ -6,7 +6,6 @@ import asyncio
 import random
 import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,9 +16,11 @@ from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.edge.sites.cache_decision_log import DecisionLog
 from neuro.util.clock import SystemClock
-from tests.support.edge import poll_until
+from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.explain import URL, explain
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.video import SLICE, Video
+from tests.support.waiting import Until
 
 HOST = b"site.test"
 STEPS = 150
@@ -50,7 +51,7 @@ BECOMES = {
 """Possible cache statuses for each predicted one. An origin error may lead to a stale hit."""
 
 
-def site_config(origin: Any) -> SiteConfig:
+def site_config(origin: ScriptedOrigin) -> SiteConfig:
     bypass = (BypassRule(headers=("x-pass",)),)
     return SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), x_cache=True, bypass=bypass)
 
@@ -59,7 +60,7 @@ def site_config(origin: Any) -> SiteConfig:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
 async def test_explained_decision_matches_the_node(
-    origin: Any, start_edge: Any, seed: int, obeys_requests: bool
+    origin: ScriptedOrigin, start_edge: StartEdge, seed: int, obeys_requests: bool
 ) -> None:
     chance = random.Random(seed)
     agreed: list[str] = []
@@ -92,14 +93,14 @@ async def test_explained_decision_matches_the_node(
     assert {"HIT", "MISS", "BYPASS"} <= met
 
 
-async def settle(edge: Any, target: bytes) -> None:
+async def settle(edge: Edge, target: bytes) -> None:
     """Wait until background revalidation has finished."""
     async with asyncio.timeout(30):
         while explain(edge, target)["fetch"]["is_fetching"] or edge.count("background_tasks"):
             await asyncio.sleep(0.005)
 
 
-async def test_key_lists_its_components(origin: Any, start_edge: Any) -> None:
+async def test_key_lists_its_components(origin: ScriptedOrigin, start_edge: StartEdge) -> None:
     key = KeyConfig(query_allow=("page",), headers=("X-Kind",))
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
     origin.gives(b"/k", b"x", b"Cache-Control: max-age=60", b"Vary: Accept-Language")
@@ -120,7 +121,9 @@ async def test_key_lists_its_components(origin: Any, start_edge: Any) -> None:
         assert "variants for other headers: 1" in "\n".join(describe(URL, other | {"node": 1}))
 
 
-async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge: Any) -> None:
+async def test_a_lifetime_rule_is_named_with_what_it_did(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     rules = SiteConfig(
         hosts=("*",),
         origins=(OriginEntry(origin.url),),
@@ -141,7 +144,7 @@ async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge
 
 
 async def test_cookies_that_the_origin_does_not_receive_are_named(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     key = KeyConfig(cookies=("language",))
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
@@ -151,7 +154,7 @@ async def test_cookies_that_the_origin_does_not_receive_are_named(
 
 
 async def test_nonce_is_named_as_the_reason_that_a_rule_sets_no_ttl(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     rules = SiteConfig(
         hosts=("*",),
@@ -172,7 +175,7 @@ async def test_nonce_is_named_as_the_reason_that_a_rule_sets_no_ttl(
 
 
 async def test_the_last_response_is_explained_by_the_rule_that_decided(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/p", b"x", b"Cache-Control: private, max-age=60")
     await edge.get(b"/p")
@@ -187,10 +190,10 @@ async def test_the_last_response_is_explained_by_the_rule_that_decided(
 
 
 async def test_a_response_that_breaks_off_is_explained_as_not_stored(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     @origin.on(b"/cut")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n")
         await request.send(b"Content-Length: 10\r\n\r\nhalf")
         request.cut()
@@ -202,12 +205,12 @@ async def test_a_response_that_breaks_off_is_explained_as_not_stored(
 
 
 async def test_fetch_in_progress_is_reported_as_collapsible(
-    edge: Any, origin: Any, until: Any
+    edge: Edge, origin: ScriptedOrigin, until: Until
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/slow")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go_on.wait()
         await request.respond(b"x", b"Cache-Control: max-age=60")
 
@@ -221,14 +224,14 @@ async def test_fetch_in_progress_is_reported_as_collapsible(
     assert explain(edge, b"/slow")["decision"]["cache_status"] == "HIT"
 
 
-async def test_holders_are_looked_up_by_primary_key(edge: Any, origin: Any) -> None:
+async def test_holders_are_looked_up_by_primary_key(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/v", b"x", b"Cache-Control: max-age=60", b"Vary: X-Kind")
     await edge.get(b"/v")
     requested: list[bytes] = []
 
-    def find_peers(key: bytes) -> list[str]:
+    def find_peers(key: bytes) -> list[int]:
         requested.append(key)
-        return ["2", "3"]
+        return [2, 3]
 
     edge.service.explainer._find_peers = find_peers
     assert explain(edge, b"/v")["holders"] == {
@@ -239,7 +242,7 @@ async def test_holders_are_looked_up_by_primary_key(edge: Any, origin: Any) -> N
     assert requested == [b"http://site.test/v"]
 
 
-async def test_an_object_of_the_object_api_is_explained_too(edge: Any) -> None:
+async def test_an_object_of_the_object_api_is_explained_too(edge: Edge) -> None:
     put = await edge.request(b"PUT", b"/cache/a", body=b"12345")
     assert put.status == 201
     told = explain(edge, b"/cache/a")
@@ -248,14 +251,14 @@ async def test_an_object_of_the_object_api_is_explained_too(edge: Any) -> None:
 
 
 async def test_a_redirect_to_https_names_the_option_that_did_it(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     async with start_edge(origin.url, redirects_to_https=True) as edge:
         result = explain(edge, b"/")["decision"]
         assert (result["status"], result["source"]) == (308, "https.redirect")
 
 
-async def test_explain_defaults_to_browser_headers(edge: Any, origin: Any) -> None:
+async def test_explain_defaults_to_browser_headers(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/z", b"x", b"Cache-Control: max-age=600", b"Content-Encoding: gzip")
     await edge.get(b"/z", b"Accept-Encoding: gzip, deflate, br")
     assert explain(edge, b"/z")["decision"]["cache_status"] == "HIT"
@@ -264,7 +267,7 @@ async def test_explain_defaults_to_browser_headers(edge: Any, origin: Any) -> No
 
 
 async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     rules = SiteConfig(
         hosts=("*",), origins=(OriginEntry(origin.url),), ttl=(TtlRule(ttl_ms=9_000),)
@@ -295,8 +298,8 @@ async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
     ],
 )
 async def test_suggested_config_produces_a_hit(
-    origin: Any,
-    start_edge: Any,
+    origin: ScriptedOrigin,
+    start_edge: StartEdge,
     tmp_path: Path,
     status: bytes,
     said: tuple[bytes, ...],
@@ -318,7 +321,9 @@ async def test_suggested_config_produces_a_hit(
         assert explain(edge, b"/a?b", *requested)["advice"] is None
 
 
-async def test_nothing_is_advised_against_the_origins_private(edge: Any, origin: Any) -> None:
+async def test_nothing_is_advised_against_the_origins_private(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"x", b"Cache-Control: private")
     await edge.get(b"/a")
     assert explain(edge, b"/a")["advice"] is None
@@ -383,7 +388,12 @@ def test_private_or_rejected_responses_are_not_worth_prefetching(
     ],
 )
 async def test_explained_decision_matches_the_node_for_a_sliced_file(
-    origin: Any, start_edge: Any, method: bytes, line: bytes, cache_status: str, needs_origin: bool
+    origin: ScriptedOrigin,
+    start_edge: StartEdge,
+    method: bytes,
+    line: bytes,
+    cache_status: str,
+    needs_origin: bool,
 ) -> None:
     video = Video(origin, 4 * SLICE)
     async with start_edge(origin.url, rules=site_config(origin), slice_bytes=SLICE) as edge:
@@ -392,6 +402,6 @@ async def test_explained_decision_matches_the_node_for_a_sliced_file(
         document = explain(edge, b"/clip", line, method=method)
         reply = await edge.request(method, b"/clip", line)
     decision = document["decision"]
-    assert decision["cache_status"] == reply.get(b"x-cache").decode() == cache_status
+    assert decision["cache_status"] == reply.require(b"x-cache").decode() == cache_status
     assert ("origin" in (decision["then"] or "")) == (len(video.ranges) > 1) == needs_origin
     assert (document["stored"]["bytes"], document["stored"]["slice_bytes"]) == (4 * SLICE, SLICE)

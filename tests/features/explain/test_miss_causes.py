@@ -11,7 +11,7 @@ from neuro.cli.ctl.explain import describe
 from neuro.telemetry.miss_causes import suggest_for_causes
 from tests.engine.engine_driver import listen_settings
 from tests.support.access_log import capture_log
-from tests.support.edge import run_edge
+from tests.support.edge import Edge, run_edge
 from tests.support.explain import explain
 from tests.support.peer_cluster import run_cluster
 from tests.support.scripted_origin import ScriptedOrigin
@@ -24,7 +24,7 @@ THEME = b"Cookie: _ga=1; theme=s3cr3t"
 LOGGING = listen_settings(access_text_bytes=1 << 16)
 
 
-async def get_logged(edge: Any, *headers: bytes) -> Any:
+async def get_logged(edge: Edge, *headers: bytes) -> Any:
     """Send a request, and return its JSON entry with the line of the other format added."""
     with capture_log(edge.service.log_writer) as log:
         edge.service.set_access_sampling(1)

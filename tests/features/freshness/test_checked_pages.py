@@ -39,7 +39,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from tests.features.freshness.checked_edge import CheckedEdge
-    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+    from tests.support.edge import Edge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 EXPIRED = (*PAGE, b"Age: 700", b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
 PERSON, CRAWLER = b"User-Agent: Mozilla/5.0", b"User-Agent: Googlebot"
@@ -60,7 +61,7 @@ async def run_site(origin: ScriptedOrigin) -> AsyncIterator[CheckedEdge]:
         yield edge
 
 
-def publish(edge: CheckedEdge, checked: CheckedList) -> None:
+def publish(edge: Edge, checked: CheckedList) -> None:
     [title] = edge.service.sites.titles
     CheckedPages(edge.service.engine).set_list(edge.service.sites.find_id(title), checked, NOW_MS)
 
@@ -71,7 +72,7 @@ async def wait_for_next_second() -> None:
     await wait_for(lambda: time.time() > second + 1)
 
 
-async def change_site(edge: CheckedEdge, checked: CheckedList) -> None:
+async def change_site(edge: Edge, checked: CheckedList) -> None:
     """Make everything outdated that is cached now, except the checked pages."""
     await wait_for_next_second()
     publish(edge, checked._replace(pages_cutoff_ms=NOW_MS, files_cutoff_ms=NOW_MS))

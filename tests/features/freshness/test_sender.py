@@ -195,7 +195,7 @@ async def test_one_client_causes_only_so_many_unused_prefetches(origin: Scripted
     origin.gives(b"/page", b"page", b"Cache-Control: max-age=600")
     async with run_edge(origin.url, prediction=PredictionSettings()) as edge:
         assert edge.service.prediction is not None
-        scheduler = edge.service.prediction.scheduler
+        scheduler = edge.prediction.scheduler
         for number, client in enumerate([1] * (CLIENT_FETCHES_MAX + 5) + [2]):
             scheduler.consider(Offer(BASE + b"page?%d" % number, 0.99, 0, client, "next"))
         await wait_for(lambda: scheduler.outcomes["next"].fetched == CLIENT_FETCHES_MAX + 1)

@@ -22,8 +22,9 @@ from neuro.features.images.converter import IMAGE_BYTES_MAX
 from neuro.features.images.feature import ImageFeature
 from neuro.features.images.image_queries import RECENT_BYTES_MAX, RECENT_COUNT_MAX, RecentResults
 from tests.features.images.samples import CACHEABLE, PHOTO, decode
-from tests.support.edge import poll_until
+from tests.support.edge import StartEdge, poll_until
 from tests.support.peer_cluster import SITE_KEY, run_cluster
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 IMAGES = ImagesConfig(path=("/*",), widths=(100, 200), wait_ms=60_000, timeout_ms=60_000)
 QUEUE_BYTES_MAX = 128 << 20
@@ -36,7 +37,9 @@ def make_site(url: str) -> SiteConfig:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
-async def test_cluster_converts_each_variant_once(start_edge: Any, origin: Any) -> None:
+async def test_cluster_converts_each_variant_once(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
     start = functools.partial(start_edge, rules=make_site(origin.url))
     async with run_cluster(start, origin.url) as cluster:
@@ -47,7 +50,9 @@ async def test_cluster_converts_each_variant_once(start_edge: Any, origin: Any) 
     assert origin.counts[b"/a.jpg"] == 2
 
 
-async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> None:
+async def test_refresh_ahead_keeps_the_variant(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
     async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
         first = await edge.get(b"/a.jpg?width=100", WEBP)
@@ -57,8 +62,9 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
             target=b"/a.jpg?width=100",
             headers=Headers([(b"Accept", b"image/webp")]),
         )
-        key = edge.service.explainer.explain(query)["stored"]["key"]
-        refresh = edge.service.freshness.fetcher.revalidate(key.encode())
+        stored = edge.service.explainer.explain(query)["stored"]
+        assert stored is not None
+        refresh = edge.service.freshness.fetcher.revalidate(stored["key"].encode())
         assert refresh is not None
         await refresh
         assert (
@@ -70,7 +76,7 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
 @pytest.mark.parametrize(("extra", "result"), [(b"", "converted"), (b"x", "rejected")])
 @pytest.mark.slow
 async def test_image_is_converted_only_if_its_digest_matches(
-    start_edge: Any, origin: Any, extra: bytes, result: str
+    start_edge: StartEdge, origin: ScriptedOrigin, extra: bytes, result: str
 ) -> None:
     original = PHOTO * 100
     digest = base64.b64encode(hashlib.sha256(original + extra).digest())
@@ -82,7 +88,9 @@ async def test_image_is_converted_only_if_its_digest_matches(
 
 
 @pytest.mark.slow
-async def test_original_is_served_if_python_does_not_reply(start_edge: Any, origin: Any) -> None:
+async def test_original_is_served_if_python_does_not_reply(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
     site = replace(make_site(origin.url), images=replace(IMAGES, wait_ms=1))
     async with start_edge(origin.url, rules=site) as edge:
@@ -92,7 +100,7 @@ async def test_original_is_served_if_python_does_not_reply(start_edge: Any, orig
 
 
 async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a.jpg", PHOTO * 100, JPEG, CACHEABLE)
     async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
@@ -105,11 +113,13 @@ async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
 
 
 @pytest.mark.slow
-async def test_original_is_complete_if_it_turns_out_too_large(start_edge: Any, origin: Any) -> None:
+async def test_original_is_complete_if_it_turns_out_too_large(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     original = PHOTO + bytes(IMAGE_BYTES_MAX)
 
     @origin.on(b"/a.jpg")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n%b\r\n%b" % (JPEG, CACHEABLE)
         await request.send(b"%b\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (head, len(original), original))
 
@@ -128,13 +138,13 @@ def test_invalid_settings_are_rejected(change: dict[str, Any]) -> None:
 
 
 async def test_repeated_fetch_does_not_get_the_image_of_the_first(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     """An image that cannot be stored is fetched again with the client's Range."""
     too_many_names = b"Vary: " + b",".join(b"x-%d" % number for number in range(100))
 
     @origin.on(b"/a.jpg")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"range"):
             await request.respond(b"gone", CACHEABLE, status=b"410 Gone")
         else:
@@ -148,13 +158,13 @@ async def test_repeated_fetch_does_not_get_the_image_of_the_first(
 
 @pytest.mark.slow
 async def test_repeated_fetch_does_not_continue_the_digest_of_the_first(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     """The first response expires and breaks while it is buffered, and the second is shorter."""
     digest = b"Content-Digest: sha-256=:%b:" % base64.b64encode(hashlib.sha256(b"new").digest())
 
     @origin.on(b"/a.jpg")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"range"):
             await request.respond(b"new", JPEG, CACHEABLE, digest)
             return

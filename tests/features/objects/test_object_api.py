@@ -11,6 +11,8 @@ import pytest
 
 from neuro.engine.settings import ObjectApiSettings
 from neuro.features.objects.object_api import MEMORY_BYTES_MAX, ObjectApi
+from tests.support.edge import Edge, StartEdge
+from tests.support.waiting import Until
 
 MIB = 1 << 20
 
@@ -21,7 +23,7 @@ def etag_of(body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("length", [0, 1, 1000, 262_144, 262_145, 5 * MIB])
-async def test_what_is_put_comes_back(edge: Any, length: int) -> None:
+async def test_what_is_put_comes_back(edge: Edge, length: int) -> None:
     body = (bytes(range(256)) * (length // 256 + 1))[:length]
     put = await edge.request(b"PUT", b"/cache/a/b.bin", b"Content-Type: x/y", body=body)
     if not length:
@@ -45,7 +47,7 @@ async def test_what_is_put_comes_back(edge: Any, length: int) -> None:
     assert edge.slab.stats()["objects_filling"] == 0
 
 
-async def test_chunked_put_of_any_size(edge: Any) -> None:
+async def test_chunked_put_of_any_size(edge: Edge) -> None:
     body = b"0123456789" * 60_000
     client = await edge.connect()
     client.send(b"PUT", b"/cache/c", [b"Transfer-Encoding: chunked"])
@@ -58,7 +60,7 @@ async def test_chunked_put_of_any_size(edge: Any) -> None:
     client.close()
 
 
-async def test_replacing_responses_204_and_the_new_body(edge: Any) -> None:
+async def test_replacing_responses_204_and_the_new_body(edge: Edge) -> None:
     assert (await edge.request(b"PUT", b"/cache/k", body=b"one")).status == 201
     assert (await edge.request(b"PUT", b"/cache/k", body=b"two")).status == 204
     assert (await edge.get(b"/cache/k")).body == b"two"
@@ -66,7 +68,7 @@ async def test_replacing_responses_204_and_the_new_body(edge: Any) -> None:
     assert (part.status, part.body) == (206, b"w")
 
 
-async def test_continue_is_sent_for_an_accepted_put_and_not_for_a_rejected_one(edge: Any) -> None:
+async def test_continue_is_sent_for_an_accepted_put_and_not_for_a_rejected_one(edge: Edge) -> None:
     client = await edge.connect()
     client.send(b"PUT", b"/cache/e", [b"Expect: 100-continue", b"Content-Length: 4"])
     assert await client.reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -80,7 +82,7 @@ async def test_continue_is_sent_for_an_accepted_put_and_not_for_a_rejected_one(e
 
 @pytest.mark.parametrize("is_chunked", [False, True])
 async def test_too_large_body_is_rejected_and_leaves_nothing(
-    start_edge: Any, is_chunked: bool, until: Any
+    start_edge: StartEdge, is_chunked: bool, until: Until
 ) -> None:
     async with start_edge(None, arena_bytes=16 * MIB, object_bytes_max=MIB) as edge:
         client = await edge.connect()
@@ -96,7 +98,7 @@ async def test_too_large_body_is_rejected_and_leaves_nothing(
         assert edge.slab.stats()["objects_live"] == 0
 
 
-async def test_client_that_leaves_during_a_put_leaves_nothing(edge: Any, until: Any) -> None:
+async def test_client_that_leaves_during_a_put_leaves_nothing(edge: Edge, until: Until) -> None:
     client = await edge.connect()
     client.send(b"PUT", b"/cache/half", [b"Content-Length: 2000000"])
     client.writer.write(b"x" * 1_000_000)
@@ -106,7 +108,7 @@ async def test_client_that_leaves_during_a_put_leaves_nothing(edge: Any, until: 
     assert (await edge.get(b"/cache/half")).status == 404
 
 
-async def test_preconditions_guard_writes(edge: Any) -> None:
+async def test_preconditions_guard_writes(edge: Edge) -> None:
     async def put(body: bytes, *lines: bytes) -> int:
         status: int = (await edge.request(b"PUT", b"/cache/p", *lines, body=body)).status
         return status
@@ -123,7 +125,7 @@ async def test_preconditions_guard_writes(edge: Any) -> None:
     assert (await edge.get(b"/cache/p")).body == b"2"
 
 
-async def test_only_listed_headers_are_kept(edge: Any) -> None:
+async def test_only_listed_headers_are_kept(edge: Edge) -> None:
     await edge.request(
         b"PUT",
         b"/cache/f",
@@ -159,7 +161,7 @@ async def test_only_listed_headers_are_kept(edge: Any) -> None:
     ],
 )
 async def test_content_type_is_kept_or_follows_the_extension(
-    edge: Any, key: bytes, given: bytes | None, kept: bytes
+    edge: Edge, key: bytes, given: bytes | None, kept: bytes
 ) -> None:
     lines = [b"Content-Type: " + given] if given else []
     await edge.request(b"PUT", b"/cache/" + key, *lines, body=b"x")
@@ -169,7 +171,7 @@ async def test_content_type_is_kept_or_follows_the_extension(
     )
 
 
-async def test_object_with_max_age_expires(edge: Any) -> None:
+async def test_object_with_max_age_expires(edge: Edge) -> None:
     reply = await edge.request(b"PUT", b"/cache/t", b"Cache-Control: max-age=1", body=b"x")
     assert reply.status == 201
     async with asyncio.timeout(30):
@@ -209,7 +211,7 @@ def make_digest(algorithm: str, body: bytes) -> bytes:
     ],
 )
 async def test_upload_is_either_readable_or_rejected_without_a_change(
-    edge: Any, lines: list[bytes], status: int
+    edge: Edge, lines: list[bytes], status: int
 ) -> None:
     """The digests follow RFC 9530 sections 2 and 3."""
     await edge.request(b"PUT", b"/cache/t", body=b"old")
@@ -219,7 +221,7 @@ async def test_upload_is_either_readable_or_rejected_without_a_change(
 
 @pytest.mark.parametrize(("suffix", "status"), [(b"", 201), (b"x", 400)])
 async def test_digest_of_a_spooled_upload_is_verified(
-    edge: Any, suffix: bytes, status: int
+    edge: Edge, suffix: bytes, status: int
 ) -> None:
     body = bytes(MEMORY_BYTES_MAX + 1)
     line = b"Content-Digest: " + make_digest("sha-512", body + suffix)
@@ -238,7 +240,7 @@ async def test_digest_of_a_spooled_upload_is_verified(
     ],
 )
 async def test_invalid_requests_are_rejected(
-    edge: Any, method: bytes, target: bytes, lines: list[bytes], status: int
+    edge: Edge, method: bytes, target: bytes, lines: list[bytes], status: int
 ) -> None:
     reply = await edge.request(method, target, *lines, body=b"xx" if method == b"PUT" else b"")
     assert reply.status == status
@@ -269,7 +271,11 @@ class _Elsewhere:
     ],
 )
 async def test_writes_from_elsewhere_need_the_token(
-    start_edge: Any, monkeypatch: pytest.MonkeyPatch, token: str | None, line: bytes, status: int
+    start_edge: StartEdge,
+    monkeypatch: pytest.MonkeyPatch,
+    token: str | None,
+    line: bytes,
+    status: int,
 ) -> None:
     handle = ObjectApi.handle
 
@@ -285,7 +291,7 @@ async def test_writes_from_elsewhere_need_the_token(
         assert (await edge.get(b"/cache/w")).status == (200 if status == 201 else 404)
 
 
-async def test_concurrent_puts_leave_one_complete_body(edge: Any) -> None:
+async def test_concurrent_puts_leave_one_complete_body(edge: Edge) -> None:
     bodies = [bytes([index]) * 400_000 for index in range(8)]
     await asyncio.gather(*(edge.request(b"PUT", b"/cache/race", body=body) for body in bodies))
     assert (await edge.get(b"/cache/race")).body in bodies

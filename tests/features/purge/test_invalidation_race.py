@@ -6,25 +6,27 @@ import asyncio
 import threading
 import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from neuro.engine.cache.purge_rule import Selector, SelectorKind, parse_selector
 from neuro.engine.http.dates import format_date
+from tests.support.edge import Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import Until
 
 FRESH = b"Cache-Control: max-age=600"
 
 
 @pytest.mark.parametrize("reader", [(), (b"Cookie: session=bob",)])
 async def test_a_response_from_before_a_change_is_not_kept(
-    edge: Any, origin: Any, until: Any, reader: tuple[bytes, ...]
+    edge: Edge, origin: ScriptedOrigin, until: Until, reader: tuple[bytes, ...]
 ) -> None:
     go_on = asyncio.Event()
     comments = [b"first"]
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.method == b"POST":
             comments.append(await request.read_body())
             await request.respond(b"thanks")
@@ -55,17 +57,17 @@ async def test_a_response_from_before_a_change_is_not_kept(
     ],
 )
 async def test_move_destination_is_invalidated(
-    edge: Any, origin: Any, method: bytes, status: bytes, expected: bytes
+    edge: Edge, origin: ScriptedOrigin, method: bytes, status: bytes, expected: bytes
 ) -> None:
     """WebDAV clients save files this way. Source: RFC 4918 section 10.3."""
     versions = iter((b"old", b"new"))
 
     @origin.on(b"/file")
-    async def give(request: Any) -> None:
+    async def give(request: OriginRequest) -> None:
         await request.respond(next(versions), FRESH)
 
     @origin.on(b"/file.tmp")
-    async def move(request: Any) -> None:
+    async def move(request: OriginRequest) -> None:
         await request.respond(b"", status=status)
 
     await edge.get(b"/file")
@@ -74,13 +76,13 @@ async def test_move_destination_is_invalidated(
 
 
 async def test_object_revalidated_during_a_pending_purge_is_purged(
-    start_edge: Any, origin: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start_edge: StartEdge, origin: ScriptedOrigin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Operators purge content that has changed under the same ETag."""
     text = [b"old"]
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         # Different each time.
         date = b"Date: " + format_date(int(time.time()) - len(origin.requests))
         lines = (b"Cache-Control: no-cache", b'ETag: "same"', date)
@@ -112,7 +114,11 @@ LONG_PATH = "/a/" + "x" * 300
 @pytest.mark.parametrize("is_revalidation", [False, True], ids=["200", "304"])
 @pytest.mark.parametrize("is_soft", [False, True], ids=["hard", "soft"])
 async def test_only_a_matching_purge_during_a_fetch_prevents_storing(
-    start_edge: Any, origin: Any, tmp_path: Path, is_soft: bool, is_revalidation: bool
+    start_edge: StartEdge,
+    origin: ScriptedOrigin,
+    tmp_path: Path,
+    is_soft: bool,
+    is_revalidation: bool,
 ) -> None:
     cases = [
         ("url", f"https://site.test{LONG_PATH}", True),
@@ -129,7 +135,7 @@ async def test_only_a_matching_purge_during_a_fetch_prevents_storing(
     path, selectors = LONG_PATH.encode(), list[Selector]()
 
     @origin.on(path)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         lines = (b'ETag: "1"', b"Surrogate-Key: one two", b"Vary: Accept-Language")
         if not selectors:
             await request.respond(b"body", b"Cache-Control: no-cache", *lines)
@@ -151,12 +157,12 @@ async def test_only_a_matching_purge_during_a_fetch_prevents_storing(
 
 @pytest.mark.parametrize(("group", "fetch_count"), [(b'"cart"', 2), (b'"other"', 1)])
 async def test_group_invalidation_applies_to_a_fetch_without_a_response_yet(
-    edge: Any, origin: Any, group: bytes, fetch_count: int
+    edge: Edge, origin: ScriptedOrigin, group: bytes, fetch_count: int
 ) -> None:
     origin.gives(b"/change", b"", b"Cache-Group-Invalidation: " + group)
 
     @origin.on(b"/page")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if origin.counts[b"/page"] == 1:
             await edge.request(b"POST", b"/change", body=b"x")
         await request.respond(b"body", FRESH, b'Cache-Groups: "cart"')

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from typing import Any
 
 import pytest
 import pytest_asyncio
@@ -17,7 +16,7 @@ from tests.engine.protocols.quic_client import QuicClient
 from tests.engine.stalled_streams import NO_WINDOW, open_windows
 from tests.support.certificates import make_certificate
 from tests.support.edge import Edge, poll_until, run_edge
-from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.video import MIB, SLICE, Video
 
 CERTIFICATE = make_certificate(HOST)
@@ -189,8 +188,8 @@ async def test_each_variant_is_served_from_its_own_slices(
         video.cache_control += b"\r\nVary: Accept-Language"
 
     @origin.on(b"/clip")
-    async def respond(request: Any) -> None:
-        await videos[request.get(b"accept-language")].respond(request)
+    async def respond(request: OriginRequest) -> None:
+        await videos[request.require(b"accept-language")].respond(request)
 
     for hits in (0, 2):
         for name, video in videos.items():

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
 from tests.soak.stress.workloads.range_files import OBJECT_BYTES_MAX, SLICE_BYTES
-from tests.support.edge import MIB
+from tests.support.edge import MIB, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 BODY = bytes(range(256)) * 200
 FILE_COUNT = 800
@@ -19,10 +19,10 @@ ABORTED_MAX = 20
 
 @pytest.mark.slow
 async def test_waiting_client_gets_the_whole_shared_response_in_a_full_cache(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     @origin.on(b"/file")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         # With a new ETag in each response, a second request cannot complete a download.
         etag = b'ETag: "%d"' % len(origin.requests)
         await request.respond(BODY, etag, b"Cache-Control: max-age=600", b"Accept-Ranges: bytes")

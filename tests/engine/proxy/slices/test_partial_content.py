@@ -5,14 +5,13 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 import pytest_asyncio
 
 from tests.support.edge import Edge, poll_until, run_edge
 from tests.support.ranges import Span, parse_range
-from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 SLICE = 4_096
 WHOLE = bytes(range(256)) * 64
@@ -29,13 +28,17 @@ async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
 
 
 def serve_ranges(
-    origin: Any, target: bytes, *lines: bytes, status: bytes = PARTIAL, bytes_max: int = len(WHOLE)
+    origin: ScriptedOrigin,
+    target: bytes,
+    *lines: bytes,
+    status: bytes = PARTIAL,
+    bytes_max: int = len(WHOLE),
 ) -> list[tuple[bytes | None, ...]]:
     """Serve ranges, and return a list that collects each request's (Range, If-Range)."""
     requested: list[tuple[bytes | None, ...]] = []
 
     @origin.on(target)
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         value = request.get(b"range")
         requested.append((value, request.get(b"if-range")))
         span = None if value is None else parse_range(value, len(WHOLE))
@@ -51,7 +54,9 @@ def serve_ranges(
 
 
 @pytest.mark.parametrize("status", [PARTIAL, b"200 OK"])
-async def test_stored_slice_serves_ranges_within_it(edge: Any, origin: Any, status: bytes) -> None:
+async def test_stored_slice_serves_ranges_within_it(
+    edge: Edge, origin: ScriptedOrigin, status: bytes
+) -> None:
     requested = serve_ranges(origin, b"/p", ETAG, status=status)
     first = await edge.get(b"/p", b"Range: bytes=100-199")
     assert (first.status, first.body) == (206, WHOLE[100:200])
@@ -74,14 +79,16 @@ async def test_stored_slice_serves_ranges_within_it(edge: Any, origin: Any, stat
     ],
 )
 async def test_range_is_extended_to_slice_boundaries(
-    edge: Any, origin: Any, wanted: bytes, sent: bytes
+    edge: Edge, origin: ScriptedOrigin, wanted: bytes, sent: bytes
 ) -> None:
     requested = serve_ranges(origin, b"/p", ETAG)
     assert (await edge.get(b"/p", b"Range: bytes=" + wanted)).is_whole
     assert requested == [(b"bytes=" + sent, None)]
 
 
-async def test_suffix_is_cached_once_the_length_is_known(edge: Any, origin: Any) -> None:
+async def test_suffix_is_cached_once_the_length_is_known(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     requested = serve_ranges(origin, b"/e", ETAG)
     replies = [await edge.get(b"/e", b"Range: bytes=-1000") for _ in range(3)]
     assert {reply.body for reply in replies} == {WHOLE[-1000:]}
@@ -90,7 +97,9 @@ async def test_suffix_is_cached_once_the_length_is_known(edge: Any, origin: Any)
 
 
 @pytest.mark.parametrize("validator", [ETAG, b"Last-Modified: " + OLD_DATE])
-async def test_get_requests_only_what_is_missing(edge: Any, origin: Any, validator: bytes) -> None:
+async def test_get_requests_only_what_is_missing(
+    edge: Edge, origin: ScriptedOrigin, validator: bytes
+) -> None:
     requested = serve_ranges(origin, b"/c", validator)
     await edge.get(b"/c", b"Range: bytes=0-99")
     for _ in range(2):
@@ -110,7 +119,7 @@ async def test_get_requests_only_what_is_missing(edge: Any, origin: Any, validat
     ],
 )
 async def test_range_needs_a_strong_validator_and_permission_to_be_stored(
-    edge: Any, origin: Any, lines: tuple[bytes, ...]
+    edge: Edge, origin: ScriptedOrigin, lines: tuple[bytes, ...]
 ) -> None:
     requested = serve_ranges(origin, b"/c", *lines)
     for _ in range(2):
@@ -121,7 +130,7 @@ async def test_range_needs_a_strong_validator_and_permission_to_be_stored(
 
 @pytest.mark.parametrize("bytes_max", [3_000, 5_000])
 async def test_origin_may_return_less_than_the_range(
-    edge: Any, origin: Any, bytes_max: int
+    edge: Edge, origin: ScriptedOrigin, bytes_max: int
 ) -> None:
     serve_ranges(origin, b"/c", ETAG, bytes_max=bytes_max)
     for _ in range(2):
@@ -140,13 +149,13 @@ async def test_origin_may_return_less_than_the_range(
     ],
 )
 async def test_mismatched_range_causes_a_full_fetch(
-    edge: Any, origin: Any, etag: bytes, content_range: bytes
+    edge: Edge, origin: ScriptedOrigin, etag: bytes, content_range: bytes
 ) -> None:
     serve_ranges(origin, b"/x", ETAG)
     await edge.get(b"/x", b"Range: bytes=0-99")
 
     @origin.on(b"/x")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"range") is None:
             await request.respond(b"new", FRESH)
         else:
@@ -157,9 +166,11 @@ async def test_mismatched_range_causes_a_full_fetch(
     assert (await edge.get(b"/x", b"Range: bytes=0-1")).body == b"ne"
 
 
-async def test_unsolicited_206_is_neither_sent_nor_stored(edge: Any, origin: Any) -> None:
+async def test_unsolicited_206_is_neither_sent_nor_stored(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/u")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.respond(b"01234", FRESH, ETAG, b"Content-Range: bytes 0-4/10", status=PARTIAL)
 
     assert (await edge.get(b"/u")).status == 502
@@ -167,7 +178,9 @@ async def test_unsolicited_206_is_neither_sent_nor_stored(edge: Any, origin: Any
 
 
 @pytest.mark.parametrize("is_intact", [True, False])
-async def test_slice_is_checked_against_its_digest(edge: Any, origin: Any, is_intact: bool) -> None:
+async def test_slice_is_checked_against_its_digest(
+    edge: Edge, origin: ScriptedOrigin, is_intact: bool
+) -> None:
     digest = base64.b64encode(hashlib.sha256(WHOLE[:SLICE] if is_intact else b"").digest())
     requested = serve_ranges(origin, b"/d", ETAG, b"Content-Digest: sha-256=:%b:" % digest)
     reply = await edge.get(b"/d", b"Range: bytes=0-9")
@@ -177,7 +190,7 @@ async def test_slice_is_checked_against_its_digest(edge: Any, origin: Any, is_in
 
 
 async def test_later_slices_are_requested_without_the_clients_cookies(
-    edge: Any, origin: Any
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     serve_ranges(origin, b"/a", ETAG, b"Cache-Control: public")
     await edge.get(b"/a", b"Range: bytes=0-9")
@@ -186,9 +199,11 @@ async def test_later_slices_are_requested_without_the_clients_cookies(
     assert (last.get(b"range"), last.get(b"cookie")) == (b"bytes=4096-", None)
 
 
-async def test_head_with_a_range_describes_the_full_representation(edge: Any, origin: Any) -> None:
+async def test_head_with_a_range_describes_the_full_representation(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/h")
-    async def respond(request: Any) -> None:  # as nginx does
+    async def respond(request: OriginRequest) -> None:  # as nginx does
         is_part = request.get(b"range") is not None
         field = b"Content-Range: bytes 0-9/16384"
         body, status = (WHOLE[:10], b"206 Partial Content") if is_part else (WHOLE, b"200 OK")
@@ -198,9 +213,11 @@ async def test_head_with_a_range_describes_the_full_representation(edge: Any, or
     assert (head.status, head.get(b"content-length")) == (200, b"%d" % len(WHOLE))
 
 
-async def test_a_part_with_the_wrong_length_is_not_stored(edge: Any, origin: Any) -> None:
+async def test_a_part_with_the_wrong_length_is_not_stored(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     @origin.on(b"/w")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         field = b"Content-Range: bytes 4-9/10"
         await request.respond(b"01234", FRESH, ETAG, field, status=b"206 Partial Content")
 

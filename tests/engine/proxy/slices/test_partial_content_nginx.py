@@ -11,15 +11,14 @@ import gzip
 import itertools
 import os
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import pytest_asyncio
 
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
-from tests.support.edge import CALM
+from tests.support.edge import CALM, Edge, StartEdge
 from tests.support.nginx import run_nginx, wait_for
 
 pytestmark = pytest.mark.needs("nginx")
@@ -42,7 +41,9 @@ REQUEST_HEADERS: tuple[tuple[bytes, ...], ...] = (
 
 
 @pytest_asyncio.fixture(params=[1, 2], ids=["one", "two"])
-async def edge(request: Any, tmp_path: Path, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
+async def edge(
+    request: pytest.FixtureRequest, tmp_path: Path, start_edge: StartEdge
+) -> AsyncIterator[Edge]:
     """Yield a node in front of servers that have the same files with different mtimes."""
     folders = [tmp_path / str(number) for number in range(request.param)]
     with contextlib.ExitStack() as stack:
@@ -65,7 +66,7 @@ async def edge(request: Any, tmp_path: Path, start_edge: Callable[..., Any]) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "body"), [(b"clip.bin", BODY), (b"clip.txt", TEXT)])
-async def test_every_request_order_gets_exact_bytes(edge: Any, name: bytes, body: bytes) -> None:
+async def test_every_request_order_gets_exact_bytes(edge: Edge, name: bytes, body: bytes) -> None:
     for number, order in enumerate(itertools.permutations(REQUEST_HEADERS, 3)):
         target = b"/fresh/%b?%d" % (name, number)
         for request_headers in order:

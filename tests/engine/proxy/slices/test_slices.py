@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from typing import Any
+from collections.abc import AsyncIterator
 
 import pytest
 import pytest_asyncio
 
-from tests.support.edge import poll_until
+from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.ranges import Span, parse_range
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.video import MIB, SLICE, Video
 
 
 @pytest_asyncio.fixture
-async def edge(origin: Any, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
+async def edge(origin: ScriptedOrigin, start_edge: StartEdge) -> AsyncIterator[Edge]:
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=MIB) as running:
         yield running
 
 
-async def test_a_range_pulls_its_slices_and_no_more(origin: Any, edge: Any) -> None:
+async def test_a_range_pulls_its_slices_and_no_more(origin: ScriptedOrigin, edge: Edge) -> None:
     video = Video(origin, 40 * SLICE)
     reply = await edge.get(b"/clip", b"Range: bytes=1000000-1065535")
     assert (reply.status, reply.body) == (206, video.body[1_000_000:1_065_536])
@@ -44,7 +44,7 @@ async def test_a_range_pulls_its_slices_and_no_more(origin: Any, edge: Any) -> N
     ],
 )
 async def test_ranges_of_every_form_are_right_cold_and_warm(
-    origin: Any, edge: Any, value: bytes, start: int, end: int
+    origin: ScriptedOrigin, edge: Edge, value: bytes, start: int, end: int
 ) -> None:
     video = Video(origin, 40 * SLICE)
     for _ in range(2):
@@ -55,7 +55,7 @@ async def test_ranges_of_every_form_are_right_cold_and_warm(
     assert video.sent_bytes <= 2 * (end - start) + 2 * SLICE
 
 
-async def test_what_lies_outside_is_not_satisfiable(origin: Any, edge: Any) -> None:
+async def test_what_lies_outside_is_not_satisfiable(origin: ScriptedOrigin, edge: Edge) -> None:
     video = Video(origin, 20 * SLICE)
     for _ in range(2):
         reply = await edge.get(b"/clip", b"Range: bytes=9999999-")
@@ -65,7 +65,9 @@ async def test_what_lies_outside_is_not_satisfiable(origin: Any, edge: Any) -> N
 
 
 @pytest.mark.parametrize("tail", [b"bytes=-700", b"bytes=-1500000", b"bytes=1300000-"])
-async def test_the_whole_comes_after_its_last_bytes(origin: Any, edge: Any, tail: bytes) -> None:
+async def test_the_whole_comes_after_its_last_bytes(
+    origin: ScriptedOrigin, edge: Edge, tail: bytes
+) -> None:
     video = Video(origin, 20 * SLICE)  # Larger than the object size limit.
     for _ in range(2):
         last = await edge.get(b"/clip", b"Range: " + tail)
@@ -78,7 +80,7 @@ async def test_the_whole_comes_after_its_last_bytes(origin: Any, edge: Any, tail
         assert (head.status, head.get(b"content-length")) == (200, b"%d" % video.length)
 
 
-async def test_a_complete_body_is_put_together_and_kept(origin: Any, edge: Any) -> None:
+async def test_a_complete_body_is_put_together_and_kept(origin: ScriptedOrigin, edge: Edge) -> None:
     video = Video(origin, 20 * SLICE + 77)
     for _ in range(2):
         reply = await edge.get(b"/clip")
@@ -95,7 +97,7 @@ async def test_a_complete_body_is_put_together_and_kept(origin: Any, edge: Any) 
 @pytest.mark.slow
 @pytest.mark.parametrize("lines", [(), (b"Range: bytes=1000000-",)])
 async def test_a_download_costs_a_few_requests_however_many_slices_it_has(
-    origin: Any, start_edge: Callable[..., Any], lines: tuple[bytes, ...]
+    origin: ScriptedOrigin, start_edge: StartEdge, lines: tuple[bytes, ...]
 ) -> None:
     video = Video(origin, 200 * SLICE)  # Each request would cost a round trip to a distant origin.
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=4 * MIB) as edge:
@@ -107,7 +109,9 @@ async def test_a_download_costs_a_few_requests_however_many_slices_it_has(
         assert len(video.ranges) == count  # The first part was stored.
 
 
-async def test_many_clients_of_one_slice_make_one_request(origin: Any, edge: Any) -> None:
+async def test_many_clients_of_one_slice_make_one_request(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-1")
     video.gate.clear()
@@ -121,7 +125,7 @@ async def test_many_clients_of_one_slice_make_one_request(origin: Any, edge: Any
     assert len(video.ranges) == 2
 
 
-async def test_cold_clients_collapse_too(origin: Any, edge: Any) -> None:
+async def test_cold_clients_collapse_too(origin: ScriptedOrigin, edge: Edge) -> None:
     video = Video(origin, 40 * SLICE)
     video.gate.clear()
     pending = [
@@ -135,7 +139,9 @@ async def test_cold_clients_collapse_too(origin: Any, edge: Any) -> None:
     assert len(video.ranges) == 1
 
 
-async def test_a_changed_representation_is_never_mixed_with_the_old(origin: Any, edge: Any) -> None:
+async def test_a_changed_representation_is_never_mixed_with_the_old(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-1")
     video.version, video.length = 2, 30 * SLICE
@@ -146,7 +152,9 @@ async def test_a_changed_representation_is_never_mixed_with_the_old(origin: Any,
 
 
 @pytest.mark.slow
-async def test_a_change_on_the_way_concerns_the_next_client(origin: Any, edge: Any) -> None:
+async def test_a_change_on_the_way_concerns_the_next_client(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     video = Video(origin, 200 * SLICE)
     first = video.body
     client = await edge.connect(limit=4_096)
@@ -163,7 +171,7 @@ async def test_a_change_on_the_way_concerns_the_next_client(origin: Any, edge: A
 
 
 async def test_origin_without_ranges_gets_only_full_requests_afterwards(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     video = Video(origin, 10 * SLICE)
     video.supports_ranges = False
@@ -179,7 +187,7 @@ async def test_origin_without_ranges_gets_only_full_requests_afterwards(
 
 
 async def test_origin_that_drops_range_support_gets_the_plain_request(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-1")
@@ -190,7 +198,9 @@ async def test_origin_that_drops_range_support_gets_the_plain_request(
     assert reply.body in (video.body, video.body[700_000:800_001])
 
 
-async def test_a_small_body_requested_in_a_range_is_stored_whole(origin: Any, edge: Any) -> None:
+async def test_a_small_body_requested_in_a_range_is_stored_whole(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     video = Video(origin, 1_000)
     reply = await edge.get(b"/clip", b"Range: bytes=100-199")
     assert (reply.status, reply.body) == (206, video.body[100:200])
@@ -201,12 +211,14 @@ async def test_a_small_body_requested_in_a_range_is_stored_whole(origin: Any, ed
     assert len(video.ranges) == 1
 
 
-async def test_weak_validator_forwards_the_clients_range(origin: Any, edge: Any) -> None:
+async def test_weak_validator_forwards_the_clients_range(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     ranges: list[bytes] = []
 
     @origin.on(b"/weak")
-    async def respond(request: Any) -> None:
-        value = request.get(b"range")
+    async def respond(request: OriginRequest) -> None:
+        value = request.require(b"range")
         ranges.append(value)
         span = parse_range(value, 10 * SLICE)
         assert isinstance(span, Span)
@@ -220,7 +232,9 @@ async def test_weak_validator_forwards_the_clients_range(origin: Any, edge: Any)
     assert ranges[:2] == [b"bytes=0-65535", b"bytes=5-9"]
 
 
-async def test_validation_concerns_the_whole_and_costs_no_body(origin: Any, edge: Any) -> None:
+async def test_validation_concerns_the_whole_and_costs_no_body(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     video = Video(origin, 40 * SLICE)
     video.cache_control = b"max-age=0"
     await edge.get(b"/clip", b"Range: bytes=0-9")
@@ -236,13 +250,13 @@ async def test_validation_concerns_the_whole_and_costs_no_body(origin: Any, edge
 
 
 async def test_origin_failure_gives_an_error_before_headers_and_an_abort_after(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-9")
 
     @origin.on(b"/clip")
-    async def fail(request: Any) -> None:
+    async def fail(request: OriginRequest) -> None:
         await may_fail.wait()
         await request.respond(b"no", status=b"500 Oh")
 
@@ -261,7 +275,9 @@ async def test_origin_failure_gives_an_error_before_headers_and_an_abort_after(
     assert (await edge.get(b"/clip", b"Range: bytes=5-9")).body == video.body[5:10]
 
 
-async def test_invalidation_reaches_slices_through_their_manifest(origin: Any, edge: Any) -> None:
+async def test_invalidation_reaches_slices_through_their_manifest(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-9")
     origin.gives(b"/clip", b"done")
@@ -273,7 +289,7 @@ async def test_invalidation_reaches_slices_through_their_manifest(origin: Any, e
 
 
 async def test_one_response_does_not_store_more_than_one_object_may(
-    origin: Any, start_edge: Callable[..., Any]
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     video = Video(origin, 100 * SLICE)
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=8 * SLICE) as edge:
@@ -286,7 +302,7 @@ async def test_one_response_does_not_store_more_than_one_object_may(
 
 @pytest.mark.slow
 async def test_concurrent_downloads_share_the_response_of_a_stalled_client(
-    origin: Any, start_edge: Callable[..., Any]
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     video = Video(origin, 400 * SLICE)
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=32 * MIB) as edge:
@@ -302,13 +318,13 @@ async def test_concurrent_downloads_share_the_response_of_a_stalled_client(
 
 @pytest.mark.parametrize("break_count", [1, 99])
 async def test_broken_response_is_resumed_unless_it_makes_no_progress(
-    origin: Any, edge: Any, break_count: int
+    origin: ScriptedOrigin, edge: Edge, break_count: int
 ) -> None:
     video = Video(origin, 4 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-%d" % (SLICE - 1))
 
     @origin.on(b"/clip")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         if origin.counts[b"/clip"] > 1 + break_count:
             await video.respond(request)
             return

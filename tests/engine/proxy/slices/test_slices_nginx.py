@@ -5,18 +5,18 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import pytest_asyncio
 
 from neuro.engine.storage import ObjectStore
 from neuro.server.reports.object_search import search_objects
-from tests.support.edge import poll_until
+from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.nginx import Nginx, nginx, wait_for
 from tests.support.node_process import read_nginx_log
+from tests.support.waiting import Until
 
 __all__ = ["nginx"]
 
@@ -29,7 +29,7 @@ MARK = bytes(range(256)) * 4_096  # 1 MiB
 
 
 @pytest_asyncio.fixture
-async def edge(nginx: Nginx, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
+async def edge(nginx: Nginx, start_edge: StartEdge) -> AsyncIterator[Edge]:
     video = nginx.folder / "www" / "fresh" / "clip.bin"
     with video.open("wb") as file:
         file.truncate(SIZE)
@@ -46,7 +46,7 @@ def sent_bytes(nginx: Nginx) -> int:
     return sum(int(line.split('"')[2].split()[1]) for line in lines)
 
 
-async def curl(edge: Any, directory: Path, *args: str) -> bytes:
+async def curl(edge: Edge, directory: Path, *args: str) -> bytes:
     """Run curl and return the body."""
     target = directory / "got"
     url = f"http://127.0.0.1:{edge.service.port}/fresh/clip.bin"
@@ -58,7 +58,7 @@ async def curl(edge: Any, directory: Path, *args: str) -> bytes:
 
 
 async def test_a_megabyte_in_the_middle_costs_the_origin_two_slices(
-    nginx: Nginx, edge: Any, tmp_path: Path
+    nginx: Nginx, edge: Edge, tmp_path: Path
 ) -> None:
     wanted = f"{MIDDLE}-{MIDDLE + MIB - 1}"
     assert await curl(edge, tmp_path, "-r", wanted) == MARK
@@ -71,7 +71,7 @@ async def test_a_megabyte_in_the_middle_costs_the_origin_two_slices(
 
 
 async def test_a_video_is_found_as_one_object_that_is_as_fresh_as_its_origin_said(
-    edge: Any, tmp_path: Path
+    edge: Edge, tmp_path: Path
 ) -> None:
     await curl(edge, tmp_path, "-r", f"{MIDDLE}-{MIDDLE + MIB - 1}")
     store = ObjectStore(edge.slab)
@@ -82,7 +82,7 @@ async def test_a_video_is_found_as_one_object_that_is_as_fresh_as_its_origin_sai
     assert 0 < (row["ttl_s"] or 0) <= 600
 
 
-async def test_clients_of_one_slice_share_one_fetch(nginx: Nginx, edge: Any) -> None:
+async def test_clients_of_one_slice_share_one_fetch(nginx: Nginx, edge: Edge) -> None:
     lines = (b"Range: bytes=%d-%d" % (MIDDLE, MIDDLE + 99),)
     replies = await asyncio.gather(*(edge.get(b"/fresh/clip.bin", *lines) for _ in range(20)))
     assert {reply.body for reply in replies} == {MARK[:100]}
@@ -90,7 +90,7 @@ async def test_clients_of_one_slice_share_one_fetch(nginx: Nginx, edge: Any) -> 
 
 
 async def test_aborted_download_fetches_only_a_little_read_ahead(
-    nginx: Nginx, edge: Any, until: Callable[..., Any]
+    nginx: Nginx, edge: Edge, until: Until
 ) -> None:
     client = await edge.connect(limit=65_536)
     client.send(b"GET", b"/fresh/clip.bin")
@@ -103,7 +103,7 @@ async def test_aborted_download_fetches_only_a_little_read_ahead(
     assert edge.service.stats()["bytes_sent"] < 64 * MIB
 
 
-async def test_a_touched_file_is_another_version(nginx: Nginx, edge: Any, tmp_path: Path) -> None:
+async def test_a_touched_file_is_another_version(nginx: Nginx, edge: Edge, tmp_path: Path) -> None:
     assert await curl(edge, tmp_path, "-r", "0-9") == bytes(10)
     video = nginx.folder / "www" / "fresh" / "clip.bin"
     with video.open("r+b") as file:
@@ -114,7 +114,7 @@ async def test_a_touched_file_is_another_version(nginx: Nginx, edge: Any, tmp_pa
     assert got == MARK[::-1]
 
 
-async def test_parts_are_what_curl_makes_of_them(nginx: Nginx, edge: Any, tmp_path: Path) -> None:
+async def test_parts_are_what_curl_makes_of_them(nginx: Nginx, edge: Edge, tmp_path: Path) -> None:
     got = await curl(edge, tmp_path, "-r", f"{MIDDLE}-{MIDDLE + 9},{MIDDLE + 300}-{MIDDLE + 309}")
     assert MARK[:10] in got
     assert MARK[300:310] in got

@@ -7,16 +7,15 @@ host.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from typing import Any
+from collections.abc import AsyncIterator
 
 import pytest
 import pytest_asyncio
 
 from neuro.config.sites.origins import BreakerConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
-from tests.support.edge import CALM
-from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.edge import CALM, Edge, StartEdge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.video import MIB, SLICE, Video
 
 WHOLE = (b"/clip",)
@@ -31,12 +30,12 @@ class OtherVideo(Video):
         return b'"other%d"' % self.version
 
 
-def round_robin(origin: Any, *videos: Video) -> list[Video]:
+def round_robin(origin: ScriptedOrigin, *videos: Video) -> list[Video]:
     """Serve `videos` round-robin at one address. Return a list of the servers that responded."""
     responders: list[Video] = []
 
     @origin.on(b"/clip")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         responders.append(videos[len(responders) % len(videos)])
         await responders[-1].respond(request)
 
@@ -52,13 +51,15 @@ async def second() -> AsyncIterator[ScriptedOrigin]:
 
 
 @pytest_asyncio.fixture
-async def edge(origin: Any, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
+async def edge(origin: ScriptedOrigin, start_edge: StartEdge) -> AsyncIterator[Edge]:
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=MIB) as running:
         yield running
 
 
 @pytest_asyncio.fixture
-async def balanced(origin: Any, second: Any, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
+async def balanced(
+    origin: ScriptedOrigin, second: ScriptedOrigin, start_edge: StartEdge
+) -> AsyncIterator[Edge]:
     """Yield a node with two origins."""
     members = [OriginMember(OriginSettings(one.url, timeouts=CALM)) for one in (origin, second)]
     options = {"slice_bytes": SLICE, "object_bytes_max": MIB}
@@ -70,7 +71,7 @@ async def balanced(origin: Any, second: Any, start_edge: Callable[..., Any]) -> 
 
 @pytest.mark.parametrize("requested", [WHOLE, BY_RANGE])
 async def test_two_origins_with_different_etags_give_complete_files(
-    origin: Any, second: Any, balanced: Any, requested: tuple[bytes, ...]
+    origin: ScriptedOrigin, second: ScriptedOrigin, balanced: Edge, requested: tuple[bytes, ...]
 ) -> None:
     videos = Video(origin, 40 * SLICE), OtherVideo(second, 40 * SLICE)
     for _ in range(3):
@@ -84,7 +85,7 @@ async def test_two_origins_with_different_etags_give_complete_files(
 
 @pytest.mark.parametrize("requested", [WHOLE, BY_RANGE])
 async def test_two_servers_behind_one_address_give_complete_files(
-    origin: Any, edge: Any, requested: tuple[bytes, ...]
+    origin: ScriptedOrigin, edge: Edge, requested: tuple[bytes, ...]
 ) -> None:
     videos = Video(origin, 40 * SLICE), OtherVideo(origin, 40 * SLICE)
     responders = round_robin(origin, *videos)
@@ -98,7 +99,7 @@ async def test_two_servers_behind_one_address_give_complete_files(
 
 
 async def test_file_from_a_backup_returns_to_the_recovered_primary(
-    origin: Any, second: Any, start_edge: Callable[..., Any]
+    origin: ScriptedOrigin, second: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     videos = Video(origin, 40 * SLICE), OtherVideo(second, 40 * SLICE)
     for video in videos:
@@ -116,7 +117,7 @@ async def test_file_from_a_backup_returns_to_the_recovered_primary(
 
 
 async def test_several_clients_of_two_servers_at_once_get_complete_files(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     videos = Video(origin, 40 * SLICE), OtherVideo(origin, 40 * SLICE)
     round_robin(origin, *videos)
@@ -129,7 +130,7 @@ async def test_several_clients_of_two_servers_at_once_get_complete_files(
 
 
 @pytest.mark.slow
-async def test_response_waits_for_a_slow_client(origin: Any, edge: Any) -> None:
+async def test_response_waits_for_a_slow_client(origin: ScriptedOrigin, edge: Edge) -> None:
     videos = Video(origin, 200 * SLICE), OtherVideo(origin, 200 * SLICE)
     responders = round_robin(origin, *videos)
     slow = await edge.connect(limit=4_096)
@@ -145,7 +146,7 @@ async def test_response_waits_for_a_slow_client(origin: Any, edge: Any) -> None:
 
 
 async def test_one_server_with_the_old_file_and_one_with_the_new_are_never_mixed(
-    origin: Any, second: Any, balanced: Any
+    origin: ScriptedOrigin, second: ScriptedOrigin, balanced: Edge
 ) -> None:
     old, new = Video(origin, 40 * SLICE), Video(second, 30 * SLICE)
     new.version = 2
@@ -154,14 +155,14 @@ async def test_one_server_with_the_old_file_and_one_with_the_new_are_never_mixed
         reply = await balanced.get(b"/clip", b"Range: bytes=" + value)
         assert reply.is_whole
         first = int((reply.get(b"content-range") or b"")[6:].partition(b"-")[0])
-        whole = bodies[reply.get(b"etag")]
-        assert reply.body == whole[first : first + len(reply.body)]
+        body = bodies[reply.require(b"etag")]
+        assert reply.body == body[first : first + len(reply.body)]
         whole = await balanced.get(b"/clip")
-        assert (whole.status, whole.body) == (200, bodies[whole.get(b"etag")])
+        assert (whole.status, whole.body) == (200, bodies[whole.require(b"etag")])
 
 
 async def test_a_server_without_ranges_alongside_one_with_them_costs_no_download(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     videos = Video(origin, 40 * SLICE), Video(origin, 40 * SLICE)
     videos[1].supports_ranges = False
@@ -173,7 +174,9 @@ async def test_a_server_without_ranges_alongside_one_with_them_costs_no_download
         assert (await edge.get(b"/clip")).body == videos[0].body
 
 
-async def test_another_tag_in_each_response_costs_no_download(origin: Any, edge: Any) -> None:
+async def test_another_tag_in_each_response_costs_no_download(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     class Fickle(Video):
         @property
         def etag(self) -> bytes:
@@ -187,7 +190,7 @@ async def test_another_tag_in_each_response_costs_no_download(origin: Any, edge:
 
 
 async def test_a_file_that_has_changed_within_its_lifetime_arrives_whole(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-300000")
@@ -197,7 +200,9 @@ async def test_a_file_that_has_changed_within_its_lifetime_arrives_whole(
         assert (reply.get(b"etag"), reply.body) == (b'"v2"', video.body)
 
 
-async def test_download_of_a_vanished_version_is_aborted(origin: Any, edge: Any) -> None:
+async def test_download_of_a_vanished_version_is_aborted(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     video = Video(origin, 40 * SLICE)
     old = video.body
     await edge.get(b"/clip", b"Range: bytes=0-9")

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import httpx
 
+from tests.support.edge import Edge
 from tests.support.http_client import make_http_client
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ class Browser:
 
 @contextlib.asynccontextmanager
 async def open_browser(
-    edge: Any, address: int, *, has_http2: bool = True, **headers: str
+    edge: Edge, address: int, *, has_http2: bool = True, **headers: str
 ) -> AsyncIterator[Browser]:
     transport = httpx.AsyncHTTPTransport(
         verify=False, http1=not has_http2, http2=has_http2, local_address=f"127.0.1.{address}"
@@ -50,6 +51,6 @@ async def open_browser(
         yield Browser(client)
 
 
-async def view(edge: Any, address: int, *paths: str, **options: Any) -> list[str]:
+async def view(edge: Edge, address: int, *paths: str, **options: Any) -> list[str]:
     async with open_browser(edge, address, **options) as browser:
         return await browser.view(*paths)

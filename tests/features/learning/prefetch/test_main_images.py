@@ -6,7 +6,7 @@ import asyncio
 import random
 import re
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -19,9 +19,10 @@ from neuro.features.learning.actions import main_images, visitors
 from neuro.features.learning.actions.rule_file import Validity
 from neuro.telemetry.access_records import OPEN_FLAG
 from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser
-from tests.support.edge import poll_until
+from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import GENEROUS, expire, set_load
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import read_site, reload_site
 from tests.support.waiting import DEADLINE_S
 
@@ -54,7 +55,9 @@ LINK = (
 
 
 @pytest.fixture
-async def edge(origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Any]:
+async def edge(
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Edge]:
     """A node on which visitors go from /a to /b. It computes a page's headers at every view."""
     monkeypatch.setattr(main_images, "choose_validity", lambda *_: Validity())
     monkeypatch.setattr(pipeline, "TICK_S", 0.02)
@@ -65,13 +68,13 @@ async def edge(origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch) ->
         yield edge
 
 
-def serve_pages(origin: Any) -> None:
+def serve_pages(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"<a href=/b>", *PAGE)
     origin.gives(b"/b", HERO, *PAGE)
     origin.gives(b"/b.jpg", bytes(IMAGE_BYTES), *IMAGE)
 
 
-async def make_visits(edge: Any) -> None:
+async def make_visits(edge: Edge) -> None:
     """Go from /a to /b until /a names the image of /b."""
     for address in range(1, 7):
         async with open_browser(edge, address) as browser:
@@ -81,16 +84,16 @@ async def make_visits(edge: Any) -> None:
     assert await wait_for_links(edge) == [LINK]
 
 
-async def get(edge: Any, target: str, **headers: str) -> httpx.Response:
+async def get(edge: Edge, target: str, **headers: str) -> httpx.Response:
     async with open_browser(edge, 99) as browser:
         return await browser.client.get(target, headers=headers)
 
 
-async def list_links(edge: Any, path: str = "/a", **headers: str) -> list[str]:
+async def list_links(edge: Edge, path: str = "/a", **headers: str) -> list[str]:
     return (await get(edge, path, **DOCUMENT | headers)).headers.get_list("link")
 
 
-async def wait_for_links(edge: Any, part: str = PREFIX) -> list[str]:
+async def wait_for_links(edge: Edge, part: str = PREFIX) -> list[str]:
     """View /a until its headers contain a text. Each visitor goes on to /b."""
     async with asyncio.timeout(DEADLINE_S):
         while part not in "".join(links := await list_links(edge)):
@@ -99,12 +102,12 @@ async def wait_for_links(edge: Any, part: str = PREFIX) -> list[str]:
     return links
 
 
-async def purge(edge: Any, path: str, *, is_soft: bool = False) -> None:
+async def purge(edge: Edge, path: str, *, is_soft: bool = False) -> None:
     selector = parse_selector("url", f"http://site.test{path}")
     await edge.service.purger.purge([selector], is_soft=is_soft, actor="")
 
 
-async def test_only_a_browser_without_a_state_gets_the_header(edge: Any) -> None:
+async def test_only_a_browser_without_a_state_gets_the_header(edge: Edge) -> None:
     assert await list_links(edge, **SPECULATIVE) == [LINK]
     for header in (
         {"Cookie": "sid=1"},
@@ -117,7 +120,7 @@ async def test_only_a_browser_without_a_state_gets_the_header(edge: Any) -> None
         assert await list_links(edge, **header) == [], header
 
 
-async def test_removal_of_obsolete_lists_spares_a_cached_page(edge: Any) -> None:
+async def test_removal_of_obsolete_lists_spares_a_cached_page(edge: Edge) -> None:
     """Each call checks 32 of the engine's 16,384 slots, so these calls check all of them twice."""
     learned = LearnedValues(edge.service.engine)
     for _ in range(1_024):
@@ -125,7 +128,9 @@ async def test_removal_of_obsolete_lists_spares_a_cached_page(edge: Any) -> None
     assert await list_links(edge) == [LINK]
 
 
-async def test_not_modified_leaves_the_links_of_the_browsers_copy(origin: Any, edge: Any) -> None:
+async def test_not_modified_leaves_the_links_of_the_browsers_copy(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     origin.gives(b"/a", b"<a href=/b>", *PAGE, b'ETag: "1"')
     await purge(edge, "/a")
     await wait_for_links(edge)
@@ -134,7 +139,7 @@ async def test_not_modified_leaves_the_links_of_the_browsers_copy(origin: Any, e
 
 
 async def test_header_outlasts_a_revalidation_and_a_busy_site_gets_it(
-    origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, edge: Edge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(main_images.MainImages, "publish", lambda *_: iter(()))
@@ -149,7 +154,7 @@ async def test_header_outlasts_a_revalidation_and_a_busy_site_gets_it(
 
 
 async def test_image_of_a_page_that_some_clients_may_not_see_is_not_named(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     await reload_site(edge, SITE + 'access = [{ path = ["/b*"], deny = ["192.0.2.0/24"] }]')
     origin.gives(b"/a", b"<a href=/b></a><a href=/c>", *PAGE)
@@ -163,8 +168,8 @@ async def test_image_of_a_page_that_some_clients_may_not_see_is_not_named(
     assert "/b.jpg" not in "".join(await wait_for_links(edge, "/c.jpg"))
 
 
-async def test_discarded_prefetch_does_not_count_as_used(edge: Any) -> None:
-    counts = edge.service.prediction.visitors.counts
+async def test_discarded_prefetch_does_not_count_as_used(edge: Edge) -> None:
+    counts = edge.prediction.visitors.counts
     async with open_browser(edge, 60) as browser:
         await browser.view("/a")
         await browser.client.get("/b", headers=SPECULATIVE)
@@ -173,18 +178,20 @@ async def test_discarded_prefetch_does_not_count_as_used(edge: Any) -> None:
     assert (counts["prefetched"], counts["used"]) == (1, 0)
 
 
-async def test_expired_image_is_revalidated_and_named_again(edge: Any) -> None:
+async def test_expired_image_is_revalidated_and_named_again(edge: Edge) -> None:
     expire(edge, b"/b.jpg")
     assert await wait_for_links(edge) == [LINK]
 
 
-async def test_site_without_predictive_delivery_names_nothing(edge: Any) -> None:
+async def test_site_without_predictive_delivery_names_nothing(edge: Edge) -> None:
     await reload_site(edge, "")
     assert await list_links(edge) == []
     assert (await get(edge, f"{PREFIX}/b.jpg", **IMAGE_REQUEST)).status_code == 300
 
 
-async def test_preload_that_would_not_be_a_hit_is_declined(origin: Any, edge: Any) -> None:
+async def test_preload_that_would_not_be_a_hit_is_declined(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     files = {
         "/private.jpg": (IMAGE[0], b"Cache-Control: private"),
         "/bypassed.jpg": IMAGE,
@@ -212,7 +219,7 @@ async def test_preload_that_would_not_be_a_hit_is_declined(origin: Any, edge: An
 
 @pytest.mark.slow
 async def test_image_that_becomes_private_during_the_delay_is_declined(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     was_delayed = False
     status = 0
@@ -231,8 +238,8 @@ async def test_image_that_becomes_private_during_the_delay_is_declined(
 
 
 @pytest.mark.slow
-async def test_preload_is_charged_and_is_neither_learned_nor_a_view(edge: Any) -> None:
-    prediction = edge.service.prediction
+async def test_preload_is_charged_and_is_neither_learned_nor_a_view(edge: Edge) -> None:
+    prediction = edge.prediction
     counts = prediction.visitors.counts
     edge.service.access.drain()  # The engine may still have records of the fixture's downloads.
     records = edge.service.access.subscribe()
@@ -263,8 +270,10 @@ async def test_preload_is_charged_and_is_neither_learned_nor_a_view(edge: Any) -
 
 
 @pytest.mark.slow
-async def test_unused_images_exhaust_only_that_visitors_budget(origin: Any, edge: Any) -> None:
-    counts = edge.service.prediction.visitors.counts
+async def test_unused_images_exhaust_only_that_visitors_budget(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
+    counts = edge.prediction.visitors.counts
     targets = [f"{PREFIX}/large-{number}.jpg" for number in range(3)]
     for target in targets:
         path = target.removeprefix(PREFIX)
@@ -280,7 +289,7 @@ async def test_unused_images_exhaust_only_that_visitors_budget(origin: Any, edge
 
 @pytest.mark.slow
 async def test_each_node_of_a_cluster_names_an_image_once_it_has_a_copy(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(main_images, "choose_validity", lambda *_: Validity())
     monkeypatch.setattr(main_images, "BUSY_VIEWS_MIN", 0)
@@ -304,7 +313,7 @@ async def test_each_node_of_a_cluster_names_an_image_once_it_has_a_copy(
 class ChangingSite:
     """The origin's /a and /b with the files of /b's main image, which change at random."""
 
-    def __init__(self, origin: Any, edge: Any, rng: random.Random) -> None:
+    def __init__(self, origin: ScriptedOrigin, edge: Edge, rng: random.Random) -> None:
         self._origin = origin
         self._edge = edge
         self._rng = rng
@@ -353,10 +362,10 @@ class ChangingSite:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_header_names_only_the_current_public_image_and_fits_a_proxy(
-    origin: Any, edge: Any, seed: int
+    origin: ScriptedOrigin, edge: Edge, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Only the test may fill the cache, so that it knows what is cached.
-    edge.service.prediction.fetcher.fetch = lambda *_, **__: None
+    monkeypatch.setattr(edge.prediction.fetcher, "fetch", lambda *_, **__: None)
     rng = random.Random(seed)
     site = ChangingSite(origin, edge, rng)
     changes = (site.replace_image, site.purge_file, site.make_page_private, site.edit_links)

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from itertools import count
-from typing import Any
 
 import pytest
 
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, Purge, Selector, SelectorKind
 from neuro.features.freshness.feature import FreshnessFeature
 from neuro.features.learning.actions.purge_matching import CLIENTS_MIN
+from tests.support.edge import StartEdge
 from tests.support.prefetch import AGENT, GENEROUS, request_many
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import DEADLINE_S, wait_for
 
 BASE = b"http://site.test"
@@ -22,25 +23,25 @@ LISTED = b"/d41d8cd98f00b204e9800998ecf8427e/"
 
 @pytest.mark.slow
 async def test_only_a_listed_link_of_a_viewed_page_is_prefetched(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FreshnessFeature, "find_partial_listing", lambda *_: {BASE + LISTED})
     origin.gives(b"/start", b'<a href="%b">a</a> <a href="/logout">b</a>' % LISTED, *PAGE)
     origin.gives(LISTED, b"listed", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         await edge.get(b"/start", AGENT)
-        await wait_for(lambda: edge.service.prediction.scheduler.outcomes["links"].fetched)
+        await wait_for(lambda: edge.prediction.scheduler.outcomes["links"].fetched)
     assert [request.target for request in origin.requests] == [b"/start", LISTED]
 
 
 @pytest.mark.slow
 async def test_links_are_offered_at_a_later_view_once_the_sitemap_is_known(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     origin.gives(b"/start", b'<a href="%b">a</a>' % LISTED, *PAGE)
     origin.gives(LISTED, b"listed", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        pipeline = edge.service.prediction
+        pipeline = edge.prediction
         await edge.get(b"/start", AGENT)
         await wait_for(lambda: pipeline.predictor.documents._links)
         monkeypatch.setattr(pipeline._links, "_find_listing", lambda _: {BASE + LISTED})
@@ -50,12 +51,12 @@ async def test_links_are_offered_at_a_later_view_once_the_sitemap_is_known(
 
 @pytest.mark.slow
 async def test_popular_page_is_prefetched_after_a_purge_that_no_client_has_caused(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     origin.gives(b"/popular", b"page", *PAGE)
     selectors = (Selector(SelectorKind.URL, BASE + b"/popular"),)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        pipeline, clients = edge.service.prediction, count(1)
+        pipeline, clients = edge.prediction, count(1)
         async with asyncio.timeout(DEADLINE_S):
             while pipeline.describe()["requests"]["learned"] < 4 * CLIENTS_MIN:
                 await request_many(edge, f"127.0.1.{next(clients) % 250 + 1}", [b"/popular"], 1)

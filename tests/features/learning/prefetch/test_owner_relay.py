@@ -77,15 +77,17 @@ async def test_peers_learn_from_each_other_and_count_a_client_once(origin: Scrip
     async with run_pair(origin) as cluster:
         for node in (1, 2):
             await request_many(cluster[node].edge, "127.0.0.9", [b"/personal"], 1)
-        predictor, clients = cluster[1].edge.service.prediction.predictor, count(1)
+        predictor, clients = cluster[1].edge.prediction.predictor, count(1)
         async with asyncio.timeout(DEADLINE_S):
             while not ((url := predictor.objects.find(KEY + b"next")) and url.is_shared):
                 address = f"127.0.1.{next(clients) % 250 + 1}"
                 await request_many(cluster[2].edge, address, [b"/start", b"/next"], 1)
                 await asyncio.sleep(0.1)
         start = predictor.objects.find(KEY + b"start")
+        assert start is not None
         assert predictor.navigation.urls.list_next_pages(start)[0][0] is url
-        assert not predictor.objects.find(KEY + b"personal").is_shared
+        personal = predictor.objects.find(KEY + b"personal")
+        assert personal is not None and not personal.is_shared
 
 
 async def test_crawler_refills_the_budget_of_the_owner_but_leaves_no_copy(
@@ -96,9 +98,10 @@ async def test_crawler_refills_the_budget_of_the_owner_but_leaves_no_copy(
             page = find_target(cluster, b"/%d-%%d" % is_stored)
             origin.gives(page, b"page", HOUR)
             assert (b"stored" in (await cluster[2].edge.get(page, agent)).cache_status) == is_stored
-        budgets = [cluster[n].edge.service.freshness.sender.open_budget(KEY) for n in (1, 2)]
-        await wait_for(lambda: budgets[0].capacity_s > CAPACITY_S_MIN)
-        assert budgets[1].capacity_s == CAPACITY_S_MIN
+        owner, other = (cluster[n].edge.service.freshness.sender.open_budget(KEY) for n in (1, 2))
+        assert owner is not None and other is not None
+        await wait_for(lambda: owner.capacity_s > CAPACITY_S_MIN)
+        assert other.capacity_s == CAPACITY_S_MIN
 
 
 async def test_malformed_messages_are_rejected(origin: ScriptedOrigin) -> None:
@@ -115,7 +118,7 @@ async def test_malformed_messages_are_rejected(origin: ScriptedOrigin) -> None:
         [[], [], [[KEY, 1, 1, -1, True, True]]],
     ]
     async with run_pair(origin) as cluster:
-        calls = cluster[2].edge.service.peers.calls
+        calls = cluster[2].edge.peers.calls
         for message in malformed:
             with pytest.raises(CallFailed):
                 await calls.call(1, PASS_TO_OWNER, message)

@@ -20,9 +20,10 @@ from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning.actions.visitors import BUDGET_BYTES
 from neuro.features.learning.gpt.model_store import ModelStore
 from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser, view
-from tests.support.edge import poll_until
+from tests.support.edge import StartEdge, poll_until
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN, set_load
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import read_site
 
 if TYPE_CHECKING:
@@ -30,11 +31,11 @@ if TYPE_CHECKING:
 
 
 @contextlib.contextmanager
-def delay_responses(origin: Any, path: bytes) -> Iterator[None]:
+def delay_responses(origin: ScriptedOrigin, path: bytes) -> Iterator[None]:
     """Keep a prefetch of `path` from finishing until the block ends."""
     respond, released = origin.paths[path], asyncio.Event()
 
-    async def respond_later(request: Any) -> None:
+    async def respond_later(request: OriginRequest) -> None:
         await released.wait()
         await respond(request)
 
@@ -45,14 +46,14 @@ def delay_responses(origin: Any, path: bytes) -> Iterator[None]:
         released.set()
 
 
-def list_prefetched(origin: Any) -> list[Any]:
+def list_prefetched(origin: ScriptedOrigin) -> list[Any]:
     return [each for each in origin.requests if each.get(OWN[0]) == OWN[1]]
 
 
 @pytest.mark.parametrize("has_damaged_model", [False, True])
 async def test_first_visitor_gets_the_links_that_gpt2_predicts(
-    origin: Any,
-    start_edge: Any,
+    origin: ScriptedOrigin,
+    start_edge: StartEdge,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     has_damaged_model: bool,
@@ -75,10 +76,10 @@ async def test_first_visitor_gets_the_links_that_gpt2_predicts(
             await view(edge, number, f"/from/{number}", f"/to/{number}")
         for path in (b"/to/99", b"/logout"):
             await edge.get(path, b"User-Agent: Googlebot")
-        model = edge.service.prediction.predictor.model
+        model = edge.prediction.predictor.model
         with mock.patch.object(model, "predict", wraps=model.predict) as predict:
             assert await view(edge, 1, "/from/99") == ["/to/99"]
-        state = edge.service.prediction.describe()["next"]
+        state = edge.prediction.describe()["next"]
     scored = [each for call in predict.call_args_list for each in call.args[0] if each.urls]
     assert {each.is_from_model for each in scored} == {True}
     assert state["model"]["name"] == "pretrained"
@@ -87,7 +88,7 @@ async def test_first_visitor_gets_the_links_that_gpt2_predicts(
 
 @pytest.mark.slow
 async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     """Each visitor follows the link of an article that has no earlier click."""
     for number in range(40):
@@ -105,12 +106,12 @@ async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
         await asyncio.sleep(expired_s - time.monotonic())
         with delay_responses(origin, b"/related/39"):
             assert await view(edge, 99, "/article/39") != ["/related/39"], "it is not cached"
-        await poll_until(lambda: edge.service.prediction.describe()["from_model"]["fetched"])
+        await poll_until(lambda: edge.prediction.describe()["from_model"]["fetched"])
     assert [each.target for each in list_prefetched(origin)] == [b"/related/39"]
 
 
 async def test_rules_never_depend_on_another_visitor_at_the_same_address(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The page after /hub is determined by the one before it."""
     topics = "abcdef"
@@ -121,7 +122,7 @@ async def test_rules_never_depend_on_another_visitor_at_the_same_address(
         for address, topic in enumerate(topics * 4, 1):
             await view(edge, address, f"/in-{topic}", "/hub", f"/out-{topic}")
         # Without new counts, the rules can change only with the history that they use.
-        edge.service.prediction.predictor.read_records = lambda *_, **__: None
+        monkeypatch.setattr(edge.prediction.predictor, "read_records", lambda *_, **__: None)
 
         new_addresses = iter(range(110, 250))  # Each client has a limited number of prefetches.
 
@@ -153,7 +154,12 @@ async def test_rules_never_depend_on_another_visitor_at_the_same_address(
     ],
 )
 async def test_prediction_uses_the_visitors_own_variant(
-    origin: Any, start_edge: Any, rules: str, vary: bytes, name: str, values: tuple[str, str]
+    origin: ScriptedOrigin,
+    start_edge: StartEdge,
+    rules: str,
+    vary: bytes,
+    name: str,
+    values: tuple[str, str],
 ) -> None:
     origin.gives(b"/", b"<a href=/b>", *PAGE)
     for path in (b"/a", b"/b"):
@@ -167,7 +173,7 @@ async def test_prediction_uses_the_visitors_own_variant(
         assert await view(edge, 10, "/a", **first) == ["/b"]
         with delay_responses(origin, b"/b"):
             assert await view(edge, 11, "/a", **second) == [], "that variant of /b is not cached"
-        await poll_until(lambda: edge.service.prediction.describe()["next"]["fetched"])
+        await poll_until(lambda: edge.prediction.describe()["next"]["fetched"])
         assert await view(edge, 12, "/a", **second) == ["/b"]
         await view(edge, 12, "/b", **second)
     assert origin.counts[b"/b"] == 2
@@ -175,7 +181,7 @@ async def test_prediction_uses_the_visitors_own_variant(
 
 @pytest.mark.slow
 async def test_unused_prefetches_exhaust_only_their_visitors_budget(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     for path in (b"/a", b"/b"):
         origin.gives(path, b"<a href=/b>".ljust(100_000), PAGE[0], PAGE[1] + b", no-transform")
@@ -202,7 +208,7 @@ async def test_unused_prefetches_exhaust_only_their_visitors_budget(
 
 @pytest.mark.parametrize("level", [Level.LOW, Level.HIGH])
 async def test_page_that_a_reload_makes_private_is_no_longer_named(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, level: Level
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch, level: Level
 ) -> None:
     origin.gives(b"/a", b"<a href=/b>", *PAGE)
     origin.gives(b"/b", b"page", *PAGE)
@@ -220,7 +226,7 @@ async def test_page_that_a_reload_makes_private_is_no_longer_named(
 
 @pytest.mark.parametrize("name", ["Referer", "X-Api-Key", "X-Account"])
 async def test_links_of_a_personal_variant_are_not_used(
-    origin: Any, start_edge: Any, name: str
+    origin: ScriptedOrigin, start_edge: StartEdge, name: str
 ) -> None:
     origin.gives(b"/seen", b"page", *PAGE)
     origin.gives(b"/a", b"<a href=/seen>", *PAGE, b"Vary: " + name.encode())
@@ -231,7 +237,9 @@ async def test_links_of_a_personal_variant_are_not_used(
             assert "/seen" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
 
 
-async def test_links_of_a_withdrawn_page_are_not_used(origin: Any, start_edge: Any) -> None:
+async def test_links_of_a_withdrawn_page_are_not_used(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     origin.gives(b"/draft", b"page", *PAGE)
     origin.gives(b"/a", b"<a href=/draft>", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
@@ -252,7 +260,7 @@ UNLISTED = ("/s/Qx7mK2pL9vRt4Zw", "/about?chosen=1")
 @pytest.mark.slow
 @pytest.mark.parametrize("unlisted", UNLISTED)
 async def test_counts_add_no_page_that_is_not_linked(
-    origin: Any, start_edge: Any, unlisted: str
+    origin: ScriptedOrigin, start_edge: StartEdge, unlisted: str
 ) -> None:
     """Many readers open the page from a mail, right after a public one."""
     for path in ("/", "/about", UNLISTED[0]):
@@ -262,9 +270,12 @@ async def test_counts_add_no_page_that_is_not_linked(
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
         for address in range(1, 21):
             await view(edge, address, "/", unlisted if address % 2 else "/about")
-        predictor = edge.service.prediction.predictor
+        predictor = edge.prediction.predictor
         home = predictor.objects.find(b"http://site.test/")
-        ranked = predictor.navigation.predict_pages([home.key_hash], False).rank(0.1)
+        assert home is not None
+        next_pages = predictor.navigation.predict_pages([home.key_hash], False)
+        assert next_pages is not None
+        ranked = next_pages.rank(0.1)
         assert b"http://site.test" + unlisted.encode() in [url.key for url, _ in ranked]
         assert await view(edge, 99, "/") == ["/about"]
         assert unlisted not in await view(edge, 98, "/", "/about")
@@ -273,7 +284,7 @@ async def test_counts_add_no_page_that_is_not_linked(
 @pytest.mark.parametrize("linking", ["/", "/list", "/a"])
 @pytest.mark.parametrize("change", ["edit", "purge"])
 async def test_page_is_named_only_while_a_page_of_the_visitor_links_to_it(
-    origin: Any, start_edge: Any, tmp_path: Path, linking: str, change: str
+    origin: ScriptedOrigin, start_edge: StartEdge, tmp_path: Path, linking: str, change: str
 ) -> None:
     menu = b"".join(b"<a href=/menu/%d></a>" % number for number in range(500))
     for path in ("/", "/list", "/a", "/b"):
@@ -298,10 +309,10 @@ async def test_page_is_named_only_while_a_page_of_the_visitor_links_to_it(
 
 
 async def test_links_of_another_variant_or_of_an_expired_page_are_not_used(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     @origin.on(b"/")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         html = b"<a href=/draft>" if request.get(b"accept-language") == b"staff" else b"page"
         await request.respond(
             html, PAGE[0], b"Cache-Control: max-age=300", b"Vary: Accept-Language"
@@ -316,19 +327,23 @@ async def test_links_of_another_variant_or_of_an_expired_page_are_not_used(
             await view(edge, 10, "/", Accept_Language=language)
         assert await view(edge, 11, "/a", Accept_Language="staff") == ["/draft"]
         assert await view(edge, 12, "/a", Accept_Language="en") == []
-        speculation = edge.service.prediction.speculation
-        home = speculation._cached.find(b"http://site.test/", STAFF).handle
-        pinned = edge.slab.pin(home)
+        speculation = edge.prediction.speculation
+        home = speculation._cached.find(b"http://site.test/", STAFF)
+        assert home is not None
+        pinned = edge.slab.pin(home.handle)
+        assert pinned is not None
         pinned.refresh(1, 2, 0, 0)
         pinned.release()
         assert await view(edge, 13, "/a", Accept_Language="staff") == []
 
 
-async def test_parser_worker_starts_with_the_first_page_view(origin: Any, start_edge: Any) -> None:
+async def test_parser_worker_starts_with_the_first_page_view(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     origin.gives(b"/a.js", b"<a href=/b>", PAGE[1])
     origin.gives(b"/a", b"<a href=/b>", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
-        describe = edge.service.prediction.describe
+        describe = edge.prediction.describe
         await edge.get(b"/a", b"User-Agent: kube-probe/1.30")
         await edge.get(b"/a.js", AGENT)
         await poll_until(lambda: describe()["requests"]["learned"])
@@ -345,7 +360,7 @@ def test_prefetch_never_repeats_a_credential(name: bytes) -> None:
 
 @pytest.mark.slow
 async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cache_it(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     origin.gives(b"/kept", b"page", *PAGE)
     origin.gives(b"/shared", b"page", PAGE[0], b"Cache-Control: max-age=0, s-maxage=600")
@@ -362,7 +377,7 @@ async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cach
 
 @pytest.mark.slow
 async def test_learning_begins_with_repeated_requests_under_load(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.features.learning.pipeline.COMBINED_TICKS", 1)
     origin.gives(b"/a", b"<a href=/b>", *PAGE)
@@ -371,7 +386,7 @@ async def test_learning_begins_with_repeated_requests_under_load(
     origin.gives(b"/1.ts", b"segment", b"Content-Type: video/mp2t", PAGE[1])
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
         set_load(edge, monkeypatch, Load(Level.HIGH))
-        pipeline = edge.service.prediction
+        pipeline = edge.prediction
         find = pipeline.predictor.objects.find
 
         async def visit(address: int) -> None:

@@ -7,6 +7,7 @@ import itertools
 import json
 import re
 import time
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -18,10 +19,11 @@ from hypothesis import strategies as st
 
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
 from tests.edge.access.configured_edge import open_edge
-from tests.support.edge import poll_until
+from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.parsing import parse_page
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import read_site, reload_site
 
 HTML = b"Content-Type: text/html"
@@ -39,13 +41,13 @@ access = [{ path = ["/internal"], allow = ["127.0.0.0/8"] }]
 
 
 @pytest.fixture
-async def edge(origin: Any, start_edge: Any) -> Any:
+async def edge(origin: ScriptedOrigin, start_edge: StartEdge) -> AsyncIterator[Edge]:
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as running:
         yield running
         assert running.service.queries.failures == 0
 
 
-async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
+async def get(edge: Edge, visitor: int, target: bytes, *lines: bytes) -> Any:
     client = await edge.connect(local_addr=(f"127.{visitor}.0.1", 0))
     client.send(b"GET", target, (AGENT, b"Accept-Encoding: gzip, deflate, br, zstd", *lines), b"")
     reply = await client.read(b"GET")
@@ -53,7 +55,7 @@ async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
     return reply
 
 
-async def get_rules(edge: Any, visitor: int, page: bytes, *lines: bytes) -> dict[str, list[str]]:
+async def get_rules(edge: Edge, visitor: int, page: bytes, *lines: bytes) -> dict[str, list[str]]:
     """Return the URLs in the rules of a page, by eagerness."""
     reply = await get(edge, visitor, b"/.neurocache/next/" + quote(page, "").encode(), *lines)
     rules = json.loads(reply.body).get("prefetch", [])
@@ -62,14 +64,14 @@ async def get_rules(edge: Any, visitor: int, page: bytes, *lines: bytes) -> dict
     return {rule["eagerness"]: rule["urls"] for rule in rules}
 
 
-async def wait_for_prediction(edge: Any, page: bytes) -> list[str]:
+async def wait_for_prediction(edge: Edge, page: bytes) -> list[str]:
     async with asyncio.timeout(30):
         while "immediate" not in (rules := await get_rules(edge, 99, page)):
             await asyncio.sleep(0.05)
     return rules["immediate"]
 
 
-async def cache_linked_pages(origin: Any, edge: Any) -> None:
+async def cache_linked_pages(origin: ScriptedOrigin, edge: Edge) -> None:
     """Cache `/` and `/b`, so that the rules of `/` are not empty."""
     for page in (b"/", b"/b"):
         origin.gives(page, b"<a href=/b>", HTML, CACHED)
@@ -77,7 +79,7 @@ async def cache_linked_pages(origin: Any, edge: Any) -> None:
 
 
 async def test_another_site_does_not_name_the_links_of_its_predecessor(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     await cache_linked_pages(origin, edge)
     assert await get_rules(edge, 1, b"/")
@@ -86,7 +88,7 @@ async def test_another_site_does_not_name_the_links_of_its_predecessor(
 
 
 async def test_speculative_request_gets_a_cached_page_or_is_declined(
-    origin: Any, edge: Any
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     origin.gives(b"/page", b"page", HTML, CACHED)
     origin.gives(b"/bypassed", b"page", HTML, CACHED)
@@ -111,7 +113,7 @@ async def test_speculative_request_gets_a_cached_page_or_is_declined(
 
 
 async def test_speculation_causes_no_errors_and_uses_no_miss_limit(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     site = read_site("""
         predictive_delivery = true
@@ -129,7 +131,7 @@ async def test_speculation_causes_no_errors_and_uses_no_miss_limit(
 
 @pytest.mark.slow
 async def test_each_node_of_a_cluster_declines_an_uncached_prefetch(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     async with run_cluster(
         start_edge,
@@ -144,7 +146,7 @@ async def test_each_node_of_a_cluster_declines_an_uncached_prefetch(
     assert not origin.counts[b"/logout"]
 
 
-async def test_prerender_rules_have_the_same_conditions(origin: Any, edge: Any) -> None:
+async def test_prerender_rules_have_the_same_conditions(origin: ScriptedOrigin, edge: Edge) -> None:
     await reload_site(edge, 'predictive_delivery = "prerender"')
     await cache_linked_pages(origin, edge)
     target = b"/.neurocache/next/%2F"
@@ -158,14 +160,16 @@ async def test_prerender_rules_have_the_same_conditions(origin: Any, edge: Any) 
     assert reply.get(b"clear-site-data") == DISCARD + b', "prerenderCache"'
 
 
-async def test_no_rules_for_signed_in_visitors_or_with_save_data(origin: Any, edge: Any) -> None:
+async def test_no_rules_for_signed_in_visitors_or_with_save_data(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     await cache_linked_pages(origin, edge)
     assert await get_rules(edge, 1, b"/", b"Cookie: _ga=1")
     for line in (b"Save-Data: on", b"Cookie: sid=1", b"Authorization: Bearer 1"):
         assert await get_rules(edge, 1, b"/", line) == {}
 
 
-async def test_only_displayed_prefetches_are_learned(origin: Any, edge: Any) -> None:
+async def test_only_displayed_prefetches_are_learned(origin: ScriptedOrigin, edge: Edge) -> None:
     shown = b"/caf%C3%A9"
     for page in (b"/a", shown, b"/unused"):
         html = b"<a href=%b></a><a href=/unused>" % shown if page == b"/a" else b"page"
@@ -178,16 +182,16 @@ async def test_only_displayed_prefetches_are_learned(origin: Any, edge: Any) -> 
             await get(edge, visitor, page, *SPECULATIVE)
         await get_rules(edge, visitor, shown)
     assert (await wait_for_prediction(edge, b"/a"))[0] == shown.decode()
-    predictor = edge.service.prediction.predictor
-    clicks = predictor.navigation.urls.list_next_pages(
-        predictor.objects.find(b"http://site.test/a")
-    )
+    predictor = edge.prediction.predictor
+    source = predictor.objects.find(b"http://site.test/a")
+    assert source is not None
+    clicks = predictor.navigation.urls.list_next_pages(source)
     assert [url.key for url, _, _ in clicks] == [b"http://site.test" + shown]
-    counts = edge.service.prediction.describe()["hints"]
+    counts = edge.prediction.describe()["hints"]
     assert (counts["used"], counts["used_bytes"], counts["prefetched_bytes"]) == (2, 8, 16)
 
 
-async def test_rules_do_not_reveal_restricted_pages(origin: Any, edge: Any) -> None:
+async def test_rules_do_not_reveal_restricted_pages(origin: ScriptedOrigin, edge: Edge) -> None:
     for visitor, page in enumerate((b"/internal", b"/internal", b"/b", b"/b"), 1):
         for target in (b"/a", page, b"/b"):
             origin.gives(target, b"<a href=/internal></a><a href=/b>", HTML, CACHED)
@@ -196,7 +200,9 @@ async def test_rules_do_not_reveal_restricted_pages(origin: Any, edge: Any) -> N
     assert await get_rules(edge, 9, b"/internal") == {}
 
 
-async def test_forward_authentication_hides_learned_rules(origin: Any, edge: Any) -> None:
+async def test_forward_authentication_hides_learned_rules(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     origin.gives(b"/verify", b"", status=b"401 Unauthorized")
     for visitor, page in itertools.product((1, 2), (b"/a", b"/page", b"/b")):
         html = b"<a href=/page></a><a href=/b>"
@@ -216,7 +222,9 @@ async def test_forward_authentication_hides_learned_rules(origin: Any, edge: Any
 
 
 @pytest.mark.slow
-async def test_flood_of_one_client_is_served_without_python(origin: Any, edge: Any) -> None:
+async def test_flood_of_one_client_is_served_without_python(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     await cache_linked_pages(origin, edge)
     started_s, before = time.monotonic(), edge.count("slow_path")
     for _ in range(300):
@@ -225,7 +233,9 @@ async def test_flood_of_one_client_is_served_without_python(origin: Any, edge: A
     assert await get_rules(edge, 2, b"/")
 
 
-async def test_hover_covers_only_links_to_public_cached_pages(origin: Any, edge: Any) -> None:
+async def test_hover_covers_only_links_to_public_cached_pages(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     for page in (
         b"/d/b",
         b"/caf%C3%A9?a&b",
@@ -251,8 +261,9 @@ async def test_hover_covers_only_links_to_public_cached_pages(origin: Any, edge:
     assert all(urls == ["/caf%C3%A9?a&b"] for urls in (await get_rules(edge, 2, b"/a")).values())
 
 
-def set_lifetime(edge: Any, key: bytes, born_s: float, expires_s: float) -> None:
+def set_lifetime(edge: Edge, key: bytes, born_s: float, expires_s: float) -> None:
     stored = edge.slab.acquire(key)
+    assert stored is not None
     stored.refresh(int(born_s), int(expires_s), 0, 0)
     stored.release()
 
@@ -260,11 +271,11 @@ def set_lifetime(edge: Any, key: bytes, born_s: float, expires_s: float) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("budget", ["", 'stale = [{ outdated_max = "1/1000" }]'])
 async def test_rules_follow_the_state_of_a_linked_page_with_one_dry_run(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, budget: str
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch, budget: str
 ) -> None:
     site, key = read_site(f"predictive_delivery = true\n{budget}"), b"http://site.test/b"
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
-        fetcher = edge.service.prediction.fetcher
+        fetcher = edge.prediction.fetcher
         monkeypatch.setattr(fetcher, "fetch", lambda *_: None)
         await cache_linked_pages(origin, edge)
         assert (await get_rules(edge, 1, b"/"))["moderate"] == ["/b"]
@@ -283,7 +294,9 @@ def test_anchors_stay_on_the_host_of_their_page(target: str, rest: bytes) -> Non
         assert re.fullmatch(r"https://site\.test/[!-~]*", url)
 
 
-async def test_service_worker_gets_neither_rules_nor_prefetches(origin: Any, edge: Any) -> None:
+async def test_service_worker_gets_neither_rules_nor_prefetches(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     await cache_linked_pages(origin, edge)
     origin.gives(b"/own", b"", HTML, CACHED, b'Speculation-Rules: "/rules"')
     assert (await get(edge, 1, b"/", DOCUMENT)).get(b"speculation-rules")
@@ -297,7 +310,7 @@ async def test_service_worker_gets_neither_rules_nor_prefetches(origin: Any, edg
 
 
 async def test_every_change_of_state_discards_prefetched_pages(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     site = read_site("""
         predictive_delivery = true
@@ -328,7 +341,9 @@ async def test_every_change_of_state_discards_prefetched_pages(
         assert await get_rules(edge, 1, b"/", b"Cookie: theme=1") == {}
 
 
-async def test_clear_site_data_of_a_shield_is_not_stored(origin: Any, tmp_path: Path) -> None:
+async def test_clear_site_data_of_a_shield_is_not_stored(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
     lines = (b"Content-Type: text/css", CACHED + b", public", b"Clear-Site-Data: " + DISCARD)
     origin.gives(b"/a.css", b"", *lines)
     rules = f'predictive_delivery = true\nshield = ["{origin.url}"]'
@@ -340,7 +355,9 @@ async def test_clear_site_data_of_a_shield_is_not_stored(origin: Any, tmp_path: 
     assert (first.get(b"clear-site-data"), hit.get(b"clear-site-data")) == (DISCARD, None)
 
 
-async def test_response_counts_and_times_omit_speculation_rules(origin: Any, edge: Any) -> None:
+async def test_response_counts_and_times_omit_speculation_rules(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     await cache_linked_pages(origin, edge)
     await get_rules(edge, 1, b"/")
     await poll_until(lambda: edge.service.stats()["access_recorded"] == 3)

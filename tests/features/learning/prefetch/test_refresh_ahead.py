@@ -10,14 +10,15 @@ from typing import Any
 import pytest
 
 from neuro.engine.settings import PredictionSettings
-from tests.support.edge import Reply
+from tests.support.edge import Edge, Reply, StartEdge
 from tests.support.prefetch import OWN
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.waiting import DEADLINE_S, wait_for
 
 TTL_S = 3
 
 
-def background_requests(origin: Any, target: bytes) -> list[Any]:
+def background_requests(origin: ScriptedOrigin, target: bytes) -> list[Any]:
     return [
         request
         for request in origin.requests
@@ -25,11 +26,11 @@ def background_requests(origin: Any, target: bytes) -> list[Any]:
     ]
 
 
-def serve_pages(origin: Any, *targets: bytes, lines: tuple[bytes, ...] = ()) -> None:
+def serve_pages(origin: ScriptedOrigin, *targets: bytes, lines: tuple[bytes, ...] = ()) -> None:
     """Serve pages with an ETag, and respond to revalidations with 304."""
     for target in targets:
 
-        async def respond(request: Any) -> None:
+        async def respond(request: OriginRequest) -> None:
             known = request.get(b"if-none-match") == b'"1"'
             tags = (b'ETag: "1"', b"Cache-Control: max-age=%d" % TTL_S, *lines)
             if known:
@@ -41,7 +42,7 @@ def serve_pages(origin: Any, *targets: bytes, lines: tuple[bytes, ...] = ()) -> 
         origin.on(target)(respond)
 
 
-async def visit(edge: Any, target: bytes, seconds: float, *lines: bytes) -> list[bytes]:
+async def visit(edge: Edge, target: bytes, seconds: float, *lines: bytes) -> list[bytes]:
     """Send 10 requests/s on one connection and return each Cache-Status."""
     found = []
     client = await edge.connect()
@@ -54,7 +55,7 @@ async def visit(edge: Any, target: bytes, seconds: float, *lines: bytes) -> list
     return found
 
 
-async def visit_until(edge: Any, target: bytes, is_done: Callable[[Reply], object]) -> list[Reply]:
+async def visit_until(edge: Edge, target: bytes, is_done: Callable[[Reply], object]) -> list[Reply]:
     """Send 10 requests/s until a response satisfies `is_done`, and return all responses."""
     responses = [await edge.get(target)]
     async with asyncio.timeout(DEADLINE_S):
@@ -69,12 +70,14 @@ def is_prefetched(response: Reply) -> bool:
 
 
 @pytest.mark.slow
-async def test_popular_page_is_refreshed_before_it_expires(origin: Any, start_edge: Any) -> None:
+async def test_popular_page_is_refreshed_before_it_expires(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     serve_pages(origin, b"/popular", b"/private")
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
         responses = await visit_until(edge, b"/popular", is_prefetched)
-        await wait_for(lambda: edge.service.prediction.describe()["refresh"]["confirmed"])
-        state = edge.service.prediction.describe()
+        await wait_for(lambda: edge.prediction.describe()["refresh"]["confirmed"])
+        state = edge.prediction.describe()
     assert b"fwd=uri-miss" in responses[0].cache_status
     requested = background_requests(origin, b"/popular")
     assert 1 <= len(requested) < len(responses)
@@ -89,7 +92,7 @@ async def test_popular_page_is_refreshed_before_it_expires(origin: Any, start_ed
 
 @pytest.mark.slow
 async def test_polled_feeds_are_refreshed_after_they_have_expired(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     validated, plain = ([b"/%b/%d" % (kind, n) for n in range(4)] for kind in (b"etag", b"plain"))
     serve_pages(origin, *validated)
@@ -111,12 +114,12 @@ async def test_polled_feeds_are_refreshed_after_they_have_expired(
 
 @pytest.mark.slow
 async def test_a_page_that_has_changed_is_there_before_its_next_client(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     count = 0
 
     @origin.on(b"/blog")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         nonlocal count
         count += 1
         tag = b'ETag: "%d"' % count
@@ -128,7 +131,9 @@ async def test_a_page_that_has_changed_is_there_before_its_next_client(
 
 
 @pytest.mark.slow
-async def test_ineligible_objects_are_not_refreshed(origin: Any, start_edge: Any) -> None:
+async def test_ineligible_objects_are_not_refreshed(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
     serve_pages(origin, b"/cookie", lines=(b"Vary: Cookie",))
     serve_pages(origin, b"/always", lines=(b"Cache-Control: no-cache",))
     serve_pages(origin, b"/stale", lines=(b"Cache-Control: stale-while-revalidate=60",))
@@ -140,10 +145,10 @@ async def test_ineligible_objects_are_not_refreshed(origin: Any, start_edge: Any
 
 @pytest.mark.slow
 async def test_rejected_background_requests_do_not_affect_clients(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     @origin.on(b"/a")
-    async def respond(request: Any) -> None:
+    async def respond(request: OriginRequest) -> None:
         lines = (b"Cache-Control: max-age=%d" % TTL_S,)
         if request.get(OWN[0]) is not None:
             await request.respond(b"no", *lines, b"Retry-After: 60", status=b"429 Busy")
@@ -154,6 +159,6 @@ async def test_rejected_background_requests_do_not_affect_clients(
         await visit_until(edge, b"/a", lambda _: background_requests(origin, b"/a"))
         await visit(edge, b"/a", TTL_S / 2)
         assert (await edge.get(b"/a")).body == b"page"
-        (pace,) = edge.service.prediction.describe()["queue"]["origins"]
+        (pace,) = edge.prediction.describe()["queue"]["origins"]
     assert len(background_requests(origin, b"/a")) == 1
     assert pace["paused_for_s"] > 30

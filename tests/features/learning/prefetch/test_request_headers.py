@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-from typing import Any
 
 import brotli
 import pytest
@@ -13,14 +12,18 @@ from neuro.cli.ctl.prediction import describe
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import KeyConfig
 from neuro.edge.parsing.content_decoding import decode_start
+from neuro.telemetry.stat_declarations import read_counter
+from tests.support.edge import StartEdge
 from tests.support.prefetch import AGENT, GENEROUS
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import FRESH, TEXT, site
+from tests.support.waiting import Until
 
 BROWSER = (AGENT, b"Accept-Encoding: gzip, deflate, br, zstd")
 
 
 async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_for(
-    origin: Any, start_edge: Any, until: Any
+    origin: ScriptedOrigin, start_edge: StartEdge, until: Until
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
     origin.gives(b"/own", b"page", b"Cache-Control: no-store")
@@ -36,8 +39,13 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
     async with start_edge(origin.url, prediction=GENEROUS, rules=rules) as edge:
         for request in requested:
             await edge.get(*request)
-        prediction = edge.service.prediction
-        await until(lambda: sum(prediction.describe()["requests"].values()) == len(requested))
+        prediction = edge.prediction
+
+        def count_requests() -> int:
+            counts = prediction.describe()["requests"]
+            return sum(read_counter(counts, reason) for reason in counts)
+
+        await until(lambda: count_requests() == len(requested))
         state = prediction.describe()
     left_out = dict.fromkeys(("cookie", "bot", "ineligible", "not_stored", "private_url"), 1)
     assert state["requests"] == {"learned": 2, "too_many": 0, **left_out}
@@ -48,14 +56,14 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
 @pytest.mark.slow
 @pytest.mark.parametrize("coding", ["gzip", "br", "zstd"])
 async def test_subresources_of_a_compressed_page_are_prefetched_with_browser_headers(
-    origin: Any, start_edge: Any, until: Any, coding: str
+    origin: ScriptedOrigin, start_edge: StartEdge, until: Until, coding: str
 ) -> None:
     origin.gives(b"/page", b"<script src=/a.js></script>" + b" " * 5_000, FRESH, TEXT)
     origin.gives(b"/a.js", b";" * 5_000, FRESH, b"Content-Type: text/javascript")
     rules = site(compression=CompressionConfig(encodings=(coding,)))
     async with start_edge(origin.url, prediction=GENEROUS, rules=rules) as edge:
         await edge.get(b"/page", *BROWSER)
-        await until(lambda: edge.service.prediction.describe()["subresources"]["fetched"])
+        await until(lambda: edge.prediction.describe()["subresources"]["fetched"])
         part = await edge.get(b"/a.js", *BROWSER)
     assert part.get(b"content-encoding") == coding.encode()
     assert origin.counts[b"/a.js"] == 1

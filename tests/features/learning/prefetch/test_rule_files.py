@@ -13,8 +13,9 @@ from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning import pipeline
 from neuro.features.learning.actions.visitors import BUDGET_BYTES
 from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser, view
-from tests.support.edge import poll_until
+from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.prefetch import GENEROUS, set_load
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import read_site
 from tests.support.waiting import wait_for
 
@@ -32,8 +33,8 @@ ONLY_C = ({"moderate": ["/c"]}, {"immediate": ["/c"], "moderate": ["/c"]})
 
 @pytest.fixture
 async def edge(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> AsyncIterator[Any]:
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> AsyncIterator[Edge]:
     """An overloaded node on which visitors go from /a to /b. The engine has the rules of /a."""
     monkeypatch.setattr(pipeline, "COMBINED_TICKS", 1)
     links = b"<a href=/b></a><a href=/c>".ljust(PAGE_BYTES)
@@ -51,14 +52,14 @@ async def edge(
         assert edge.service.queries.failures == 0
 
 
-async def list_named(edge: Any, address: int, **headers: str) -> dict[str, list[str]]:
+async def list_named(edge: Edge, address: int, **headers: str) -> dict[str, list[str]]:
     """Return the URLs in the rules of /a, by eagerness."""
     async with open_browser(edge, address, has_http2=True, **headers) as browser:
         rules = json.loads((await browser.client.get(RULES_OF_A)).text).get("prefetch", [])
     return {rule["eagerness"]: rule["urls"] for rule in rules}
 
 
-async def count_queries(edge: Any, addresses: range) -> int:
+async def count_queries(edge: Edge, addresses: range) -> int:
     """Request the rules of /a from each address, and count the requests that reach Python."""
     before: int = edge.count("slow_path")
     for address in addresses:
@@ -68,7 +69,7 @@ async def count_queries(edge: Any, addresses: range) -> int:
 
 
 @pytest.mark.slow
-async def test_saturated_engine_offers_no_rules_until_it_has_time(edge: Any) -> None:
+async def test_saturated_engine_offers_no_rules_until_it_has_time(edge: Edge) -> None:
     async def has_header() -> bool:
         async with open_browser(edge, 60) as browser:
             reply = await browser.client.get("/a", headers={"Sec-Fetch-Dest": "document"})
@@ -85,13 +86,13 @@ async def test_saturated_engine_offers_no_rules_until_it_has_time(edge: Any) -> 
 
 
 @pytest.mark.slow
-async def test_rules_are_computed_again_when_the_views_have_doubled(edge: Any) -> None:
+async def test_rules_are_computed_again_when_the_views_have_doubled(edge: Edge) -> None:
     assert await count_queries(edge, range(60, 60 + VISITOR_COUNT)) == 0
     assert await count_queries(edge, range(70, 72)) == 1
 
 
 @pytest.mark.slow
-async def test_visitor_with_a_history_gets_the_rules_of_the_page(edge: Any) -> None:
+async def test_visitor_with_a_history_gets_the_rules_of_the_page(edge: Edge) -> None:
     async with open_browser(edge, 60) as browser:
         await browser.view("/b")
         before = edge.count("slow_path")
@@ -110,16 +111,19 @@ async def test_visitor_with_a_history_gets_the_rules_of_the_page(edge: Any) -> N
 )
 @pytest.mark.slow
 async def test_purged_page_leaves_the_rules_without_a_query(
-    edge: Any, kind: Any, value: str, is_soft: bool
+    edge: Edge, kind: Any, value: str, is_soft: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    edge.service.prediction.fetcher.fetch = lambda *_, **__: None  # It must stay purged.
+    # The page must stay purged.
+    monkeypatch.setattr(edge.prediction.fetcher, "fetch", lambda *_, **__: None)
     await edge.service.purger.purge([parse_selector(kind, value)], is_soft=is_soft, actor="")
     before = edge.count("slow_path")
     assert await list_named(edge, 60) in ONLY_C
     assert edge.count("slow_path") == before
 
 
-async def test_page_that_the_origin_makes_private_leaves_the_rules(origin: Any, edge: Any) -> None:
+async def test_page_that_the_origin_makes_private_leaves_the_rules(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     origin.gives(b"/b", b"account", PAGE[0], b"Cache-Control: private")
     await edge.service.purger.purge([parse_selector("tag", "/b")], is_soft=True, actor="")
     async with open_browser(edge, 61) as browser:
@@ -128,7 +132,7 @@ async def test_page_that_the_origin_makes_private_leaves_the_rules(origin: Any, 
 
 
 @pytest.mark.slow
-async def test_rules_outlast_a_new_copy_of_the_same_page(edge: Any) -> None:
+async def test_rules_outlast_a_new_copy_of_the_same_page(edge: Edge) -> None:
     await edge.service.purger.purge([parse_selector("tag", "/a")], is_soft=True, actor="")
     async with open_browser(edge, 61) as browser:
         await browser.client.get("/a")
@@ -139,7 +143,9 @@ async def test_rules_outlast_a_new_copy_of_the_same_page(edge: Any) -> None:
 
 
 @pytest.mark.slow
-async def test_link_that_an_edit_removes_leaves_the_rules(origin: Any, edge: Any) -> None:
+async def test_link_that_an_edit_removes_leaves_the_rules(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     origin.gives(b"/a", b"<a href=/c>", *PAGE, b"Vary: Accept-Language")
     async with open_browser(edge, 61) as browser:
         await browser.client.post("/a")
@@ -149,13 +155,13 @@ async def test_link_that_an_edit_removes_leaves_the_rules(origin: Any, edge: Any
 
 
 @pytest.mark.slow
-async def test_new_variant_of_a_page_does_not_remove_it_from_the_rules(edge: Any) -> None:
+async def test_new_variant_of_a_page_does_not_remove_it_from_the_rules(edge: Edge) -> None:
     async with open_browser(edge, 61, Accept_Language="fr") as browser:
         await browser.client.get("/b")
     assert (await list_named(edge, 60))["immediate"] == ["/b"]
 
 
-async def test_another_variant_does_not_get_the_cached_rules(edge: Any) -> None:
+async def test_another_variant_does_not_get_the_cached_rules(edge: Edge) -> None:
     assert await list_named(edge, 60, Accept_Language="fr") == {}
     assert await count_queries(edge, range(61, 62)) == 0
 
@@ -165,19 +171,19 @@ async def test_another_variant_does_not_get_the_cached_rules(edge: Any) -> None:
     "header", [{"Cookie": "sid=1"}, {"Save_Data": "on"}, {"User_Agent": "bot"}]
 )
 async def test_clients_without_rules_do_not_get_the_cached_ones(
-    edge: Any, header: dict[str, str]
+    edge: Edge, header: dict[str, str]
 ) -> None:
     assert await list_named(edge, 60, **header) == {}
 
 
-async def test_erasure_discards_the_cached_rules(edge: Any) -> None:
-    await edge.service.prediction.forget_urls("http://site.test/b")
+async def test_erasure_discards_the_cached_rules(edge: Edge) -> None:
+    await edge.prediction.forget_urls("http://site.test/b")
     assert await count_queries(edge, range(60, 61)) == 1
 
 
 @pytest.mark.slow
-async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: Any) -> None:
-    counts = edge.service.prediction.visitors.counts
+async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: Edge) -> None:
+    counts = edge.prediction.visitors.counts
     async with open_browser(edge, 60) as browser:
         await browser.view("/a")
         await browser.client.get("/b", headers=SPECULATIVE)
@@ -192,18 +198,18 @@ async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: An
 
 
 @pytest.mark.slow
-async def test_prefetch_of_the_rules_is_not_a_page_view(edge: Any) -> None:
-    counts = edge.service.prediction.visitors.counts
+async def test_prefetch_of_the_rules_is_not_a_page_view(edge: Edge) -> None:
+    counts = edge.prediction.visitors.counts
     async with open_browser(edge, 60) as browser:
         await browser.client.get(RULES_OF_A, headers=SPECULATIVE)
     await poll_until(lambda: counts["declined"] == 1)
 
 
 @pytest.mark.slow
-async def test_status_names_the_site_and_scores_the_cached_rules(edge: Any) -> None:
-    describe = edge.service.prediction.describe
+async def test_status_names_the_site_and_scores_the_cached_rules(edge: Edge) -> None:
+    describe = edge.prediction.describe
     assert describe()["cpu"]["sites"] == [{"site": "site.test", "level": Level.OVERLOAD}]
-    navigation = edge.service.prediction.predictor.navigation
+    navigation = edge.prediction.predictor.navigation
     await poll_until(lambda: navigation.clicks == VISITOR_COUNT)
     hits = navigation.scores.chosen_used
     for address in range(60, 64):

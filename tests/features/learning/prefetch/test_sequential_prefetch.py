@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from neuro.engine.settings import PredictionSettings
+from tests.support.edge import StartEdge
 from tests.support.prefetch import AGENT
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import wait_for
 
 WEEK = b"Cache-Control: max-age=604800"
@@ -15,7 +15,9 @@ WEEK = b"Cache-Control: max-age=604800"
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_listed", [True, False])
-async def test_the_next_segment_is_there(origin: Any, start_edge: Any, is_listed: bool) -> None:
+async def test_the_next_segment_is_there(
+    origin: ScriptedOrigin, start_edge: StartEdge, is_listed: bool
+) -> None:
     names = [b"%c.ts" % letter for letter in b"qwertz"]
     names = names if is_listed else [b"seg-%03d.ts" % number for number in range(7, 13)]
     playlist = b"#EXTM3U\n" + b"".join(b"#EXTINF:6,\n%b\n" % name for name in names)
@@ -33,4 +35,4 @@ async def test_the_next_segment_is_there(origin: Any, start_edge: Any, is_listed
             assert b"detail=prefetched" in (await edge.get(b"/v/" + name, AGENT)).cache_status
         # A fetch is counted when it ends.
         await wait_for(lambda: not edge.count("background_tasks"))
-        assert edge.service.prediction.describe()["sequences"]["fetched"] == len(rest)
+        assert edge.prediction.describe()["sequences"]["fetched"] == len(rest)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import count
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
@@ -14,8 +14,10 @@ from neuro.features.learning.actions.request_history import RequestHistory
 from neuro.native import VARIANTS, Object, Slab
 from tests.engine.slab.slab_driver import MIB, store_fetched
 from tests.features.learning.prefetch.browsers import PAGE
+from tests.support.edge import Edge, StartEdge
 from tests.support.parsing import wait_for_parser
 from tests.support.prefetch import GENEROUS
+from tests.support.scripted_origin import ScriptedOrigin
 
 LARGE_HOST = replace(GENEROUS, table_bytes=128 * MIB)
 TABLE_BYTES_MIN = 192 << 10
@@ -57,8 +59,8 @@ def acquire_response(slab: Slab, key: bytes) -> Object:
     raise KeyError(key)
 
 
-def fit_tables(edge: Any) -> Limits:
-    pipeline = edge.service.prediction
+def fit_tables(edge: Edge) -> Limits:
+    pipeline = edge.prediction
     pipeline._fit_to_cache()
     return Limits(
         pipeline.predictor.navigation.urls.bytes_max,
@@ -68,7 +70,7 @@ def fit_tables(edge: Any) -> Limits:
 
 @pytest.mark.parametrize(("flags", "enlarges"), [(VARIANTS, False), (0, True)])
 async def test_small_responses_enlarge_the_tables_but_vary_markers_do_not(
-    start_edge: Any, origin: Any, flags: int, enlarges: bool
+    start_edge: StartEdge, origin: ScriptedOrigin, flags: int, enlarges: bool
 ) -> None:
     async with start_edge(origin.url, prediction=LARGE_HOST, arena_bytes=16 * MIB) as edge:
         fill_cache(edge.slab)
@@ -79,7 +81,7 @@ async def test_small_responses_enlarge_the_tables_but_vary_markers_do_not(
 
 
 async def test_tables_keep_their_limits_until_the_cache_is_full_and_after_a_purge(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with start_edge(origin.url, prediction=LARGE_HOST, arena_bytes=16 * MIB) as edge:
         empty = fit_tables(edge)
@@ -94,10 +96,12 @@ async def test_tables_keep_their_limits_until_the_cache_is_full_and_after_a_purg
 
 
 @pytest.mark.slow
-async def test_links_of_evicted_pages_do_not_accumulate(start_edge: Any, origin: Any) -> None:
+async def test_links_of_evicted_pages_do_not_accumulate(
+    start_edge: StartEdge, origin: ScriptedOrigin
+) -> None:
     body = b"".join(b"<a href=/%d/%b></a>" % (number, b"x" * 100) for number in range(50))
     async with start_edge(origin.url, prediction=LARGE_HOST, arena_bytes=16 * MIB) as edge:
-        pipeline = edge.service.prediction
+        pipeline = edge.prediction
         objects, pages = pipeline.predictor.objects, pipeline.predictor.documents
         fill_cache(edge.slab)
         for number in range(16):
@@ -108,7 +112,9 @@ async def test_links_of_evicted_pages_do_not_accumulate(start_edge: Any, origin:
             origin.gives(path, body, *PAGE)
             await edge.get(path)
             stored = acquire_response(edge.slab, b"http://site.test" + path)
-            pages.parse(objects.read(stored.handle), stored.handle, was_served=True)
+            url = objects.read(stored.handle)
+            assert url is not None
+            pages.parse(url, stored.handle, was_served=True)
             await wait_for_parser(pipeline.parser)
             assert pages.get_links(stored.handle) is not None
             edge.slab.delete(stored.key)
@@ -117,12 +123,12 @@ async def test_links_of_evicted_pages_do_not_accumulate(start_edge: Any, origin:
 
 
 async def test_request_histories_of_evicted_objects_do_not_accumulate(
-    start_edge: Any, origin: Any
+    start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     async with start_edge(origin.url, prediction=LARGE_HOST, arena_bytes=16 * MIB) as edge:
         fill_cache(edge.slab)
         fit_tables(edge)
-        histories = edge.service.prediction.expiring.policy._histories
+        histories = edge.prediction.expiring.policy._histories
         sizes = []
         for keys in (range(10_000), range(10_000, 20_000)):
             for key in keys:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any
 
 import pytest
 
@@ -14,8 +13,10 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine import work_budget
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.work_budget import WorkBudget
+from tests.support.edge import StartEdge
 from tests.support.manual_clock import ManualClock
 from tests.support.prefetch import GENEROUS, request_many
+from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import wait_for
 
 OPEN = 8
@@ -66,7 +67,7 @@ def test_only_popular_objects_are_reported_and_one_client_reports_few() -> None:
 
 @pytest.mark.slow
 async def test_batched_reports_arrive_after_the_last_client_has_left(
-    origin: Any, start_edge: Any
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     headers = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
     site = SiteConfig(

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from neuro.engine.http.dates import format_date
 from tests.support.ranges import Span, Unsatisfiable, parse_range
+from tests.support.scripted_origin import OriginRequest
 
 SLICE_BYTES: Final = 4_096
 OBJECT_BYTES_MAX: Final = 10 * SLICE_BYTES
@@ -134,7 +135,7 @@ class File:
 
     # ------------------------------------------------------------------- the servers
 
-    async def respond(self, request: Any, server: int) -> None:
+    async def respond(self, request: OriginRequest, server: int) -> None:
         """Respond to a request as one of the servers."""
         self.respond_count += 1
         if request.method == b"POST":
@@ -185,7 +186,7 @@ def find_span(
 
 
 async def send_range(
-    request: Any, lines: list[bytes], body: bytes, span: Span | Unsatisfiable | None
+    request: OriginRequest, lines: list[bytes], body: bytes, span: Span | Unsatisfiable | None
 ) -> None:
     """The whole, a part of it, or that there is no such part."""
     if isinstance(span, Span):
@@ -199,7 +200,7 @@ async def send_range(
         await request.respond(b"", *lines, line, status=b"416 Range Not Satisfiable")
 
 
-async def send_in_chunks(request: Any, lines: list[bytes], body: bytes) -> None:
+async def send_in_chunks(request: OriginRequest, lines: list[bytes], body: bytes) -> None:
     """Send a chunked body without a Content-Length."""
     head = b"".join(line + b"\r\n" for line in (*lines, b"Transfer-Encoding: chunked"))
     await request.send(b"HTTP/1.1 200 OK\r\n" + head + b"\r\n")

@@ -25,7 +25,7 @@ from tests.soak.stress.state import Run
 from tests.soak.stress.workloads.range_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack
 from tests.support.edge import CALM, Edge, run_edge
 from tests.support.ranges import Unsatisfiable, parse_ranges
-from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:
     from tests.support.edge import Reply
@@ -73,7 +73,7 @@ class World:
         file = File.draw(number, self.layout.server_count)
 
         def serve(origin: int) -> Any:
-            async def respond(request: Any) -> None:
+            async def respond(request: OriginRequest) -> None:
                 turn = file.respond_count % self.layout.server_count
                 await file.respond(request, origin if len(self._origins) > 1 else turn)
 
