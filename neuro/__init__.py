@@ -4,4 +4,4 @@ This module defines only the version. Every CLI command imports it first, so it 
 import and free of side effects.
 """
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"

@@ -3,7 +3,7 @@
 # atomically. The default directory is /usr/local/bin for root and ~/.local/bin for other users.
 #
 #     curl -fsSL ADDRESS/latest/download/install.sh | sh
-#     curl -fsSL ADDRESS/latest/download/install.sh | sh -s -- --version 0.7.0 --to /opt/bin
+#     curl -fsSL ADDRESS/latest/download/install.sh | sh -s -- --version 0.8.0 --to /opt/bin
 set -eu
 
 releases=${NEUROCACHE_RELEASES:-@RELEASES@}
