@@ -1,6 +1,6 @@
-"""Regenerates the screenshots in docs/pictures from the demo, in about 6 minutes.
+"""Retakes the screenshots and the README's animation in docs/pictures, from one run of the demo.
 
-python -m tests.web.pictures
+Run it with `python -m tests.web.pictures`, after `make setup torch`. It takes about 6 minutes.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import re
 import tempfile
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,12 +16,12 @@ from tests.support.demo import RunningDemo, running_demo
 from tests.support.program import SOURCES
 from tests.support.repository import ROOT
 from tests.web import browser as web
+from tests.web.recording import Recording
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-DEPLOY_S = 70
-"""By then, all pages are cached."""
+PICTURES = ROOT / "docs" / "pictures"
 TRAFFIC_S = 270
 """By then, an idle host has fine-tuned GPT-2."""
 SHOW_DEFAULT_DIRECTORY = """(temporary) => {
@@ -39,23 +40,23 @@ async def save(page: Page, name: str, last: str = "main > :last-child") -> None:
     await page.set_viewport_size(
         {"width": 1_440, "height": min(1_100, int(box["y"] + box["height"]) + 15)}
     )
-    await page.screenshot(path=ROOT / "docs" / "pictures" / f"{name}.png")
+    await page.screenshot(path=PICTURES / f"{name}.png")
     await page.set_viewport_size({"width": 1_440, "height": 1_000})
 
 
 async def take_pictures(demo: RunningDemo) -> None:
     async with web.open_browser() as browser:
-        editor = await browser.new_page()
+        started_s, recording = time.monotonic(), Recording(browser, demo)
         page = await web.open_page(browser, demo.login_link)  # The link expires after 5 minutes.
-        await asyncio.sleep(DEPLOY_S)
-        await demo.deploy(editor)
-        await asyncio.sleep(TRAFFIC_S - DEPLOY_S)
+        await recording.record_race()  # This takes a minute, after which all pages are cached.
+        await recording.record_click()
+        await demo.deploy(await browser.new_page())
+        await asyncio.sleep(started_s + TRAFFIC_S - time.monotonic())
         status = demo.read("status")
         await page.get_by_text("Waiting time saved").wait_for()
         await save(page, "overview")
         await page.locator(".site-summary h2 a").click()
-        await demo.type_headline(editor, "The pass is open")
-        await web.press(editor, "Save")
+        await recording.record_edit()
         await page.get_by_text("1 page: the front page").wait_for()
         await save(page, "site", ".columns")
         await page.get_by_role("link", name="All sites").click()
@@ -81,9 +82,10 @@ async def take_pictures(demo: RunningDemo) -> None:
         await save(page, "configuration")
 
         await page.goto(f"http://localhost:{demo.dashboard}/#/cluster")
-        demo.paste(demo.stop_leader)
+        await recording.record_failover()
         await page.get_by_role("img", name=re.compile("is down")).wait_for()
         await save(page, "cluster", ".terms")
+        recording.save(PICTURES / "demo.webp")
 
 
 if __name__ == "__main__":
