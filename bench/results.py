@@ -1,6 +1,8 @@
 """Progress messages, and the tables and charts of docs/benchmarks and the README.
 
-A page starts with a summary of its comparisons. The README's table is these summaries together.
+A page starts with a summary of its comparisons. Whenever a benchmark writes one, the complete table
+in docs/benchmarks/README.md and the README's table and chart are generated from all summaries.
+After a change to `README_ROWS`, `python -m bench.results` generates them again.
 """
 
 from __future__ import annotations
@@ -33,14 +35,116 @@ SUMMARIZED_PAGES: Final = (
     "kv-store.md",
     "comparison.md",
 )
-"""The pages whose summaries are in the README, in its order."""
+"""The pages whose summaries are in the complete table, in its order."""
+CLICK_CHART: Final = "click-summary"
+_CLICK_PANELS: Final = {
+    "Predicted clicks, slow link": "Predicted click, slow link: time to the main image (ms)",
+    "All clicks, slow link": "Click, slow link: time to the main image (ms)",
+    "All clicks, fast link": "Click, fast link: time to the main image (ms)",
+}
+"""The panels of the README's chart, each with the title of its rows in the summary of clicks.md."""
 _SUMMARY_HEAD: Final = ("Measurement", "Alternative", PRODUCT, "Theirs", "Ratio", "Range", "Better")
 _OWN_LABELS: Final = (PRODUCT, "GPT-2", "PPO", "Cython")
 _OWN_COLOR, _OTHER_COLOR = "#4f46e5", "#0d9488"
 _PANEL_WIDTH, _LABEL_WIDTH, _BAR_WIDTH, _BAR_STEP = 400, 180, 140, 18
+_WIDE_BAR_WIDTH: Final = 540
 _LINE_COLORS: Final = (_OTHER_COLOR, "#b45309", "#64748b", _OWN_COLOR)
 _PLOT_LEFT, _PLOT_RIGHT, _PLOT_TOP, _PLOT_BOTTOM = 56, 620, 50, 330
 _GRID_STEP: Final = 5
+
+
+class ReadmeRow(NamedTuple):
+    """A row of the README's table, which takes its values from the summary of a page.
+
+    Attributes:
+        label: The measurement in plain words.
+        unit: The text that follows each value.
+        title: The measurement as the summary of `page` names it.
+        peer: The alternative as that summary names it, but without its version.
+    """
+
+    label: str
+    unit: str
+    page: str
+    title: str
+    peer: str
+
+
+README_ROWS: Final = (
+    ReadmeRow(
+        "Requests per second per core, for cached pages over HTTP/2",
+        "",
+        "throughput.md",
+        "Hits, HTTP/2, 12 KiB: requests/s per core",
+        "nginx",
+    ),
+    ReadmeRow(
+        "p99 latency of those pages, under light load",
+        " ms",
+        "throughput.md",
+        "Hits, HTTP/2, 12 KiB: p99 at a fixed rate (ms)",
+        "nginx",
+    ),
+    ReadmeRow(
+        "Time from a click to the page, on a slow link",
+        " ms",
+        "clicks.md",
+        "Click, slow link: time to the main image (ms)",
+        "nginx, hover prefetch",
+    ),
+    ReadmeRow(
+        "Waiting time with a full cache",
+        "%",
+        "eviction.md",
+        "Full cache, mean of 4 logs: waiting time (% of theirs)",
+        "nginx",
+    ),
+    ReadmeRow(
+        "Time until an edit or a deployment appears",
+        " s",
+        "applications.md",
+        "Time until a change appears (s)",
+        "nginx, TTL 60 s",
+    ),
+    ReadmeRow(
+        "Key-value writes per second, on three nodes",
+        "",
+        "kv-store.md",
+        "KV writes per second, 64 clients",
+        "etcd",
+    ),
+    ReadmeRow(
+        "CPU time per request of a default node, on a busy site",
+        " µs",
+        "comparison.md",
+        "Busy site, 1,000 requests/s: CPU time per request (µs)",
+        "nginx, tuned",
+    ),
+    ReadmeRow(
+        "Memory of that node, besides its cache",
+        " MiB",
+        "comparison.md",
+        "Busy site, 1,000 requests/s: memory beyond the cache (MiB)",
+        "nginx, tuned",
+    ),
+)
+
+
+class SummaryRow(NamedTuple):
+    """The cells of a row of a page's summary, as text."""
+
+    title: str
+    peer: str
+    own_value: str
+    peer_value: str
+    ratio: str
+    ratio_range: str
+    better: str
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """The title, and the alternative without its version, which a later run may change."""
+        return self.title, re.sub(r" \d+\.\d+", "", self.peer, count=1)
 
 
 class Comparison(NamedTuple):
@@ -59,7 +163,7 @@ class Comparison(NamedTuple):
     digits: int = 0
     is_higher_better: bool = False
 
-    def render(self) -> list[str]:
+    def render(self) -> SummaryRow:
         """Return the cells of a summary, with means. A side is better only if it always is."""
         ratios = [divide(*pair) for pair in zip(self.own_runs, self.peer_runs, strict=True)]
         own, peer = mean(self.own_runs), mean(self.peer_runs)
@@ -69,9 +173,9 @@ class Comparison(NamedTuple):
             better = PRODUCT
         else:
             better = f"**{self.peer.split()[0]}**"
-        values = (f"{value:,.{self.digits}f}" for value in (own, peer))
+        values = f"{own:,.{self.digits}f}", f"{peer:,.{self.digits}f}"
         ratio = f"{divide(own, peer):.2f}"
-        return [self.title, self.peer, *values, ratio, format_range(ratios), better]
+        return SummaryRow(self.title, self.peer, *values, ratio, format_range(ratios), better)
 
 
 def divide(own: float, peer: float) -> float:
@@ -115,7 +219,10 @@ def render_chart(title: str, panels: Mapping[str, Mapping[str, float]]) -> str:
     for first in range(0, len(items), 2):
         row = items[first : first + 2]
         for column, (name, bars) in enumerate(row):
-            parts += _render_panel(name, bars, 16 + _PANEL_WIDTH * column, top)
+            largest = max(bars.values()) or 1
+            digits = 2 if largest < 10 else 1 if largest < 100 else 0
+            corner = 16 + _PANEL_WIDTH * column, top
+            parts += _render_panel(name, bars, corner, _BAR_WIDTH / largest, digits)
         top += 36 + _BAR_STEP * max(len(bars) for _, bars in row)
     return _render_svg(title, parts, top - 12)
 
@@ -132,13 +239,14 @@ def _render_svg(title: str, parts: Sequence[str], height: int) -> str:
     return "\n".join(lines)
 
 
-def _render_panel(title: str, bars: Mapping[str, float], left: int, top: int) -> list[str]:
+def _render_panel(
+    title: str, bars: Mapping[str, float], corner: tuple[int, int], unit_width: float, digits: int
+) -> list[str]:
+    left, top = corner
     parts = [f'<text x="{left}" y="{top}" font-weight="bold">{escape(title)}</text>']
-    largest = max(bars.values()) or 1
-    digits = 2 if largest < 10 else 1 if largest < 100 else 0
     for index, (label, value) in enumerate(bars.items()):
         x, y = left + _LABEL_WIDTH, top + 10 + _BAR_STEP * index
-        width = round(_BAR_WIDTH * value / largest)
+        width = round(unit_width * value)
         color = _OWN_COLOR if label.startswith(_OWN_LABELS) else _OTHER_COLOR
         parts += [
             f'<text x="{left}" y="{y + 12}">{escape(label)}</text>',
@@ -148,10 +256,13 @@ def _render_panel(title: str, bars: Mapping[str, float], left: int, top: int) ->
     return parts
 
 
+def _write_picture(name: str, svg: str) -> None:
+    (PAGES.parent / "pictures" / f"{name}.svg").write_text(svg, encoding="utf-8")
+
+
 def write_chart(name: str, title: str, panels: Mapping[str, Mapping[str, float]]) -> None:
     """Write a chart to docs/pictures/NAME.svg. See `render_chart`."""
-    file = PAGES.parent / "pictures" / f"{name}.svg"
-    file.write_text(render_chart(title, panels), encoding="utf-8")
+    _write_picture(name, render_chart(title, panels))
 
 
 def render_line_chart(title: str, x_title: str, curves: Mapping[str, Mapping[int, float]]) -> str:
@@ -193,8 +304,7 @@ def write_line_chart(
     name: str, title: str, x_title: str, curves: Mapping[str, Mapping[int, float]]
 ) -> None:
     """Write a chart to docs/pictures/NAME.svg. See `render_line_chart`."""
-    file = PAGES.parent / "pictures" / f"{name}.svg"
-    file.write_text(render_line_chart(title, x_title, curves), encoding="utf-8")
+    _write_picture(name, render_line_chart(title, x_title, curves))
 
 
 def _split_page(file: Path, name: str) -> tuple[str, str, str]:
@@ -221,22 +331,84 @@ def write_section(page: str | Path, name: str, text: str) -> None:
     (PAGES / page).write_text(f"{before}\n\n{text.strip()}\n\n{after}", encoding="utf-8")
 
 
-def render_summary(comparisons: Iterable[Comparison]) -> str:
-    """Render a table with a row for each comparison."""
-    return render_table([_SUMMARY_HEAD, *(each.render() for each in comparisons)], 2)
+def read_rows(text: str) -> list[list[str]]:
+    """Return the cells of each row of the Markdown tables in a text, including their heads."""
+    lines = (line for line in text.splitlines() if line.startswith("|") and "---" not in line)
+    return [[cell.strip() for cell in line[1:-1].split("|")] for line in lines]
 
 
-def render_readme_table() -> str:
+def read_summary(page: str) -> list[SummaryRow]:
+    """Return the rows of the table at the start of a page."""
+    return [SummaryRow(*cells) for cells in read_rows(read_section(page, "summary"))[1:]]
+
+
+def write_summary(
+    page: str, comparisons: Iterable[Comparison], *, keeps_other_rows: bool = False
+) -> None:
+    """Write the summary of a page, and everything that is generated from the summaries.
+
+    Args:
+        keeps_other_rows: Whether the rows that were not measured again stay in the summary.
+    """
+    kept = read_summary(page) if keeps_other_rows else []
+    rows = {row.key: row for row in (*kept, *(each.render() for each in comparisons))}
+    write_section(page, "summary", render_table([_SUMMARY_HEAD, *rows.values()], 2))
+    write_overviews()
+
+
+def find_summary_row(page: str, title: str, peer: str) -> SummaryRow:
+    """Return a row of a page's summary. `peer` has no version, as in `nginx, tuned`.
+
+    Raises:
+        ValueError: The summary lacks the row.
+    """
+    for row in read_summary(page):
+        if row.key == (title, peer):
+            return row
+    raise ValueError(f"the summary of {page} has no row {title!r} for {peer!r}")
+
+
+def render_complete_table() -> str:
     """Render the summaries of all pages as one table, whose rows link to their pages."""
     rows: list[Sequence[str]] = [_SUMMARY_HEAD]
     for page in SUMMARIZED_PAGES:
-        for line in read_section(page, "summary").splitlines()[2:]:
-            title, *cells = line.strip("| ").split(" | ")
-            rows.append([f"[{title}](docs/benchmarks/{page})", *cells])
+        rows += ([f"[{title}]({page})", *cells] for title, *cells in read_summary(page))
     return render_table(rows, 2)
 
 
-def write_summary(page: str, comparisons: Iterable[Comparison]) -> None:
-    """Replace the summary of a page, and its rows in the README."""
-    write_section(page, "summary", render_summary(comparisons))
+def render_readme_table() -> str:
+    """Render `README_ROWS` with their current values."""
+    rows = [["Measurement", "Compared with", PRODUCT, "Theirs", "Better"]]
+    for each in README_ROWS:
+        row = find_summary_row(each.page, each.title, each.peer)
+        values = (f"{value}{each.unit}" for value in (row.own_value, row.peer_value))
+        rows.append([f"[{each.label}](docs/benchmarks/{each.page})", row.peer, *values, row.better])
+    return render_table(rows, 2)
+
+
+def render_click_chart() -> str:
+    """Render the README's chart of the time of a click, whose bars all have the same scale."""
+    panels: dict[str, dict[str, float]] = {}
+    for label, title in _CLICK_PANELS.items():
+        panels[label] = bars = {}
+        for row in read_summary("clicks.md"):
+            if row.title == title:
+                bars[PRODUCT] = float(row.own_value.replace(",", ""))
+                bars[row.key[1]] = float(row.peer_value.replace(",", ""))
+    largest = max(max(bars.values()) for bars in panels.values())
+    parts, top = [], 56
+    for label, bars in panels.items():
+        parts += _render_panel(label, bars, (16, top), _WIDE_BAR_WIDTH / largest, 0)
+        top += 32 + _BAR_STEP * len(bars)
+    return _render_svg("Time from a click to the page's main image, in ms", parts, top - 8)
+
+
+def write_overviews() -> None:
+    """Write the complete table, and the README's table and chart, from the pages' summaries."""
+    write_section("README.md", "comparison", render_complete_table())
     write_section(README, "comparison", render_readme_table())
+    _write_picture(CLICK_CHART, render_click_chart())
+
+
+if __name__ == "__main__":
+    write_overviews()

@@ -68,11 +68,8 @@ jobs:
       options: --init
     steps:
       - run: apt-get update && apt-get install -y binutils git make curl
+      - run: curl -fsSL https://micro.mamba.pm/install.sh | BIN_FOLDER=/usr/local/bin INIT_YES=no CONDA_FORGE_YES=no bash
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
       - run: make test
       - run: make && packaging/try_file.sh

@@ -296,7 +296,7 @@ def render_tables(runs: Sequence[Run]) -> str:
     for name in dict.fromkeys(run.pair for run in runs):
         pairs = list_pairs([run for run in runs if run.pair == name])
         own, reference = pairs[0].titles
-        sections.append(f"### {own} beside {'itself' if own == reference else reference}")
+        sections.append(f"#### {own} beside {'itself' if own == reference else reference}")
         for pair in pairs:
             sections.append(_render_pair(pair))
             if add_up(pair.own).seconds >= LONG_S_MIN:

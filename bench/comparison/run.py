@@ -37,6 +37,7 @@ from bench.servers import enter_network_namespace, start, write_certificate
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+PAGE: Final = "comparison.md"
 RATES: Final = (1_000, 400, 0)
 FILL_REQUESTS_PER_MIB: Final = 1_500
 """Enough for 256 MiB of the tuned nginx, which stores an image only at its fourth request."""
@@ -61,7 +62,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
     add("--results", type=Path, default=RESULTS_DIRECTORY / "comparison.jsonl")
     add("--append", action="store_true", help="also report the runs that --results already has")
-    add("--write", action="store_true", help="update the page and its chart")
+    add("--write", action="store_true", help="update the page for the measured rates")
     add("--check", action="store_true", help="exit with status 1 if a target is missed")
     options = parser.parse_args(arguments)
     if options.purges_per_s is not None:
@@ -71,6 +72,8 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     is_summarized = (report.OURS, report.NGINX) in list_pairs(options)
     if options.write and is_summarized and options.seconds < report.LONG_S_MIN:
         parser.error(f"--write needs --seconds {report.LONG_S_MIN} or more for {report.OURS}")
+    if options.write and not set(options.rates) <= set(RATES):
+        parser.error(f"--write needs --rates from {RATES}, for which the page has sections")
     round_s = options.seconds / options.rounds
     if options.write and round_s < RUN_S_MIN:
         parser.error(f"--write needs rounds of at least {RUN_S_MIN} s, but one has {round_s:.1f} s")
@@ -154,12 +157,17 @@ def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
                 yield f"The run of {' and '.join(pair)} failed: {error!r}"
 
 
-def _write_overview(runs: list[Run]) -> None:
-    rate = max(run.rate for run in runs)
-    title = f"Relative to a tuned nginx, at {rate:,} requests/s (lower is better)"
-    write_chart("comparison", title, report.list_ratios(runs))
-    version = Nginx.read_version()
-    write_summary("comparison.md", report.list_comparisons(runs, version))
+def write_page(runs: list[Run]) -> None:
+    """Write the page's section and summary rows for each rate with runs, and keep the others."""
+    for rate in RATES:
+        if selected := [run for run in runs if run.rate == rate]:
+            text = f"Measured on {selected[-1].date}.\n\n{report.render_tables(selected)}"
+            write_section(PAGE, f"rate-{rate}", text)
+    if (rate := max(run.rate for run in runs)) == max(RATES):
+        title = f"Relative to a tuned nginx, at {rate:,} requests/s (lower is better)"
+        write_chart("comparison", title, report.list_ratios(runs))
+    comparisons = report.list_comparisons(runs, Nginx.read_version())
+    write_summary(PAGE, comparisons, keeps_other_rows=True)
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -188,8 +196,7 @@ def main(arguments: list[str] | None = None) -> int:
     print(text, *errors, *(f"Missed: {each}" for each in missed), sep="\n")
     print(*(f"Aim not reached: {each}" for each in report.list_missed_aims(runs)), sep="\n")
     if options.write and runs:
-        write_section("comparison.md", "results", f"Measured on {runs[-1].date}.\n\n{text}")
-        _write_overview(runs)
+        write_page(runs)
     return int(bool(errors or (options.check and missed)))
 
 

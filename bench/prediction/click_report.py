@@ -155,6 +155,9 @@ def _render_logs(views: Sequence[View]) -> str:
                 named_percent = 100 * mean(view.has_image for view in clicks)
                 ratios = (f"{compare(own, link, row):.2f}" for row in (CLICKS, BYTES))
                 rows.append([log, link.name, str(len(clicks)), f"{named_percent:.0f}", *ratios])
+    if clicks := [view for link in LINKS for view in select(views, link, CLICKS)]:
+        named_percent = 100 * mean(view.has_image for view in clicks)
+        rows.append(["all", "both", str(len(clicks)), f"{named_percent:.0f}", "", ""])
     return render_table(rows, 2)
 
 

@@ -25,6 +25,10 @@ SUMMARY: Final = (
     ("h2-page-latency", Nginx.name),
 )
 """The cell and the alternative of each row of the summary."""
+MAIN_CELLS: Final = ("h2-page", "h3-page", "h2-page-latency")
+"""The cells that the README quotes. They have their own section of the page, with its own date, so
+that they can be published without a run of all other cells.
+"""
 
 
 def _select(runs: Sequence[Run], cell: str, server: str) -> list[Run]:
@@ -71,10 +75,13 @@ def render_tables(runs: Sequence[Run]) -> str:
     saturated = ("Requests/s per core", "Requests/s", "Server saturated", "Client busy")
     paced = ("Rate (requests/s)", "p50 (ms)", "p99 (ms)", "p99.9 (ms)", "CPU time (µs)")
     sections = []
-    for title, head, is_paced in (("Saturation", saturated, False), ("Fixed rate", paced, True)):
+    for title, head, is_paced in (
+        ("Hits at saturation", saturated, False),
+        ("Hits at a fixed rate", paced, True),
+    ):
         cells = [cell for cell in CELLS.values() if cell.is_paced == is_paced]
         if rows := [row for cell in cells for row in _list_rows(runs, cell)]:
-            sections += [f"### {title}", render_table([("Hits", "Server", *head), *rows], 2)]
+            sections.append(render_table([(title, "Server", *head), *rows], 2))
     return "\n\n".join(sections)
 
 

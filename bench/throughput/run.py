@@ -161,11 +161,20 @@ def describe_setup(options: argparse.Namespace) -> str:
 
 
 def write_page(runs: Sequence[Run], setup: str) -> None:
-    """Write the tables and the summary of the page, and its rows in the README."""
-    text = f"Measured on {time.strftime('%F')}. {setup}\n\n{report.render_tables(runs)}"
-    write_section(PAGE, "results", text)
+    """Write each section of the page for which there are runs, and their rows of the summary."""
+    for section, is_main in (("main", True), ("other", False)):
+        if selected := [run for run in runs if (run.cell in report.MAIN_CELLS) == is_main]:
+            text = f"Measured on {time.strftime('%F')}. {setup}\n\n{report.render_tables(selected)}"
+            write_section(PAGE, section, text)
     versions = {kind.name: kind.read_version() for kind in (Nginx, Varnish)}
-    write_summary(PAGE, report.list_comparisons(runs, versions))
+    write_summary(PAGE, report.list_comparisons(runs, versions), keeps_other_rows=True)
+
+
+def list_missing_cells(measured: set[str]) -> list[str]:
+    """Return the cells that a run lacks to replace the main section of the page, or both."""
+    is_main_only = measured <= set(report.MAIN_CELLS)
+    required = report.MAIN_CELLS if is_main_only else [cell.name for cell in DEFAULT_CELLS]
+    return [name for name in required if name not in measured]
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -196,8 +205,7 @@ def main(arguments: list[str] | None = None) -> int:
     errors += (f"{run.cell}, {run.server}: {run.error}" for run in runs if run.error)
     print(setup, report.render_tables(runs), *errors, sep="\n\n")
     if options.write:
-        measured_cells = {run.cell for run in runs}
-        missing = (cell.name for cell in DEFAULT_CELLS if cell.name not in measured_cells)
+        missing = list_missing_cells({run.cell for run in runs})
         errors += (f"--write needs the cell {name}" for name in missing)
     if options.write and errors:
         print("The page was not written.", *errors, sep="\n")

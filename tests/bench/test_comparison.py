@@ -15,6 +15,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from bench import results
 from bench.comparison import measure, origin, report, run
 from bench.comparison.servers import CACHES, NeuroCache, NeuroCacheWithFormulas, Nginx
 from bench.comparison.site import Site
@@ -87,7 +88,7 @@ def test_table_has_the_ratio_of_the_totals_and_the_range_of_the_rounds() -> None
         "nginx, tuned": 1,
     }
     wait, *_ = report.list_comparisons(runs, "1.26")
-    assert wait.render()[1:] == [
+    assert list(wait.render()[1:]) == [
         "nginx 1.26, tuned",
         "80",
         "100",
@@ -115,7 +116,12 @@ def test_node_runs_the_recipe_as_it_ships() -> None:
 
 @pytest.mark.parametrize(
     "arguments",
-    ["--seconds 719", "--seconds 720 --rounds 73", "--servers varnish --rates 400 --seconds 39"],
+    [
+        "--seconds 719",
+        "--seconds 720 --rounds 73",
+        "--seconds 720 --rates 500",
+        "--servers varnish --rates 400 --seconds 39",
+    ],
 )
 def test_short_runs_cannot_be_published(arguments: str) -> None:
     run.parse(["--write", "--seconds", "720"])
@@ -123,6 +129,17 @@ def test_short_runs_cannot_be_published(arguments: str) -> None:
     run.parse(arguments.split())
     with pytest.raises(SystemExit):
         run.parse([*arguments.split(), "--write"])
+
+
+@pytest.mark.usefixtures("copied_pages")
+def test_run_at_one_rate_keeps_the_results_of_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Nginx, "read_version", lambda: "1.0")
+    saturation, summary = results.read_section(run.PAGE, "rate-0"), results.read_summary(run.PAGE)
+    run.write_page(make_pair("neurocache", (1_000,), cpu_us=45_000_000))
+    assert results.read_section(run.PAGE, "rate-1000").startswith("Measured on 2026-01-01.")
+    assert results.read_section(run.PAGE, "rate-0") == saturation
+    assert results.read_summary(run.PAGE)[-1] == summary[-1]
+    assert "| nginx 1.0, tuned | 450 µs | 900 µs | NeuroCache |" in results.README.read_text()
 
 
 async def test_origin_reveals_the_version_of_a_minute_ago(

@@ -63,7 +63,7 @@ def test_summary_pairs_the_rounds_of_both_stores() -> None:
     runs += [make_run("neurocache", "put", rate) for rate in (3_000, 3_000)]
     runs.append(make_run("neurocache", "put", 1, clients=1))
     (writes,) = benchmark.list_comparisons(runs, "etcd 3.5")
-    assert writes.render()[2:] == ["3,000", "1,500", "2.00", "1.50 to 3.00", "NeuroCache"]
+    assert list(writes.render()[2:]) == ["3,000", "1,500", "2.00", "1.50 to 3.00", "NeuroCache"]
 
 
 def test_noisy_rounds_are_excluded_unless_they_have_errors() -> None:

@@ -21,7 +21,14 @@ RUNS = [
 
 def test_each_log_has_the_same_weight_and_the_range_is_that_of_the_runs() -> None:
     wait, *_ = live.list_comparisons(RUNS, {"nginx": "1.26", "Varnish": "7.7"})
-    assert wait.render()[1:] == ["nginx 1.26", "85", "100", "0.85", "0.80 to 0.90", "NeuroCache"]
+    assert list(wait.render()[1:]) == [
+        "nginx 1.26",
+        "85",
+        "100",
+        "0.85",
+        "0.80 to 0.90",
+        "NeuroCache",
+    ]
 
 
 def test_table_has_the_mean_and_the_range_for_each_log() -> None:

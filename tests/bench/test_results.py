@@ -1,4 +1,4 @@
-"""The summaries of the benchmark pages, and the README's table of them."""
+"""The summaries of the benchmark pages, and the tables and the chart that are made from them."""
 
 from __future__ import annotations
 
@@ -25,8 +25,23 @@ def test_one_side_is_better_only_if_it_is_in_every_run(
     assert comparison.render()[-1] == better
 
 
-def test_readme_has_every_row_of_the_pages_summaries() -> None:
-    assert results.read_section(results.README, "comparison") == results.render_readme_table()
+@pytest.mark.usefixtures("copied_pages")
+def test_new_summary_reaches_both_tables_and_the_chart() -> None:
+    title = "Click, slow link: time to the main image (ms)"
+    row_count = len(results.read_summary("clicks.md"))
+    click = Comparison(title, "nginx 9.9, hover prefetch", [1_111], [2_222])
+    results.write_summary("clicks.md", [click], keeps_other_rows=True)
+    assert len(results.read_summary("clicks.md")) == row_count
+    assert "| nginx 9.9, hover prefetch | 1,111 ms | 2,222 ms |" in results.README.read_text()
+    assert "| 1,111 | 2,222 | 0.50 |" in results.read_section("README.md", "comparison")
+    chart = results.PAGES.parent / "pictures" / f"{results.CLICK_CHART}.svg"
+    assert ">1,111<" in chart.read_text()
+
+
+@pytest.mark.usefixtures("copied_pages")
+def test_summary_without_a_row_of_the_readme_is_reported() -> None:
+    with pytest.raises(ValueError, match="has no row 'KV writes per second"):
+        results.write_summary("kv-store.md", [])
 
 
 def test_pages_list_no_targets() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections import Counter
@@ -73,18 +72,25 @@ def test_default_cells_include_those_of_the_summary() -> None:
     assert {name for name, _ in report.SUMMARY} <= {cell.name for cell in DEFAULT_CELLS}
 
 
-def test_results_reach_the_page_and_the_readme(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(results, "PAGES", shutil.copytree(results.PAGES, tmp_path / "pages"))
-    monkeypatch.setattr(results, "README", Path(shutil.copy(results.README, tmp_path)))
+@pytest.mark.usefixtures("copied_pages")
+def test_results_reach_the_page_and_the_readme(monkeypatch: pytest.MonkeyPatch) -> None:
+    other_cells = results.read_section(run.PAGE, "other")
     for kind in (Nginx, Varnish):
         monkeypatch.setattr(kind, "read_version", lambda: "1.0")
     run.write_page([OWN, NGINX], "")
     assert "| 25,000 (25,000 to 25,000) | shared | yes (99%) |" in results.read_section(
-        run.PAGE, "results"
+        run.PAGE, "main"
     )
-    assert "throughput.md) | nginx 1.0 | 25,000 | 20,000 | 1.25 |" in results.README.read_text()
+    assert results.read_section(run.PAGE, "other") == other_cells
+    assert "throughput.md) | nginx 1.0 | 25,000 | 20,000 |" in results.README.read_text()
+
+
+def test_only_whole_sections_can_be_published() -> None:
+    every = {cell.name for cell in DEFAULT_CELLS}
+    assert not run.list_missing_cells(every)
+    assert not run.list_missing_cells(set(report.MAIN_CELLS))
+    assert run.list_missing_cells({"h2-page", "h3-page"}) == ["h2-page-latency"]
+    assert run.list_missing_cells(every - {"h1-2MB"}) == ["h1-2MB"]
 
 
 @needs_two_cores

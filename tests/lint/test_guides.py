@@ -55,7 +55,8 @@ def follow(steps: str, directory: Path) -> str:
 
 def test_readme_builds_with_the_commands_that_the_workflows_run() -> None:
     install, targets, build, *_ = read_blocks(README)
-    assert f"- run: {install}\n" in (ROOT / ".github/workflows/ci.yml").read_text()
+    workflow = (ROOT / ".github/workflows/ci.yml").read_text()
+    assert "".join(f"      - run: {line}\n" for line in install.splitlines()) in workflow
     assert re.findall(r"^make (\w+)", targets, re.MULTILINE) == ["serve", "test"]
     assert build == "make && export PATH=$PWD/dist:$PATH"
 
