@@ -159,10 +159,10 @@ def test_partial_body_after_an_unawaited_response_closes_at_once(
     driver.engine.finish(slow)
     assert client.read_response().body == b"0123456789"
     driver.next_event(ClosedEvent, slow)
-    upload = driver.next_request().request
-    driver.engine.read(upload, 65536)
-    assert driver.next_event(BodyEvent, upload).data == b"half"
-    assert not driver.next_event(ClosedEvent, upload).is_complete
+    with_body = driver.next_request().request
+    driver.engine.read(with_body, 65536)
+    assert driver.next_event(BodyEvent, with_body).data == b"half"
+    assert not driver.next_event(ClosedEvent, with_body).is_complete
     client.assert_closed()
 
 

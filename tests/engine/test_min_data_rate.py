@@ -83,9 +83,9 @@ def test_early_response_does_not_shorten_another_streams_timeout() -> None:
         client = Http2Client(driver.engine.port, settings={4: 1 << 30})
         driver.clients.append(client)
         client.send(frame(WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4, "big")))
-        upload = client.send_request("/cache/up", method="POST", is_end=False)
+        post = client.send_request("/cache/up", method="POST", is_end=False)
         driver.respond_in_full(driver.next_request().request, b"no")
-        while client.responses[upload].body != b"no":
+        while client.responses[post].body != b"no":
             client.read_frame()
         for _ in range(3):  # This exceeds the socket buffers.
             client.send_request("/large")

@@ -21,7 +21,7 @@ from tests.support.program import find_single_binary
 from tests.support.repository import ROOT
 
 COUNTS_MIN = {"requests": 2_000, "HTTP/1.1 with TLS": 50, "HTTP/2": 100, "HTTP/3": 50, "HIT": 100}
-COUNTS_MIN |= {"uploads": 10, "tunnels": 1, "images": 1, "purges": 1}
+COUNTS_MIN |= {"request bodies": 10, "tunnels": 1, "images": 1, "purges": 1}
 DEADLINE_S = 200
 VERSION = Version("page1-1", "0", "", "")
 MEMORY_ERRORS = """

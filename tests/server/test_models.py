@@ -44,11 +44,11 @@ async def test_model_arrives_without_its_uploader_and_only_if_complete(tmp_path:
 
 async def test_active_model_that_the_table_has_lost_is_restored_from_a_file(tmp_path: Path) -> None:
     table, model, store = LocalTable(tmp_path), make_model("/a"), ModelStore(tmp_path / "2")
-    uploader = ModelSync(ModelStore(tmp_path / "1"), table, 1)
-    await uploader.add(model, should_activate=True)
+    sender = ModelSync(ModelStore(tmp_path / "1"), table, 1)
+    await sender.add(model, should_activate=True)
     for name in [*table.items("models/catalog/"), *table.items("models/part/")]:
         await table.put(name, None)
-    async with uploader, ModelSync(store, table, 2):
+    async with sender, ModelSync(store, table, 2):
         await wait_for(lambda: store.find_active() == hash_model(model))
 
 

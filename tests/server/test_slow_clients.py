@@ -205,10 +205,10 @@ def test_failed_writes_lose_no_bytes(site: Site) -> None:
             client.sendall(DATA[: 3 * MIB])
             assert int(read_body(client)) == zlib.crc32(DATA[: 3 * MIB])
         # The node tries to write again after it has freed a block, so there may be several errors.
-        upload_errors = site.read_metric("spill_errors_total")
-        assert upload_errors > errors
+        request_errors = site.read_metric("spill_errors_total")
+        assert request_errors > errors
         with site.send(f"/failing/{LARGE}") as client:
-            wait_until(lambda: site.read_metric("spill_errors_total") > upload_errors, "an error")
+            wait_until(lambda: site.read_metric("spill_errors_total") > request_errors, "an error")
             assert_body(read_body(client), LARGE)
     finally:
         resource.prlimit(pid, resource.RLIMIT_FSIZE, limits)

@@ -75,9 +75,9 @@ def train(
         fail_training(last)
     name, report = last["name"], last["report"]
     file = directory / f"{name}.model"
-    is_uploaded = not models and _try_upload(node, file, activate=report["is_won"])
+    is_sent = not models and _try_send(node, file, activate=report["is_won"])
     if output in ("json", "jsonl"):
-        is_active = is_uploaded and report["is_won"]
+        is_active = is_sent and report["is_won"]
         print(json.dumps({"model": name, "file": str(file), "active": is_active, **report}))
     else:
         _print_report(name[:_SHORT_ID_LENGTH], report)
@@ -122,7 +122,7 @@ def activate_model(
     A file is sent to the cluster first. To roll back, activate an earlier model from `model list`.
     """
     if name.endswith(".model"):
-        active = _upload(node, Path(name).read_bytes(), activate=True)["model"]
+        active = _send(node, Path(name).read_bytes(), activate=True)["model"]
     else:
         request = {"model": "" if name == "pretrained" else name}
         active = node.post(admin_endpoints.MODEL_ACTIVATE, request)["active"]
@@ -171,14 +171,14 @@ def forget(
         print_detail("the deletion did not reach the other nodes; run the command again")
 
 
-def _upload(node: AdminClient, data: bytes, *, activate: bool) -> KnownModel:
-    return node.request(admin_endpoints.MODEL_UPLOAD.with_query(activate=int(activate)), data)
+def _send(node: AdminClient, data: bytes, *, activate: bool) -> KnownModel:
+    return node.request(admin_endpoints.MODEL_SEND.with_query(activate=int(activate)), data)
 
 
-def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
+def _try_send(node: AdminClient, file: Path, *, activate: bool) -> bool:
     """Send a new model to the cluster. On failure, print how to retry without training it again."""
     try:
-        _upload(node, file.read_bytes(), activate=activate)
+        _send(node, file.read_bytes(), activate=activate)
     except AdminError as error:
         print_detail(f"cannot send the model to the cluster: {error.message}")
         if activate:

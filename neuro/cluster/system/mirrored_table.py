@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 _WAIT_S: Final = scale_deadline(5.0)
 """Seconds that a write waits for the cluster before it fails."""
-_UPLOAD_LOCK_S: Final = 60
+_COPY_LOCK_S: Final = 60
 """Seconds to hold the ACME lock while files are copied to the log. Thousands of certificates take a
 few seconds.
 """
@@ -191,9 +191,9 @@ class MirroredTable(SystemTable, Service):
             await self._company.wait()
             await self._cluster.wait_current()
         if not self._is_joined.is_set():
-            await _retry_forever(self._upload_all)
+            await _retry_forever(self._copy_all_to_log)
             if not (self._list_copied() or self._cluster.get(ACME_LOCK.prefix)):
-                await self._wait_for_uploads()
+                await self._wait_for_copies_of_others()
             self._is_joined.set()
         all_entries = self._local.items("") | self._cluster.items("")
         self._on_cluster_change(list(all_entries))
@@ -202,7 +202,7 @@ class MirroredTable(SystemTable, Service):
             self._has_changed.clear()
             await _retry_forever(self._sync_pending)
 
-    async def _wait_for_uploads(self) -> None:
+    async def _wait_for_copies_of_others(self) -> None:
         """Give the other initial members time to copy their files to the log.
 
         A challenge ends the wait, because the ACME server may request it from this node.
@@ -234,7 +234,7 @@ class MirroredTable(SystemTable, Service):
         if is_complete and names:
             await self._cluster.forget(names)
 
-    async def _upload_all(self) -> None:
+    async def _copy_all_to_log(self) -> None:
         """Add the entries that only this node has to the log, as after standalone use or a lost
         log.
         """
@@ -244,9 +244,9 @@ class MirroredTable(SystemTable, Service):
         else:
             missing = [name for name in local if _is_copied(name) and not self._cluster.get(name)]
         if missing or self._lock_s:
-            await self._cluster.try_lock(self._lock_s or _UPLOAD_LOCK_S)
+            await self._cluster.try_lock(self._lock_s or _COPY_LOCK_S)
             for name in missing:
-                await self._upload(name)
+                await self._copy_to_log(name)
             if not self._lock_s:
                 await self._cluster.unlock()
         self._is_newest = False
@@ -257,7 +257,7 @@ class MirroredTable(SystemTable, Service):
         for name in list(self._pending):
             value = self._cluster.get(name)
             if not value:
-                await self._upload(name)
+                await self._copy_to_log(name)
             elif self._has_newer_file(name):
                 await self._write_back(name)
             elif is_writable and value != self._local.get(name):
@@ -266,7 +266,7 @@ class MirroredTable(SystemTable, Service):
                 self._left_out.discard(name)
                 self._pending.discard(name)
 
-    async def _upload(self, name: str) -> None:
+    async def _copy_to_log(self, name: str) -> None:
         """Copy a file to the log if it fits there, or delete it if it is obsolete."""
         await asyncio.sleep(0)  # There may be thousands, and not all of them wait for the log.
         value = self._local.get(name)

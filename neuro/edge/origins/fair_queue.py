@@ -32,7 +32,7 @@ NETWORK_WEIGHT: Final = 2
 leave almost none free.
 """
 
-UPLOADS_QUARTERS: Final = 3
+WITH_BODY_QUARTERS: Final = 3
 """Quarters of the slots that requests with a body may use. The rest is reserved for the others."""
 
 
@@ -41,7 +41,7 @@ class SlotHolder:
     """The client and request on whose behalf an origin connection slot is held."""
 
     client: str  # IP address; empty for the node's own request, which has no share to exceed.
-    is_upload: bool
+    has_body: bool
     site: str = ""
     is_background: bool = False
 
@@ -63,7 +63,7 @@ class _Group(NamedTuple):
     """
 
     site: str
-    is_upload: bool
+    has_body: bool
 
 
 _Clients = OrderedDict[str, deque[_Waiter]]
@@ -77,7 +77,7 @@ class FairQueue:
         self.limit = limit
         self.count = 0
         self.waiting_count = 0
-        self._upload_count = 0
+        self._with_body_count = 0
         self._held = ClientCounts()
         self._groups: OrderedDict[_Group, _Networks] = OrderedDict()
         self._background: deque[_Waiter] = deque()
@@ -91,7 +91,7 @@ class FairQueue:
         """Acquire a connection slot without waiting, and return whether that succeeded."""
         if holder.is_background and self.is_scarce:
             return False
-        if not self._has_capacity(is_upload=holder.is_upload):
+        if not self._has_capacity(has_body=holder.has_body):
             return False
         if not self._has_share(holder.networks):
             return False
@@ -143,9 +143,9 @@ class FairQueue:
 
     # ------------------------------------------------------------- helpers
 
-    def _has_capacity(self, *, is_upload: bool) -> bool:
+    def _has_capacity(self, *, has_body: bool) -> bool:
         """Whether a slot is free for this kind of request, ignoring the client's share."""
-        if is_upload and self._upload_count >= max(1, self.limit * UPLOADS_QUARTERS // 4):
+        if has_body and self._with_body_count >= max(1, self.limit * WITH_BODY_QUARTERS // 4):
             return False
         return self.count < self.limit
 
@@ -156,8 +156,8 @@ class FairQueue:
     def _add_held(self, holder: SlotHolder, count: int) -> None:
         self.count += count
         self._held.add(holder.networks, count)
-        if holder.is_upload:
-            self._upload_count += count
+        if holder.has_body:
+            self._with_body_count += count
 
     def _serve(self) -> None:
         """Grant the free slots to the queued requests that may use them."""
@@ -170,7 +170,7 @@ class FairQueue:
 
     def _find_next(self) -> _Waiter | None:
         for group, networks in self._groups.items():
-            if not self._has_capacity(is_upload=group.is_upload):
+            if not self._has_capacity(has_body=group.has_body):
                 continue
             for clients in networks.values():
                 if (waiter := self._find_in_network(clients)) is not None:
@@ -232,4 +232,4 @@ class FairQueue:
 def _locate(holder: SlotHolder) -> tuple[_Group, str, str]:
     """Return a request's group, and the names of its widest network and of its client."""
     networks = holder.networks or (("", 1),)
-    return _Group(holder.site, holder.is_upload), networks[-1][0], networks[0][0]
+    return _Group(holder.site, holder.has_body), networks[-1][0], networks[0][0]

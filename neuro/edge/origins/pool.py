@@ -161,7 +161,7 @@ class OriginPool:
             UpstreamError: The request failed.
         """
         self.stats.requests += 1
-        holder = SlotHolder("", is_upload=False)
+        holder = SlotHolder("", has_body=False)
         try:
             async with self.slots.hold(holder) if needs_slot else contextlib.nullcontext():
                 head = serialize_request(method, target, headers)

@@ -56,7 +56,7 @@ class SlotQueries(Service):
         holder = SlotHolder(
             # A background request must not count against the client that triggered it.
             client=ANONYMOUS_ADDRESS if is_background else request.client_address,
-            is_upload=request.has_body,
+            has_body=request.has_body,
             site=self._find_site_title(request.authority),
             is_background=bool(is_background),
         )

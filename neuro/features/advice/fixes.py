@@ -181,7 +181,7 @@ def find_candidate_assets(observations: Sequence[Observation]) -> AssetsByPath:
     return {
         path: assets
         for path, assets in by_path.items()
-        if path not in suspect_paths and not _may_serve_uploads(path, assets)
+        if path not in suspect_paths and not _may_serve_user_files(path, assets)
     }
 
 
@@ -193,7 +193,7 @@ def _may_be_private(observation: Observation) -> bool:
     )
 
 
-def _may_serve_uploads(path: str, assets: Sequence[Observation]) -> bool:
+def _may_serve_user_files(path: str, assets: Sequence[Observation]) -> bool:
     """Whether a script may select the file, and so its permissions, by the query."""
     is_public_code = any(asset.is_code and asset.is_public for asset in assets)
     return bool(_BELOW_SCRIPT.search(path)) or not (_STATIC_FILE.fullmatch(path) or is_public_code)

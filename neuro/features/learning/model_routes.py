@@ -1,4 +1,4 @@
-"""Admin endpoints to list, upload and activate trained prediction models."""
+"""Admin endpoints to list trained prediction models, send one to the cluster and activate it."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -45,12 +45,12 @@ async def list_models(services: Services) -> Json[ModelList]:
 @router.route(
     "POST", "/api/v1/models", Access.OPERATE, body_bytes_max=MODEL_BYTES_MAX, errors=_ERRORS
 )
-async def upload_model(
+async def send_model(
     body: RawBody,
     services: Services,
     activate: Annotated[bool, Query(description="Also activate the model on all nodes")] = False,
 ) -> Json[KnownModel]:
-    """Upload a model to the cluster."""
+    """Send a model file from `ctl predict model train` to the cluster, which stores it."""
     with _use_models(services) as models:
         return Json(await models.add(body, should_activate=activate))
 

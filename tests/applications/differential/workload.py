@@ -60,7 +60,7 @@ _READ_CONDITIONS = (
     {"if-modified-since": "{date}"},
 )
 _WRITE_CONDITIONS = ({"if-match": "{etag}"}, {"if-unmodified-since": "{date}"})
-_UPLOAD_HEADERS: tuple[Headers, ...] = (
+_BODY_HEADERS: tuple[Headers, ...] = (
     {"content-type": "application/json"},
     {"content-type": "application/json", "x-http-method-override": "DELETE"},
     {"content-type": "application/octet-stream", "expect": "100-continue"},
@@ -76,7 +76,7 @@ _RESUMABLE_HEADERS: tuple[Headers, ...] = (
     },
     {"content-type": "application/partial-upload", "upload-complete": "?1", "upload-offset": "0"},
 )
-_UPLOAD_SIZES = (0, 7, 7, 2_000, 2_000, 20_000, 70_000, 300_000)
+_REQUEST_BODY_SIZES = (0, 7, 7, 2_000, 2_000, 20_000, 70_000, 300_000)
 
 
 class Browser:
@@ -166,14 +166,14 @@ class Page:
         # nginx reads only the body of a PUT.
         if method in ("DELETE", "OPTIONS") or not (is_application or method == "PUT"):
             return request
-        request = replace(request, body=self._rng.randbytes(choose(_UPLOAD_SIZES)))
+        request = replace(request, body=self._rng.randbytes(choose(_REQUEST_BODY_SIZES)))
         if method == "PATCH" and self._chance(0.5):
             interrupt_at = marker.with_suffix(".receiving") if self._chance(0.5) else None
             return replace(request.adding(choose(_RESUMABLE_HEADERS)), interrupt_at=interrupt_at)
         # Django cannot read a body without a length if a rule turns buffering off.
         needs_length = self.site.origin == "django" and not self.site.buffers(request)
         has_length = self._chance(0.6) or needs_length
-        return replace(request.adding(choose(_UPLOAD_HEADERS)), has_length=has_length)
+        return replace(request.adding(choose(_BODY_HEADERS)), has_length=has_length)
 
     def _begin(self, method: str, target: str, browser: Browser) -> Request:
         others = self._rng.sample(_OTHER_HEADERS, self._rng.choice((0, 0, 0, 0, 0, 1, 1, 3)))

@@ -152,9 +152,9 @@ async def test_files_are_uploaded_under_the_lock_and_replace_the_log(node: Node)
     node.group.put(KEY, b"log")
     node.group.put(OTHER_KEY, b"file")
     await node.add_member()
-    locked, *uploads, unlocked = node.list_writes()
+    locked, *copies, unlocked = node.list_writes()
     assert (locked[0], unlocked) == (LOCK, (LOCK, b""))
-    assert sorted(uploads) == [(KEY, b"file"), (CHALLENGE, b"file")]
+    assert sorted(copies) == [(KEY, b"file"), (CHALLENGE, b"file")]
     assert node.shared.items("") == dict.fromkeys([KEY, OTHER_KEY, CHALLENGE], b"file")
 
 

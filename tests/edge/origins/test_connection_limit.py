@@ -172,8 +172,8 @@ async def test_background_request_that_a_client_waits_for_is_not_last(
 
 
 async def test_background_request_takes_no_slot_that_a_client_waits_for() -> None:
-    queue, client = FairQueue(10), SlotHolder("192.0.2.1", is_upload=False)
-    background = SlotHolder("192.0.2.2", is_upload=False, is_background=True)
+    queue, client = FairQueue(10), SlotHolder("192.0.2.1", has_body=False)
+    background = SlotHolder("192.0.2.2", has_body=False, is_background=True)
     while queue.try_acquire(client):
         pass
     assert queue.count < queue.limit

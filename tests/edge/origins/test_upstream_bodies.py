@@ -74,14 +74,14 @@ async def test_origin_that_does_not_read_holds_the_client_back(
 
     origin.scripts.append(script)
     edge = await start_proxy()
-    upload = asyncio.create_task(edge.request(b"PUT", b"/", body=bytes(size)))
+    put = asyncio.create_task(edge.request(b"PUT", b"/", body=bytes(size)))
     await wait_for(lambda: len(origin.heads) == 1)
     last = -1
     while last != (last := edge.count("bytes_received")):
         await asyncio.sleep(0.1)
     assert last < size // 2
     may_read.set()
-    assert (await upload).body == b"hello"
+    assert (await put).body == b"hello"
 
 
 @pytest.mark.parametrize(("scheme", "count"), [(b"NTLM", 2), (b"negotiate", 2), (b"Basic", 1)])

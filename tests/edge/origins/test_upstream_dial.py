@@ -198,9 +198,7 @@ def take_all(shares: FairQueue, party: SlotHolder) -> int:
 
 def test_one_client_leaves_some_for_others_and_so_do_three() -> None:
     shares = FairQueue(256)
-    taken = [
-        take_all(shares, SlotHolder(f"192.0.2.{index}", is_upload=False)) for index in range(3)
-    ]
+    taken = [take_all(shares, SlotHolder(f"192.0.2.{index}", has_body=False)) for index in range(3)]
     assert taken[0] == 205
     assert all(taken)
     assert sum(taken) < 256
@@ -209,22 +207,22 @@ def test_one_client_leaves_some_for_others_and_so_do_three() -> None:
 def test_uploads_leave_a_quarter_for_requests_without_a_body() -> None:
     shares = FairQueue(256)
     count = sum(
-        take_all(shares, SlotHolder(f"192.0.2.{index}", is_upload=True)) for index in range(99)
+        take_all(shares, SlotHolder(f"192.0.2.{index}", has_body=True)) for index in range(99)
     )
     assert count == 192
-    assert shares.try_acquire(SlotHolder("192.0.2.1", is_upload=False))
+    assert shares.try_acquire(SlotHolder("192.0.2.1", has_body=False))
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3])
 def test_a_small_pool_is_used_whole(limit: int) -> None:
-    assert take_all(FairQueue(limit), SlotHolder("192.0.2.1", is_upload=False)) == limit
+    assert take_all(FairQueue(limit), SlotHolder("192.0.2.1", has_body=False)) == limit
 
 
 async def test_clients_take_turns_and_one_that_left_is_passed_over() -> None:
     shares = FairQueue(1)
     greedy, modest = (
-        SlotHolder("192.0.2.1", is_upload=False),
-        SlotHolder("192.0.2.2", is_upload=False),
+        SlotHolder("192.0.2.1", has_body=False),
+        SlotHolder("192.0.2.2", has_body=False),
     )
     assert shares.try_acquire(greedy)
     served: list[str] = []

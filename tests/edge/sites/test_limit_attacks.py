@@ -33,16 +33,16 @@ FOR_THE_NODE = [
 ]
 
 
-def accept_uploads(origin: ScriptedOrigin) -> list[bytes]:
+def accept_bodies(origin: ScriptedOrigin) -> list[bytes]:
     """Return the list to which the origin adds each complete body."""
     bodies: list[bytes] = []
 
-    async def upload(request: OriginRequest) -> None:
+    async def read_body_and_respond(request: OriginRequest) -> None:
         with contextlib.suppress(ValueError):  # The chunked body was cut off.
             bodies.append(await request.read_body())
             await request.respond(b"ok")
 
-    origin.on(b"/small")(origin.on(b"/big")(upload))
+    origin.on(b"/small")(origin.on(b"/big")(read_body_and_respond))
     return bodies
 
 
@@ -86,7 +86,7 @@ async def test_requests_that_the_node_may_handle_avoid_no_rule(
 async def test_a_refused_body_is_never_read_as_a_request(
     origin: ScriptedOrigin, target: bytes, framing: str
 ) -> None:
-    bodies = accept_uploads(origin)
+    bodies = accept_bodies(origin)
     site = 'body_limit = [{ bytes_max = 10, unless = { path = ["/fixed"] } }]\n'
     site += 'respond = [{ path = ["/fixed", "/.well-known/*"], status = 410 }]'
     length = b"Content-Length: %d" % len(SMUGGLED)
@@ -111,11 +111,11 @@ async def test_a_refused_body_is_never_read_as_a_request(
 
 
 async def test_body_limits_are_exact_in_every_protocol(origin: ScriptedOrigin) -> None:
-    bodies = accept_uploads(origin)
+    bodies = accept_bodies(origin)
     site = replace(read_site(BODY_LIMIT), hosts=("*",))
     cases = [("/small", 10, True), ("/small", 11, False), ("/big", 100, True), ("/big", 101, False)]
 
-    def upload_in_streams(port: int) -> None:
+    def post_in_streams(port: int) -> None:
         http2, http3 = Http2Client(port), QuicClient(port)
         for path, size, is_allowed in cases:
             stream = http2.send_request(path, method="POST", is_end=False)
@@ -138,7 +138,7 @@ async def test_body_limits_are_exact_in_every_protocol(origin: ScriptedOrigin) -
             client.close()
         assert (await edge.request(b"POST", b"/big/..%2fsmall", body=b"a" * 11)).status == 413
         edge.service.engine.set_certificates([make_certificate(HOST)])
-        await asyncio.to_thread(upload_in_streams, edge.service.port)
+        await asyncio.to_thread(post_in_streams, edge.service.port)
     assert sorted(map(len, bodies)) == [10] * 4 + [100] * 4
 
 

@@ -297,7 +297,7 @@ async def test_network_has_the_concurrency_of_a_few_clients(
 
 
 def send_all(shares: FairQueue, clients: list[str]) -> int:
-    return sum(shares.try_acquire(SlotHolder(client, is_upload=False)) for client in clients)
+    return sum(shares.try_acquire(SlotHolder(client, has_body=False)) for client in clients)
 
 
 def test_a_network_with_many_addresses_leaves_connections_to_others() -> None:
@@ -314,12 +314,12 @@ def test_one_neighbour_does_not_keep_the_others_out() -> None:
 
 async def test_neighbours_take_one_turn_among_others() -> None:
     shares = FairQueue(1)
-    first = SlotHolder("192.0.2.1", is_upload=False)
+    first = SlotHolder("192.0.2.1", has_body=False)
     assert shares.try_acquire(first)
     served: list[str] = []
 
     async def send(client: str) -> None:
-        party = SlotHolder(client, is_upload=False)
+        party = SlotHolder(client, has_body=False)
         await shares.wait(party, 30)
         served.append(client)
         shares.release(party)

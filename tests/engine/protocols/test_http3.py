@@ -194,12 +194,12 @@ def test_unread_request_body_blocks_the_client(driver: EngineDriver, client: Qui
     stream = client.begin("/cache/up", method="PUT", is_end=False)
     client.send_body(stream, LARGE)
     request = next_request(driver, client)
-    upload = client.quic._streams[stream]
-    client.pump(lambda: upload.sender.highest_offset == upload.max_stream_data_remote)
+    quic_stream = client.quic._streams[stream]
+    client.pump(lambda: quic_stream.sender.highest_offset == quic_stream.max_stream_data_remote)
     # Other requests continue meanwhile.
     put(driver, "/a", b"hello")
     assert client.get("/a").body == b"hello"
-    assert upload.max_stream_data_remote < 100_000
+    assert quic_stream.max_stream_data_remote < 100_000
     driver.respond_in_full(request.request, b"no", 413)
     response = client.read(stream)
     client.pump(lambda: response.stop_code is not None)
@@ -217,9 +217,9 @@ def test_early_response_arrives_completely(driver: EngineDriver, body_bytes: int
     assert (response.reset_code, response.body) == (None, LARGE[:body_bytes])
 
 
-@pytest.mark.parametrize("upload", [b"", b"ab", b"abcd"])
+@pytest.mark.parametrize("request_body", [b"", b"ab", b"abcd"])
 def test_upload_may_end_early_after_the_response_has_begun(
-    driver: EngineDriver, client: QuicClient, upload: bytes
+    driver: EngineDriver, client: QuicClient, request_body: bytes
 ) -> None:
     """curl ends its request body when it sees an error status. Only a complete body is marked as such."""
     put(driver, "/a", b"hello")
@@ -229,7 +229,7 @@ def test_upload_may_end_early_after_the_response_has_begun(
     driver.engine.respond(request, 413, b"", length=2, outcome=OUTCOME_MISS)
     driver.engine.write(request, b"n")
     client.pump(lambda: client.responses[stream].status == 413)
-    client.send_body(stream, upload, is_end=True)
+    client.send_body(stream, request_body, is_end=True)
     assert client.get("/a").body == b"hello"
     driver.engine.write(request, b"o")
     driver.engine.finish(request)
@@ -239,8 +239,8 @@ def test_upload_may_end_early_after_the_response_has_begun(
     parts = []
     while isinstance(event := driver.next_any(), BodyEvent):
         parts.append(event)
-    assert b"".join(part.data for part in parts) == upload
-    assert any(part.is_last for part in parts) == (upload == b"abcd")
+    assert b"".join(part.data for part in parts) == request_body
+    assert any(part.is_last for part in parts) == (request_body == b"abcd")
 
 
 @pytest.mark.parametrize("is_request_over", [True, False])

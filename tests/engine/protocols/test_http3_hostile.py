@@ -167,9 +167,9 @@ def test_rapid_reset_closes_the_connection(driver: EngineDriver, is_whole: bool)
     assert connect(driver).get("/a").body == b"hello"
 
 
-def has_taken(client: QuicClient, upload: int, download: Http3Response, wanted: int) -> bool:
+def has_taken(client: QuicClient, post: int, download: Http3Response, wanted: int) -> bool:
     """Whether the request with a body is reset and `wanted` bytes are downloaded, or the connection has closed."""
-    is_over = client.responses[upload].reset_code is not None and len(download.data) >= wanted
+    is_over = client.responses[post].reset_code is not None and len(download.data) >= wanted
     return is_over or client.closed is not None
 
 
@@ -188,11 +188,11 @@ def test_slow_cancellations_get_one_goaway(driver: EngineDriver) -> None:
     for number in range(650):
         if client.closed:
             break
-        upload = client.begin("/miss", method="POST", is_end=False)
-        client.quic.reset_stream(upload, REQUEST_CANCELLED)
+        post = client.begin("/miss", method="POST", is_end=False)
+        client.quic.reset_stream(post, REQUEST_CANCELLED)
         if number % 20 == 0:  # The frame budget grows as the client reads.
             wanted = min(len(download.data) + 90_000, len(body))
-            client.pump(partial(has_taken, client, upload, download, wanted))
+            client.pump(partial(has_taken, client, post, download, wanted))
     assert connect(driver).get("/a").body == b"hello"
     late = client.read(client.begin("/a"))
     assert late.reset_code == REQUEST_REJECTED

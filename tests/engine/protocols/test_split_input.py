@@ -33,7 +33,7 @@ from tests.engine.protocols.quic_client import RESET_STREAM, STREAMS_MAX, Mute, 
 from tests.support.certificates import make_certificate
 
 M_PERTURB = -6
-UPLOAD = b"0123456789"
+REQUEST_BODY = b"0123456789"
 
 
 @pytest.fixture
@@ -51,9 +51,9 @@ def driver() -> Iterator[EngineDriver]:
         mallopt(M_PERTURB, int(os.environ.get("MALLOC_PERTURB_", "0")))
 
 
-def accept_upload(driver: EngineDriver) -> None:
+def accept_body(driver: EngineDriver) -> None:
     request = driver.next_origin_request()
-    assert (request.target, request.get(b"foo"), request.body) == (b"/held", b"bar", UPLOAD)
+    assert (request.target, request.get(b"foo"), request.body) == (b"/held", b"bar", REQUEST_BODY)
     request.respond(b"hello")
 
 
@@ -64,7 +64,11 @@ REQUEST, LAST_REQUEST, CONTROL, ENCODER, DECODER, RESERVED = 0, 4, 2, 6, 10, 14
 PATH, FOO = b"\x51\2/a", b"\x23foo\3bar"
 GET = encode_frame(HEADERS, BEGIN + PATH)
 POST = BEGIN.replace(b"\xd1", b"\xd4") + b"\x51\5/held"
-BODY = encode_frame(DATA, UPLOAD[:3]) + encode_frame(DATA, b"") + encode_frame(DATA, UPLOAD[3:])
+BODY = (
+    encode_frame(DATA, REQUEST_BODY[:3])
+    + encode_frame(DATA, b"")
+    + encode_frame(DATA, REQUEST_BODY[3:])
+)
 GREASE = encode_frame(UNKNOWN + 31 * 1000, b"abc")
 PREFACE = b"\0" + encode_frame(SETTINGS, b"\1\x60\0\7\x10\x40\x40\0")
 VALID_STREAMS = {CONTROL: PREFACE, ENCODER: b"\2", DECODER: b"\3", REQUEST: GET}
@@ -85,7 +89,7 @@ HTTP3_SESSIONS = {
     "invalid increment": (DECODER, b"\3\x3f\x81\x01", "closed 0x202"),
     "reserved stream type": (RESERVED, GREASE, "served"),
     "hit": (REQUEST, GREASE + GET + GREASE, "served"),
-    "upload": (
+    "request body": (
         REQUEST,
         encode_frame(HEADERS, POST + FOO) + BODY + encode_frame(HEADERS, b"\0\0" + FOO),
         "served",
@@ -152,8 +156,8 @@ def run_http3(driver: EngineDriver, name: str, pieces: list[Piece]) -> str | Non
     with closing(connect(driver)) as client:
         # The response to the last request shows that the server has read everything.
         send_pieces(client, pieces + split(LAST_REQUEST, GET))
-        if name == "upload":
-            accept_upload(driver)
+        if name == "request body":
+            accept_body(driver)
         client.pump(lambda: all(find_result(client, one) for one in (REQUEST, LAST_REQUEST)))
         return find_result(client, REQUEST)
 
@@ -200,7 +204,7 @@ def test_http3_reset_that_overtakes_its_request_ends_the_stream(
 H2_GET = h2.block(*h2.request_headers())
 H2_POST = h2.block(*h2.request_headers("/held", "POST"), ("foo", "bar"))
 COMPLETE, PADDED, H2_PRIORITY_UPDATE = h2.END_HEADERS | h2.END_STREAM, 8, 0x10
-H2_BODY = h2.frame(h2.DATA, PADDED, 1, b"\2" + UPLOAD + bytes(2))
+H2_BODY = h2.frame(h2.DATA, PADDED, 1, b"\2" + REQUEST_BODY + bytes(2))
 
 HTTP2_SESSIONS = {
     "control frames": (
@@ -216,7 +220,7 @@ HTTP2_SESSIONS = {
         + h2.frame(h2.DATA, h2.END_STREAM, 1),
         "served",
     ),
-    "upload": (
+    "request body": (
         h2.frame(h2.HEADERS, h2.END_HEADERS, 1, H2_POST)
         + H2_BODY
         + h2.frame(h2.HEADERS, COMPLETE, 1, h2.block(("a", "b"))),
@@ -243,8 +247,8 @@ def run_http2(driver: EngineDriver, name: str, pieces: list[bytes]) -> str:
             client.send(piece)
             driver.wait_for_stat("bytes_received", before + len(piece))
         client.send(pieces[-1])
-        if name == "upload":
-            accept_upload(driver)
+        if name == "request body":
+            accept_body(driver)
         while not response.is_whole:
             client.read_frame()
             if code := response.reset or client.goaway:

@@ -46,10 +46,10 @@ class Exchange:
         self.resource = Resource(self.path.rpartition("/")[2])
         self.method = run.choices(("GET", "HEAD", "POST", "PUT"), (84, 8, 6, 2))[0]
         self.is_tunnel = self.method == "GET" and run.chance(0.03)
-        has_upload = self.is_tunnel or self.method in ("POST", "PUT")
-        size = run.choice((1, 5_000, 70_000, 131_072, 300_000)) if has_upload else 0
+        has_body = self.is_tunnel or self.method in ("POST", "PUT")
+        size = run.choice((1, 5_000, 70_000, 131_072, 300_000)) if has_body else 0
         self.client = f"c{run.getrandbits(48)}-{size}"
-        self.upload = make_text(self.client, size)
+        self.request_body = make_text(self.client, size)
         self.headers = self._choose_headers()
         if self.resource.is_image:
             self.path += run.choice(("", "?width=16", "?width=60"))
@@ -64,9 +64,9 @@ class Exchange:
                 headers[name] = run.choice(values)
         if self.resource.is_image:
             headers["accept"] = run.choice(("image/webp", "*/*"))
-        if self.upload and not self.is_tunnel and run.chance(0.6):
-            headers["content-length"] = str(len(self.upload))
-        if self.upload and not self.is_tunnel and run.chance(0.2):
+        if self.request_body and not self.is_tunnel and run.chance(0.6):
+            headers["content-length"] = str(len(self.request_body))
+        if self.request_body and not self.is_tunnel and run.chance(0.2):
             headers["expect"] = "100-continue"
         if run.chance(0.35):
             ranges = [self._choose_range() for _ in range(run.choice((1, 1, 1, 2, 5)))]
@@ -108,7 +108,7 @@ class Exchange:
         headers = self.response_headers
         if "x-echo" in headers:
             self.run.counts["tunnels"] += 1
-            assert self.upload.startswith(self.body), "wrong bytes in a tunnel"
+            assert self.request_body.startswith(self.body), "wrong bytes in a tunnel"
         if "content-disposition" not in headers:
             return
         version = Version.from_header(headers["content-disposition"])

@@ -65,7 +65,9 @@ async def _send(run: Run, writer: asyncio.StreamWriter, exchanges: list[Exchange
     with contextlib.suppress(OSError):
         for exchange in exchanges:
             data = _serialize(exchange)
-            at = run.randrange(len(data)) if run.chance(0.5 if exchange.upload else 0.1) else 0
+            at = (
+                run.randrange(len(data)) if run.chance(0.5 if exchange.request_body else 0.1) else 0
+            )
             for part in filter(None, (data[:at], data[at:])):
                 if writer.is_closing():
                     return
@@ -79,7 +81,7 @@ async def _send(run: Run, writer: asyncio.StreamWriter, exchanges: list[Exchange
 
 
 def _serialize(exchange: Exchange) -> bytes:
-    headers, body = {"host": HOST, **exchange.headers}, exchange.upload
+    headers, body = {"host": HOST, **exchange.headers}, exchange.request_body
     if exchange.is_tunnel:
         headers |= {"connection": "Upgrade", "upgrade": "websocket"}
     elif body and "content-length" not in headers:
@@ -108,7 +110,7 @@ async def _receive(exchange: Exchange, reader: asyncio.StreamReader, unread: byt
                 return parser.trailing_data[0]
             case h11.PAUSED:  # The connection has become a tunnel.
                 exchange.body += parser.trailing_data[0]
-                while len(exchange.body) < len(exchange.upload):
+                while len(exchange.body) < len(exchange.request_body):
                     exchange.body += await _read(exchange.run, reader)
                 return b""
 

@@ -85,8 +85,8 @@ class Session(ABC):
             fields |= {":method": "CONNECT", ":protocol": "websocket"}
         fields |= {":path": exchange.path, **exchange.headers}
         headers = [(name.encode(), value.encode("latin-1")) for name, value in fields.items()]
-        stream = self.send_head(headers, is_last=not exchange.upload)
-        self.streams[stream], self.unsent[stream] = exchange, exchange.upload
+        stream = self.send_head(headers, is_last=not exchange.request_body)
+        self.streams[stream], self.unsent[stream] = exchange, exchange.request_body
 
     def receive_head(self, stream: int, headers: Sequence[tuple[bytes, bytes]]) -> None:
         if exchange := self.streams.get(stream):

@@ -38,7 +38,7 @@ async def respond(run: Run, request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n")
     if request.get(b"upgrade"):
         await _echo(run, request)
-    is_reusable = await _read_upload(run, request)
+    is_reusable = await _read_body(run, request)
     found = re.search(rb"/((?:page|hostile)\d+-\d+(?:\.png)?)(?:\?|$)", request.target)
     if fault == "late":
         await asyncio.sleep(_BEYOND_TIMEOUT_S)
@@ -68,7 +68,7 @@ async def _echo(run: Run, request: OriginRequest) -> None:
     raise ConnectionError
 
 
-async def _read_upload(run: Run, request: OriginRequest) -> bool:
+async def _read_body(run: Run, request: OriginRequest) -> bool:
     """Check the request body. Return False if the origin responds without reading it."""
     if not request.get(b"transfer-encoding") and request.get(b"content-length") in (None, b"0"):
         return True
@@ -78,8 +78,8 @@ async def _read_upload(run: Run, request: OriginRequest) -> bool:
         await request.send(b"HTTP/1.1 100 Continue\r\n\r\n")
     client = _header(request, b"user-agent")
     if await request.read_body() != make_text(client, int(client.partition("-")[2])):
-        run.failures.append(f"wrong upload: {request.target!r} {request.lines}")
-    run.counts["uploads"] += 1
+        run.failures.append(f"wrong request body: {request.target!r} {request.lines}")
+    run.counts["request bodies"] += 1
     return True
 
 

@@ -165,10 +165,10 @@ class ModelSync(Service):
             await asyncio.to_thread(self._model_store.activate, name)
 
     async def _restore_active(self) -> None:
-        """Upload this node's file of the active model again if the cluster's copy is missing.
+        """Send this node's file of the active model to the cluster again if its copy is missing.
 
-        That happens if the upload of another model has deleted it as too old just while it was
-        being activated.
+        That happens if the model was deleted as too old, to make room for a new one, just while it
+        was being activated.
         """
         try:
             if self.active_name:
@@ -236,12 +236,12 @@ class ModelRegistry:
         table.
 
         Raises:
-            ModelInvalid: The model is not listed, or its upload was interrupted.
+            ModelInvalid: The model is not listed, or its transfer was interrupted.
         """
         size_bytes = self.find(name).size_bytes
         data = join_parts(self._table.items(_PARTS), f"{_PARTS}{name}.", size_bytes)
         if data is None or hash_model(data) != name:
-            raise ModelInvalid(f"model `{name[:SHORT_NAME_LENGTH]}` is incomplete: upload it again")
+            raise ModelInvalid(f"model `{name[:SHORT_NAME_LENGTH]}` is incomplete: send it again")
         return data
 
     async def add(self, model: KnownModel, data: bytes) -> None:
@@ -281,8 +281,8 @@ class ModelRegistry:
 def _read_recall(report: dict[str, Any]) -> dict[str, float]:
     """Return the shares of correctly predicted clicks from a model's training report.
 
-    Values that are not between 0 and 1 are left out, because an operator may have uploaded the
-    report.
+    Values that are not between 0 and 1 are left out, because an operator may have sent a model
+    file with any report.
     """
     recall = report.get("recall")
     if not isinstance(recall, dict):

@@ -36,7 +36,7 @@ from tests.support.navigation import Visitors
 
 pytestmark = pytest.mark.virtual_time
 
-TRAINED, UPLOADED = make_model("trained"), make_model("uploaded")
+TRAINED, SENT = make_model("trained"), make_model("sent")
 TOO_MUCH_MEMORY = 1 << 50
 CHOOSING = "choosing a node to train"
 
@@ -341,9 +341,9 @@ async def test_winner_does_not_replace_a_model_that_was_activated_during_its_job
 ) -> None:
     node = await cluster.start(1)
     args = await node.task.prepare(tmp_path)
-    await node.models.add(UPLOADED, should_activate=True)
+    await node.models.add(SENT, should_activate=True)
     await node.task.accept(make_job(is_won=True)(args)[-1], tmp_path)
-    assert node.models.active_name == hash_model(UPLOADED)
+    assert node.models.active_name == hash_model(SENT)
     assert len((await node.models.describe())["models"]) == 2
 
 
@@ -352,9 +352,9 @@ async def test_job_competes_with_the_active_model_and_replaces_it(
 ) -> None:
     node = await cluster.start(1)
     assert "--active" not in await node.task.prepare(tmp_path)
-    await node.models.add(UPLOADED, should_activate=True)
+    await node.models.add(SENT, should_activate=True)
     args = await node.task.prepare(tmp_path)
-    assert get_option(args, "--active").read_bytes() == UPLOADED
+    assert get_option(args, "--active").read_bytes() == SENT
     await node.task.accept(make_job(is_won=True)(args)[-1], tmp_path)
     assert node.models.active_name == hash_model(TRAINED)
 

@@ -42,7 +42,7 @@ def table() -> MemoryTable:
 
 
 @pytest.fixture
-def uploader(tmp_path: Path, table: MemoryTable) -> ModelSync:
+def sender(tmp_path: Path, table: MemoryTable) -> ModelSync:
     return ModelSync(ModelStore(tmp_path / "1"), table, 1)
 
 
@@ -69,20 +69,20 @@ async def register(registry: ModelRegistry, number: int, padding: int = 0) -> st
 
 
 async def test_node_follows_each_activation_at_once(
-    uploader: ModelSync, follower: ModelSync, store: ModelStore
+    sender: ModelSync, follower: ModelSync, store: ModelStore
 ) -> None:
     async with follower:
         await settle()
         assert (await follower.describe())["error"] == ""
-        old = await uploader.add(OLD, should_activate=True)
-        new = await uploader.add(NEW, should_activate=False)
+        old = await sender.add(OLD, should_activate=True)
+        new = await sender.add(NEW, should_activate=False)
         await settle()
         assert (old["active"], new["active"]) == (True, False)
         assert store.read(store.find_active()) == OLD
-        assert await uploader.activate(new["model"]) == {"active": new["model"]}
+        assert await sender.activate(new["model"]) == {"active": new["model"]}
         await settle()
         assert store.read(store.find_active()) == NEW
-        assert await uploader.activate("") == {"active": ""}
+        assert await sender.activate("") == {"active": ""}
         await settle()
         assert store.find_active() == ""
         assert (await follower.describe())["error"] == ""
@@ -99,9 +99,9 @@ async def test_node_keeps_its_model_until_its_replica_is_current(
 
 
 async def test_corrupt_file_is_repaired_at_the_next_check(
-    uploader: ModelSync, follower: ModelSync
+    sender: ModelSync, follower: ModelSync
 ) -> None:
-    await uploader.add(OLD, should_activate=True)
+    await sender.add(OLD, should_activate=True)
     async with follower:
         await settle()
         follower.active_file.write_bytes(OLD[:-1])
@@ -120,27 +120,27 @@ async def test_damaged_upload_is_stored_nowhere(
 
 @pytest.mark.parametrize("is_missing", [True, False])
 async def test_model_with_a_missing_or_altered_part_is_not_activated(
-    uploader: ModelSync, table: MemoryTable, is_missing: bool
+    sender: ModelSync, table: MemoryTable, is_missing: bool
 ) -> None:
-    await uploader.add(OLD, should_activate=True)
-    await uploader.add(NEW, should_activate=False)
+    await sender.add(OLD, should_activate=True)
+    await sender.add(NEW, should_activate=False)
     part = f"{PARTS}{hash_model(NEW)}.000"
     await table.put(part, None if is_missing else table.get(part)[::-1])
     with pytest.raises(ModelInvalid, match="incomplete"):
-        await uploader.activate(hash_model(NEW))
-    assert uploader.active_name == hash_model(OLD)
+        await sender.activate(hash_model(NEW))
+    assert sender.active_name == hash_model(OLD)
 
 
 async def test_model_is_listed_then_stored_then_activated_once(
-    uploader: ModelSync, table: MemoryTable
+    sender: ModelSync, table: MemoryTable
 ) -> None:
-    await uploader.add(OLD, should_activate=True)
-    await uploader.activate(hash_model(OLD))
+    await sender.add(OLD, should_activate=True)
+    await sender.activate(hash_model(OLD))
     assert table.written == [CATALOG + hash_model(OLD), *table.items(PARTS), IN_USE]
 
 
 async def test_lost_model_is_uploaded_again_at_most_once_per_interval(
-    uploader: ModelSync,
+    sender: ModelSync,
     follower: ModelSync,
     store: ModelStore,
     table: MemoryTable,
@@ -148,13 +148,13 @@ async def test_lost_model_is_uploaded_again_at_most_once_per_interval(
 ) -> None:
     clock = SimpleNamespace(monotonic=asyncio.get_running_loop().time, time=lambda: 0)
     monkeypatch.setattr(model_sync, "time", clock)
-    await uploader.add(OLD, should_activate=True)
+    await sender.add(OLD, should_activate=True)
     for name in table.items(PARTS):
         await table.put(name, None)
     table.write_error = NeuroCacheError("no quorum")
-    async with uploader:
+    async with sender:
         await settle()
-        assert (await uploader.describe())["error"] == "no quorum"
+        assert (await sender.describe())["error"] == "no quorum"
         table.write_error = None
         await table.put(IN_USE, table.get(IN_USE))  # This wakes the node.
         await settle()
@@ -166,9 +166,9 @@ async def test_lost_model_is_uploaded_again_at_most_once_per_interval(
 
 
 async def test_sync_error_is_logged_once_and_displayed_until_it_ends(
-    uploader: ModelSync, follower: ModelSync, store: ModelStore, caplog: pytest.LogCaptureFixture
+    sender: ModelSync, follower: ModelSync, store: ModelStore, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await uploader.add(OLD, should_activate=True)
+    await sender.add(OLD, should_activate=True)
     store.directory.touch()
     async with follower:
         await asyncio.sleep(2.5 * CHECK_INTERVAL_S)
@@ -184,10 +184,10 @@ async def test_sync_error_is_logged_once_and_displayed_until_it_ends(
     [({"a": 0.0, "b": 1.0, "c": 1.5, "d": "0.5", "e": -0.1}, {"a": 0.0, "b": 1.0}), ([0.5], {})],
 )
 async def test_only_valid_figures_of_an_uploaded_report_are_displayed(
-    uploader: ModelSync, recall: Any, shown: dict[str, float]
+    sender: ModelSync, recall: Any, shown: dict[str, float]
 ) -> None:
     data = encode_model(Model(read_pretrained().weights, {"recall": recall}))
-    assert (await uploader.add(data, should_activate=False))["recall"] == shown
+    assert (await sender.add(data, should_activate=False))["recall"] == shown
 
 
 async def test_registry_keeps_the_newest_models_and_the_active_one(table: MemoryTable) -> None:
@@ -195,7 +195,7 @@ async def test_registry_keeps_the_newest_models_and_the_active_one(table: Memory
     active = await register(registry, 0)
     await registry.activate(active)
     names = [await register(registry, number) for number in range(1, MODELS_MAX + 2)]
-    await register(registry, MODELS_MAX + 1)  # A repeated upload displaces nothing.
+    await register(registry, MODELS_MAX + 1)  # A model that is sent again displaces nothing.
     kept = [*reversed(names[1:]), active]
     assert [model.name for model in registry.list_all()] == kept
     assert set(table.items(PARTS)) == {f"{PARTS}{name}.000" for name in kept}

@@ -83,14 +83,14 @@ function SettingField({ schema: given, name, formData, fieldPathId: { path }, on
           {!choices && (syntax || rows > 1
             ? <textarea {...attributes} {...input} rows={rows} wrap="off" placeholder={placeholder} spellCheck={false} />
             : <input {...attributes} {...input} placeholder={placeholder} spellCheck={false} autoComplete="off" />)}
-          {schema["x-file"] && <Upload label={formatKey(name)} onAttached={change} />}
+          {schema["x-file"] && <FilePicker label={formatKey(name)} onAttached={change} />}
         </>
       )}
     </Field>
   );
 }
 
-function Upload({ label, onAttached }: { label: string; onAttached: (name: string) => void }) {
+function FilePicker({ label, onAttached }: { label: string; onAttached: (name: string) => void }) {
   const { attachFile } = useContext(FormContext);
   const read = (file: File) => {
     // All sites share the files of a revision, so a new file must not replace one of the same name.
@@ -99,7 +99,7 @@ function Upload({ label, onAttached }: { label: string; onAttached: (name: strin
     reader.onload = () => { attachFile(name, String(reader.result).split(",")[1] ?? ""); onAttached(name); };
     reader.readAsDataURL(file);
   };
-  return <input type="file" aria-label={`Upload: ${label}`} onChange={({ target: { files } }) => files?.[0] && read(files[0])} />;
+  return <input type="file" aria-label={`Choose a file: ${label}`} onChange={({ target: { files } }) => files?.[0] && read(files[0])} />;
 }
 
 function TableTemplate({ schema: given, uiSchema, properties, formData, fieldPathId: { path } }: ObjectFieldTemplateProps) {

@@ -1,7 +1,7 @@
 //! Rate limits on the optional messages to Python, so that its work does not grow with the request
 //! rate. All threads share each limit. A message costs Python 0.2 to 1 ms.
 //!
-//! docs/concepts/engine-and-control-plane.md says what happens beyond each limit, and
+//! docs/concepts/engine-and-python.md says what happens beyond each limit, and
 //! neuro/engine/work_budget.py limits the work on access records.
 
 const std = @import("std");

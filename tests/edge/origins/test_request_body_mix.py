@@ -30,7 +30,7 @@ async def respond(request: OriginRequest) -> None:
         await request.respond(hashlib.sha256(await request.read_body()).digest())
 
 
-async def upload(edge: Edge, seed: int) -> None:
+async def send_body(edge: Edge, seed: int) -> None:
     dice = random.Random(seed)
     body = framed = DATA[-dice.choice(SIZES) :]
     aborter = dice.choice((b"", b"", b"", b"", b"client", b"client", b"origin"))
@@ -70,6 +70,6 @@ async def test_every_byte_arrives_and_nothing_leaks(mode: str, tmp_path: Path) -
         asyncio.timeout(120),
     ):
         for first in range(0, 200, 20):
-            await asyncio.gather(*(upload(edge, seed) for seed in range(first, first + 20)))
+            await asyncio.gather(*(send_body(edge, seed) for seed in range(first, first + 20)))
         await wait_for(lambda: edge.count("spill_bytes") == edge.count("requests_in_flight") == 0)
     await origin.stop()
