@@ -110,7 +110,7 @@ class Feature(Service):
         return {}
 
     def describe_live(self) -> Mapping[str, object]:
-        """Return its fields of the event that the dashboard receives every second."""
+        """Return this feature's fields of the event that the dashboard receives every second."""
         return {}
 
     def read_metrics(self) -> Iterable[Stats]:

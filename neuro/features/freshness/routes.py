@@ -35,14 +35,20 @@ router = Router("warm_invalid")
 async def get_page_views(
     services: Services, site: Site = "", node: Node = 0
 ) -> Json[PageViewReport]:
-    """Get each site's page views without a wait, its outdated ones and its background checks."""
+    """Get each site's page view statistics and the state of its background checks.
+
+    The statistics show how many views did not wait for the origin, and how many got an outdated
+    page. Background checks are the node's own origin requests that look for changed pages.
+    """
     nodes, gaps = await collect_reports(services, READ_PAGE_VIEWS, site, node)
     rows = chain.from_iterable(each["sites"] for each in nodes)
     return Json({"sites": sum_by_site(rows), "gaps": gaps})
 
 
 class WarmRequest(RequestModel):
-    """The URL to fetch into the cache."""
+    """A request to warm the cache. It names the URL to fetch, or any URL of the site whose pages
+    are to be listed.
+    """
 
     url: str = Field(description="Absolute URL of one of the node's sites")
 
@@ -66,7 +72,10 @@ async def warm(body: WarmRequest, services: Services) -> Json[WarmResult]:
 
 @router.route("POST", "/api/v1/warm/pages", Access.PURGE)
 async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[SitemapPages]:
-    """Read the sitemap of a URL's site from its origin, as the background checks do."""
+    """List the pages to fetch in order to warm the cache for a whole site.
+
+    The node downloads the sitemap of the URL's site from the origin. It does not fetch the pages.
+    """
     query = body.to_query()
     feature = services.features[FreshnessFeature]
     if (site := services.edge.sites.find(query.authority)) is None:

@@ -19,7 +19,9 @@ SitemapState = Literal[
 
 
 class SiteChange(TypedDict):
-    """A change of a site that the checks have found."""
+    """An edit of a site that the node has detected with its background checks, which fetch pages
+    from the origin to see whether they have changed.
+    """
 
     found_at: Annotated[float, "Unix time"]
     evidence: Annotated[
@@ -32,7 +34,9 @@ class SiteChange(TypedDict):
 
 
 class SkippedPage(TypedDict):
-    """A page that the site lists, but that is not cached."""
+    """A page that a site lists, for example in its sitemap, but that is not in the cache, and the
+    reason why.
+    """
 
     url: str
     reason: str
@@ -40,7 +44,12 @@ class SkippedPage(TypedDict):
 
 
 class SiteChecks(TypedDict):
-    """The background checks of one site. With several regions, the worst state is shown."""
+    """The state and the counters of one site's background checks, which are origin requests that
+    keep the site's pages cached and detect changes.
+
+    In each region, one node, the site's watcher, runs the checks. With several regions, the worst
+    state is shown.
+    """
 
     site: str
     watchers: Annotated[list[int], "The nodes that watch the origin, one in each region"]
@@ -59,7 +68,7 @@ class SiteChecks(TypedDict):
         "Time in which a saved or visible change would now reach all pages; null without a limit",
         Gauge("site_checks_delay_seconds"),
     ]
-    delay_reason: Annotated[str, "Why that is more than a minute; otherwise empty"]
+    delay_reason: Annotated[str, "Why `delay_s` is more than a minute; otherwise empty"]
     delay_exception: Annotated[str, "Changes that may now take longer than `delay_s`; may be empty"]
     pages: Annotated[
         int,
@@ -69,7 +78,9 @@ class SiteChecks(TypedDict):
     cached: Annotated[
         int, "Known pages that were cached at their last check", Gauge("site_checks_cached_pages")
     ]
-    due: Annotated[int, "Checks that wait; a page can have several", Gauge("site_checks_due")]
+    due: Annotated[
+        int, "Checks that wait to be sent; a page can have several", Gauge("site_checks_due")
+    ]
     skipped: Annotated[list[SkippedPage], "Up to 20 listed pages that are not cached"]
     skipped_count: Annotated[int, "All listed pages that are not cached for a known reason"]
     probed_at: Annotated[
@@ -77,7 +88,11 @@ class SiteChecks(TypedDict):
         "Unix time of the last successful probe of the origin",
         Gauge("site_checks_probed_timestamp_seconds"),
     ]
-    probe_interval_s: Annotated[float, "Time between probes, unless the node has very many sites"]
+    probe_interval_s: Annotated[
+        float,
+        "Time between probes, which check the sitemap and the front page, unless the node has"
+        " very many sites",
+    ]
     change_count: Annotated[
         int, "Changes of the site that its watcher has found", Counter("site_changes")
     ]
@@ -85,9 +100,13 @@ class SiteChecks(TypedDict):
         list[SiteChange], "The last 10 changes, newest first, including those of earlier watchers"
     ]
     checks: Annotated[
-        int, "Background requests that the watcher has paid for", Counter("site_checks")
+        int,
+        "Background requests that were charged to the site's budget of origin time",
+        Counter("site_checks"),
     ]
-    origin_s: Annotated[float, "Their origin time", Counter("site_checks_origin_seconds")]
+    origin_s: Annotated[
+        float, "Origin time of the background requests", Counter("site_checks_origin_seconds")
+    ]
     budget_s: Annotated[
         float, "Origin time that may still be spent", Gauge("site_checks_budget_seconds")
     ]
@@ -105,7 +124,9 @@ class SiteChecks(TypedDict):
 
 
 class SitePageViews(TypedDict):
-    """What people have experienced on one site since the nodes started."""
+    """Statistics on the views of one site's HTML pages since the nodes started: how many there
+    were, how many did not wait for the origin, and how many got an outdated page.
+    """
 
     site: str
     views: Annotated[
@@ -134,7 +155,7 @@ class SitePageViews(TypedDict):
 
 
 class NodePageViews(TypedDict):
-    """The page views of one node."""
+    """One node's statistics on the views of HTML pages, for each site."""
 
     sites: Annotated[
         list[SitePageViews],
@@ -144,20 +165,22 @@ class NodePageViews(TypedDict):
 
 
 class PageViewReport(NodePageViews):
-    """The page views of the members that respond."""
+    """Each site's statistics on the views of HTML pages, added up over the cluster nodes that
+    responded. `gaps` lists the nodes whose numbers are missing.
+    """
 
     gaps: list[HistoryGap]
 
 
 class SitemapPages(TypedDict):
-    """The pages to fetch for warming a whole site."""
+    """The URLs to fetch in order to warm the cache for a whole site, taken from its sitemap."""
 
     urls: Annotated[list[str], "The front page, and up to 20,000 pages of the sitemap"]
     detail: Annotated[str, "The result of reading the sitemap"]
 
 
 class WarmResult(TypedDict):
-    """The result of warming one URL."""
+    """The result of a request to fetch one URL into the cache before any client needs it."""
 
     result: Annotated[
         Literal["fetched", "fresh", "uncacheable", "failed"], "`fresh`: it was in the cache already"

@@ -30,14 +30,14 @@ router = Router("model_invalid")
 
 
 class ModelRequest(RequestModel):
-    """The model to activate."""
+    """A request to make all nodes use a given model for next-page prediction."""
 
     model: str = Field(description="Prefix of the model ID. Empty selects the pretrained one")
 
 
 @router.route("GET", "/api/v1/models", Access.READ, errors=_OFF)
 async def list_models(services: Services) -> Json[ModelList]:
-    """List the trained prediction models of the cluster, newest first."""
+    """List the cluster's fine-tuned models for next-page prediction, newest first."""
     with _use_models(services) as models:
         return Json(await models.describe())
 
@@ -50,14 +50,17 @@ async def send_model(
     services: Services,
     activate: Annotated[bool, Query(description="Also activate the model on all nodes")] = False,
 ) -> Json[KnownModel]:
-    """Send a model file from `ctl predict model train` to the cluster, which stores it."""
+    """Store a model for next-page prediction in the cluster.
+
+    The request body is a model file, as written by `neurocache ctl predict model train`.
+    """
     with _use_models(services) as models:
         return Json(await models.add(body, should_activate=activate))
 
 
 @router.route("POST", "/api/v1/models/activate", Access.OPERATE, errors=_ERRORS)
 async def activate_model(body: ModelRequest, services: Services) -> Json[ActiveModel]:
-    """Activate a model on all nodes, or return to the pretrained one."""
+    """Make all nodes predict next pages with a fine-tuned model, or with the pretrained one."""
     with _use_models(services) as models:
         return Json(await models.activate(body.model))
 

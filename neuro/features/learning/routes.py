@@ -46,7 +46,9 @@ router = Router("prediction_invalid")
 
 
 class Forget(RequestModel):
-    """Learned data to delete. Give one of the two fields."""
+    """A request to delete what next-page prediction has learned, either about the URLs with a
+    prefix or from one client. Give exactly one of the two fields.
+    """
 
     url_prefix: str = Field(
         "", description="URL prefix such as `http://HOST/PATH`; applies to all nodes"
@@ -70,7 +72,11 @@ async def list_patterns(
         int, Query(ge=0, le=PATTERNS_SKIP_MAX, description="Number of newest sessions to skip")
     ] = 0,
 ) -> Json[Patterns]:
-    """List the most recent stored access patterns, newest last."""
+    """List the most recent access patterns, newest last.
+
+    An access pattern is one anonymized browsing session. The cluster stores them as training data
+    for next-page prediction.
+    """
     if (plane := services.features[TrainingFeature].plane) is None:
         text = (
             "access patterns are not available: they are kept in the KV store, which is disabled "
@@ -83,7 +89,7 @@ async def list_patterns(
 
 @router.route("GET", "/api/v1/prediction", Access.READ)
 async def get_prediction(services: Services) -> Json[Prediction]:
-    """Get prefetch results and the remaining budget."""
+    """Get this node's prefetch results, and the origin time that prefetches may still use."""
     return Json(services.features[TrainingFeature].describe_prediction())
 
 
@@ -93,14 +99,18 @@ async def get_learning(
     node: Node = 0,
     start: Annotated[str, Query(max_length=2_048, description="URL of the first page")] = "",
 ) -> Json[LearningReport]:
-    """Get each member's navigation paths, recent GPT-2 predictions and PPO results."""
+    """Get each node's common click paths, next-page predictions and learned policies.
+
+    The predictions are GPT-2's most recent ones. For each caching policy that is trained with PPO,
+    the report has the waiting time that it saved.
+    """
     nodes, gaps = await collect_reports(services, READ_LEARNING, start, node)
     return Json({"nodes": nodes, "gaps": gaps})
 
 
 @router.route("POST", "/api/v1/prediction/next", Access.READ, errors=_ERRORS)
 async def list_successors(body: ExplainRequest, services: Services) -> Json[Successors]:
-    """List the URLs that clients request after a given URL."""
+    """List the URLs that clients have requested next after a given URL."""
     query = body.to_query()
     pipeline = _require_enabled(services.features[PredictionFeature].pipeline)
     return await _respond(pipeline.describe_successors(query))
@@ -108,7 +118,7 @@ async def list_successors(body: ExplainRequest, services: Services) -> Json[Succ
 
 @router.route("POST", "/api/v1/prediction/forget", Access.OPERATE, errors=_ERRORS)
 async def forget(body: Forget, services: Services) -> Json[Forgotten]:
-    """Delete what the predictor has learned about a URL prefix or a client."""
+    """Delete what next-page prediction has learned about a URL prefix or from a client."""
     if body.client and not body.url_prefix:
         pipeline = _require_enabled(services.features[PredictionFeature].pipeline)
         return await _respond(pipeline.forget_client(body.client))
@@ -128,7 +138,11 @@ async def forget(body: Forget, services: Services) -> Json[Forgotten]:
 
 @router.route("GET", "/api/v1/policy", Access.READ, code="invalid")
 async def get_policy(services: Services) -> Json[Policy]:
-    """Get the goal, the staleness budgets and the learned policies."""
+    """Get what the cache is optimized for, and the results of its caching policies.
+
+    These are the policies that the node learns, and the staleness budgets, which let it serve
+    expired responses while few of them turn out to be outdated.
+    """
     return Json(services.features[TrainingFeature].describe_policy())
 
 

@@ -11,25 +11,31 @@ from neuro.features.learning.status.prediction import PatternStats, Prediction
 
 
 class StatusFields(TypedDict):
-    """Fields of the status."""
+    """The field that next-page prediction adds at the top level of a node's status report."""
 
     parser_error: NotRequired[Annotated[str | None, "Why pages cannot be parsed for prediction"]]
 
 
 class SlabFields(TypedDict):
-    """Fields of the status section `slab`."""
+    """The eviction policy's part of a node's status report. It appears in the section `slab`, which
+    describes the cache's storage.
+    """
 
     eviction: EvictionPolicy
 
 
 class SharedFields(TypedDict):
-    """Fields of the status section `shared`."""
+    """Statistics on the recorded browsing sessions from which GPT-2 is trained. They appear in the
+    section `shared` of a node's status report, which describes what the cluster's nodes share.
+    """
 
     patterns: PatternStats
 
 
 class LiveFields(TypedDict):
-    """Fields of the dashboard's event."""
+    """The prefetch results and the state of the learned policies, as part of the live update that
+    the dashboard receives from a node every second.
+    """
 
     prediction: Prediction
     policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]

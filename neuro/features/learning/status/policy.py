@@ -23,7 +23,9 @@ _STALE_RESPONSES = Counter(
 
 
 class StaleTally(TypedDict):
-    """Counters of responses served stale under a staleness budget."""
+    """Counters of the expired responses that were served immediately under a staleness budget,
+    which is a limit on the share of responses that may turn out to differ from the origin's.
+    """
 
     requests: Annotated[int, "Requests covered by the budget since it was set"]
     served_stale: Annotated[
@@ -31,7 +33,10 @@ class StaleTally(TypedDict):
         "Requests that were served stale instead of waiting for the origin",
         _STALE_RESPONSES.series("served"),
     ]
-    saved_s: Annotated[float, "Their waiting time, each at its own object's time to first byte"]
+    saved_s: Annotated[
+        float,
+        "Waiting time that the stale responses saved, each at its object's time to first byte",
+    ]
     confirmed: Annotated[
         int,
         "Stale responses that revalidation found unchanged",
@@ -46,7 +51,10 @@ class StaleTally(TypedDict):
 
 
 class StaleBudget(StaleTally):
-    """The staleness budget of a site or of some of its paths."""
+    """The limit and the counters of one staleness budget, which applies to a site or to some of its
+    paths. It lets the node serve expired responses immediately, as long as at most a given share of
+    all responses turns out to be outdated.
+    """
 
     site: str
     rule: Annotated[int, "Position among the `[[site.stale]]` rules, from 1; 0 for all other paths"]
@@ -57,7 +65,12 @@ class StaleBudget(StaleTally):
 
 
 class Stale(TypedDict):
-    """Effect of the configured staleness budgets, and a projection for traffic without one."""
+    """The effect of the staleness budgets, which let the node serve expired responses immediately
+    while few of them turn out to be outdated.
+
+    `active` counts the traffic that has a budget. `projected` estimates what a budget would do for
+    the remaining traffic.
+    """
 
     active: Annotated[StaleTally, Nested(StaleTally)]
     projected: StaleTally
@@ -68,10 +81,14 @@ class Stale(TypedDict):
 
 
 class PolicyScore(TypedDict):
-    """Result of a policy on the outcomes of one decision, since the node started."""
+    """How well one policy has made one kind of caching decision since the node started, such as
+    whether to revalidate an object before it expires.
+    """
 
-    successes: Annotated[int, "Times that it chose to act, and acting avoided a wait"]
-    failures: Annotated[int, "Times that it chose to act in vain"]
+    successes: Annotated[
+        int, "Times that the policy chose to act, and a client was spared a wait as a result"
+    ]
+    failures: Annotated[int, "Times that the policy chose to act in vain"]
     reward: Annotated[
         float,
         "Misses avoided, weighted by origin latency, minus their cost",
@@ -85,7 +102,9 @@ class PolicyScore(TypedDict):
 
 
 class LearningCurvePoint(TypedDict):
-    """Total reward of both policies after a number of outcomes."""
+    """One point of the chart that compares a learned caching policy with the hand-written baseline
+    policy: the total reward of each after the results of `samples` decisions were known.
+    """
 
     samples: int
     baseline: float
@@ -96,9 +115,16 @@ _SCORES = Nested(PolicyScore, by="policy")
 
 
 class LearnedDecision(TypedDict):
-    """The learned and the baseline policy of one decision, scored on the same outcomes."""
+    """A comparison of the learned policy and the hand-written baseline policy for one kind of
+    caching decision. Both are scored on the same outcomes, where an outcome is the observed result
+    of one decision.
+    """
 
-    name: Annotated[str, "`refresh` or `duration`"]
+    name: Annotated[
+        str,
+        "`refresh` (whether to revalidate an object before it expires) or `duration` (whether"
+        " to serve an expired object under a staleness budget)",
+    ]
     policy: Annotated[
         PolicyName,
         "The policy in effect. `untrained` is the network before its first update, which follows "
@@ -129,7 +155,10 @@ class LearnedDecision(TypedDict):
 
 
 class DecisionSavings(TypedDict):
-    """The waiting time that one of PPO's decisions has saved, compared with its baseline policy."""
+    """The waiting time that clients were spared because one kind of caching decision is made by a
+    policy trained with reinforcement learning (PPO), instead of by the hand-written baseline
+    policy.
+    """
 
     name: str
     title: Annotated[str, "Name of the decision, for display"]
@@ -145,7 +174,9 @@ class DecisionSavings(TypedDict):
 
 
 class Learning(TypedDict):
-    """The policies that the node learns with PPO."""
+    """The state and the results of the caching policies that the node trains on its own traffic
+    with reinforcement learning (PPO).
+    """
 
     is_on: Annotated[bool, "The value of `policy.online_learning`"]
     decisions: Annotated[
@@ -157,7 +188,10 @@ class Learning(TypedDict):
 
 
 class EvictionPolicy(TypedDict):
-    """The policy that decides admission and eviction, and its decisions since the node started."""
+    """Which policy decides what a full cache stores and evicts, and how many decisions of each kind
+    it has made since the node started. The policy is either a network trained with PPO or a fixed
+    formula.
+    """
 
     goal: Annotated[str, "The value of `policy.goal`"]
     policy: Annotated[str, "`PPO, pretrained`, `PPO, fine-tuned` or `formula`"]
@@ -167,7 +201,9 @@ class EvictionPolicy(TypedDict):
 
 
 class Policy(TypedDict):
-    """The node's goal, staleness budgets and learned policies."""
+    """What the node optimizes its cache for, how many expired responses it has served under the
+    sites' limits on outdated responses, and how its learned caching policies perform.
+    """
 
     schema_version: int
     goal: Literal["hits", "bytes", "latency"]

@@ -35,7 +35,9 @@ _BYTES = Counter(
 
 
 class Outcomes(TypedDict):
-    """Results of one kind of prefetch since the node started."""
+    """Counters for one kind of prefetch since the node started: how many objects were fetched from
+    the origin before a client requested them, and how many of those were then used or wasted.
+    """
 
     fetched: Annotated[
         int,
@@ -55,14 +57,18 @@ class Outcomes(TypedDict):
     used: Annotated[int, _RESULTS.series("used")]
     wasted: Annotated[int, "Fetches that were never used", _RESULTS.series("wasted")]
     saved: Annotated[int, "Misses avoided", _RESULTS.series("saved")]
-    saved_s: Annotated[float, "Their waiting time, each at its own object's time to first byte"]
+    saved_s: Annotated[
+        float, "Waiting time of the avoided misses, each at its object's time to first byte"
+    ]
     fetched_bytes: Annotated[int, _BYTES.series("fetched")]
     used_bytes: Annotated[int, _BYTES.series("used")]
     wasted_bytes: Annotated[int, _BYTES.series("wasted")]
 
 
 class Refresh(Outcomes):
-    """Results of refresh-ahead, which revalidates popular objects before they expire."""
+    """Results of refresh-ahead, which revalidates popular objects shortly before they expire, so
+    that the next client does not wait for the origin.
+    """
 
     followed: Annotated[int, "Objects being tracked"]
     changed_share: Annotated[float, "Share of revalidations that returned a different body"]
@@ -74,7 +80,7 @@ class Refresh(Outcomes):
 
 
 class LoadedModel(TypedDict):
-    """The GPT-2 model that this node runs."""
+    """The GPT-2 model with which this node predicts the page that a visitor opens next."""
 
     name: Annotated[str, "`pretrained`, a model ID, or empty if only the hand rule is available"]
     error: Annotated[str, "Why the selected model is not in use"]
@@ -86,10 +92,14 @@ def _count_correct(accuracy: Accuracy) -> dict[str, int]:
 
 
 class Accuracy(TypedDict):
-    """Next-page prediction since the node started."""
+    """How well the node has predicted the page that a visitor opens next, since it started.
 
-    urls: Annotated[int, "URLs in the table of counts"]
-    table_bytes: Annotated[int, "Memory of that table"]
+    The likeliest pages are selected for the browser to prefetch. They are chosen either by GPT-2 or
+    by the hand rule, a hand-written formula that also serves as the comparison.
+    """
+
+    urls: Annotated[int, "URLs in the table of click counts"]
+    table_bytes: Annotated[int, "Memory used by the table of click counts"]
     clicks: Annotated[
         int,
         "Views of a cached page that followed another one, with or without a prediction. An "
@@ -108,9 +118,11 @@ class Accuracy(TypedDict):
             read=_count_correct,
         ),
     ]
-    rule_recall: Annotated[float, "The share that the hand rule alone would have had, 0 to 1"]
+    rule_recall: Annotated[float, "The `recall` that the hand rule alone would have had, 0 to 1"]
     pages_per_view: Annotated[float, "Mean number of selected pages per predicted view"]
-    rule_pages_per_view: Annotated[float, "The number that the hand rule alone would have selected"]
+    rule_pages_per_view: Annotated[
+        float, "Mean number of pages per view that the hand rule would select"
+    ]
     model_share: Annotated[float, "Share of the clicks before which GPT-2 decided, 0 to 1"]
     predictor: Annotated[
         Literal["model", "rule"],
@@ -130,12 +142,15 @@ class Accuracy(TypedDict):
 
 
 class Next(Outcomes, Accuracy):
-    """Results of prefetching the predicted next requests."""
+    """Results of prefetching the pages that visitors are predicted to open next, together with the
+    accuracy of those predictions.
+    """
 
 
 class RequestCounts(TypedDict):
-    """Requests that the predictor learned from since the node started, and those it skipped, by
-    reason."""
+    """The number of client requests from which next-page prediction has learned since the node
+    started, and the numbers that it skipped, by reason.
+    """
 
     learned: int
     cookie: Annotated[int, "Had a session cookie"]
@@ -151,7 +166,9 @@ class RequestCounts(TypedDict):
 
 
 class PrefetchOrigin(TypedDict):
-    """The limits on prefetching from one origin."""
+    """How many prefetch requests the node may currently send to one origin at once, and for how
+    long prefetching from that origin is paused.
+    """
 
     url: str
     window: Annotated[int, "Concurrent prefetches allowed"]
@@ -159,7 +176,9 @@ class PrefetchOrigin(TypedDict):
 
 
 class FetchQueue(TypedDict):
-    """The prefetches and the warming in the queues of all sites."""
+    """The state of the queues in which prefetches and cache warming requests wait to be sent to an
+    origin, added up over all sites.
+    """
 
     waiting: int
     running: int
@@ -178,7 +197,9 @@ class FetchQueue(TypedDict):
 
 
 class Hints(TypedDict):
-    """Counts of the speculation rules sent to browsers, and of the prefetches that they caused."""
+    """Counters of prefetching by browsers. The node sends a browser speculation rules, which name
+    the pages to load before a click, and counts what was loaded and what was then displayed.
+    """
 
     rules: Annotated[int, "Page views for which a browser requested rules"]
     prefetched: Annotated[
@@ -224,7 +245,9 @@ TrainingState = Literal[
 
 
 class Training(TypedDict):
-    """The state of a model that is trained automatically."""
+    """The progress of automatic training for one model, which is GPT-2 for next-page prediction or
+    the eviction policy. The node collects data, and starts a training job once it has enough.
+    """
 
     name: str
     title: str
@@ -240,7 +263,9 @@ _OUTCOMES = Nested(Outcomes, by="kind")
 
 
 class Prediction(TypedDict):
-    """Prefetch results and the remaining budget."""
+    """The results of each kind of prefetch on this node, and how much remains of the budget that
+    limits the origin time which prefetches may use.
+    """
 
     enabled: Annotated[bool, "If false, all other fields are absent"]
     threshold: NotRequired[
@@ -299,7 +324,9 @@ class Prediction(TypedDict):
 
 
 class Successor(TypedDict):
-    """A URL that clients request after another URL."""
+    """A URL that clients have requested next after a given URL, with how often they did and whether
+    the node may prefetch it.
+    """
 
     url: str
     sessions: Annotated[float, "Observed sessions; older ones have less weight"]
@@ -309,14 +336,16 @@ class Successor(TypedDict):
 
 
 class Successors(TypedDict):
-    """The URLs that clients request after a given URL."""
+    """The URLs that clients have requested next after a given URL, as learned for prefetching."""
 
     url: str
     successors: list[Successor]
 
 
 class Forgotten(TypedDict):
-    """The result of deleting learned data."""
+    """The result of a request to delete what next-page prediction has learned about some URLs or
+    from one client.
+    """
 
     forgotten: int
     is_replicated: NotRequired[
@@ -329,14 +358,18 @@ class Forgotten(TypedDict):
 
 
 class Step(TypedDict):
-    """One request of a session."""
+    """One page view in a recorded browsing session: its URL, and the seconds since the session
+    began.
+    """
 
     url: str
     after_s: float
 
 
 class Pattern(TypedDict):
-    """An anonymized client session."""
+    """An access pattern: the public pages that one anonymized client viewed in one session, in
+    order. Such sessions are the training data for next-page prediction.
+    """
 
     client: str
     started_at: str
@@ -344,13 +377,17 @@ class Pattern(TypedDict):
 
 
 class Patterns(TypedDict):
-    """The most recent stored access patterns, newest last."""
+    """The most recent anonymized browsing sessions (access patterns) that the cluster stores as
+    training data for next-page prediction, newest last.
+    """
 
     sessions: list[Pattern]
 
 
 class KnownModel(TypedDict):
-    """A trained prediction model in the cluster."""
+    """A GPT-2 model for next-page prediction that was fine-tuned and is stored in the cluster, with
+    its test results.
+    """
 
     model: Annotated[str, "Model ID: a prefix of its hash"]
     active: Annotated[bool, "Whether all nodes use the model"]
@@ -364,24 +401,26 @@ class KnownModel(TypedDict):
 
 
 class ModelList(TypedDict):
-    """The trained models of the cluster, newest first."""
+    """The cluster's fine-tuned GPT-2 models for next-page prediction, newest first."""
 
     error: Annotated[str, "Why this node is not using the active model"]
     models: list[KnownModel]
 
 
 class ActiveModel(TypedDict):
-    """The model that all nodes now use."""
+    """The GPT-2 model that all nodes use for next-page prediction from now on."""
 
     active: Annotated[str, "Model ID; empty for the pretrained model"]
 
 
 class PatternSampling(TypedDict):
-    """The access patterns that this node has recorded since it started."""
+    """How many anonymized browsing sessions this node has recorded as training data since it
+    started, and what it has left out. Only a sample of the clients may be recorded.
+    """
 
     sampled: Annotated[
         float,
-        "Share of clients, 0 to 1",
+        "Share of clients whose sessions are recorded, 0 to 1",
         Gauge("patterns_sampled_ratio", "Share of clients sampled for access patterns, 0 to 1"),
     ]
     clients: int
@@ -390,7 +429,7 @@ class PatternSampling(TypedDict):
     ]
     excluded: Annotated[
         dict[str, int],
-        "Counts by reason",
+        "Page views and sessions that were left out, by reason",
         Counter(
             "patterns_excluded",
             "Page views and sessions excluded from the published access patterns, by reason",
@@ -400,7 +439,9 @@ class PatternSampling(TypedDict):
 
 
 class PatternStats(TypedDict):
-    """The access patterns that the cluster stores."""
+    """The size of the anonymized browsing sessions (access patterns) that the cluster stores as
+    training data for next-page prediction, and this node's contribution to them.
+    """
 
     batches: int
     bytes: Annotated[

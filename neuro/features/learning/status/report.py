@@ -12,7 +12,9 @@ from neuro.telemetry.schemas.request_history import HistoryGap
 
 
 class NavigationLink(TypedDict):
-    """A step from one page to another that at least two clients have made."""
+    """A click from one page of a site to another, with how often visitors make it. Only clicks that
+    at least two clients have made are reported, so that no single visitor's path is revealed.
+    """
 
     source: str
     target: str
@@ -21,18 +23,23 @@ class NavigationLink(TypedDict):
 
 
 class RecentPrediction(TypedDict):
-    """A prediction of GPT-2, and the click that followed it."""
+    """The page that GPT-2 expected a visitor to open next, and the page that the visitor then
+    opened.
+    """
 
     at_s: Annotated[float, "Unix time of the click"]
     page: Annotated[str, "The page that the client was viewing"]
     predicted: Annotated[str, "The likeliest next page"]
-    probability: Annotated[float, "Its probability, 0 to 1"]
+    probability: Annotated[float, "Probability of the predicted page, 0 to 1"]
     opened: Annotated[str, "The actual next page; empty unless several clients have requested it"]
-    rank: Annotated[int, "Its position among the pages that GPT-2 selected, or else 0"]
+    rank: Annotated[int, "Position of the opened page among those that GPT-2 selected, or else 0"]
 
 
 class NodeLearning(TypedDict):
-    """The models of one node, and their results since it started."""
+    """What one node has learned since it started: the accuracy of its next-page prediction,
+    visitors' most common click paths, and the waiting time that its learned caching policies have
+    saved.
+    """
 
     node: int
     accuracy: Annotated[Accuracy | None, "Null if next-page prediction is disabled"]
@@ -43,7 +50,9 @@ class NodeLearning(TypedDict):
 
 
 class LearningReport(TypedDict):
-    """The models of the members that respond."""
+    """The results of next-page prediction and of the learned caching policies, for each node of the
+    cluster that responded. `gaps` lists the nodes whose report is missing.
+    """
 
     nodes: list[NodeLearning]
     gaps: list[HistoryGap]

@@ -1,6 +1,8 @@
-"""The process that fine-tunes the eviction actor on a node's sampled requests.
+"""The subprocess that adapts the eviction policy, a small network trained with PPO, to a sample
+of the requests that a node has received.
 
-It trains on the older requests, and compares the result with the active policy on the newer ones.
+It trains the network in a simulated cache on the older requests. It then simulates the newer ones,
+to compare the cost of the misses with that under the policy which the node currently uses.
 """
 
 from __future__ import annotations

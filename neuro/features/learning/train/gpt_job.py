@@ -1,7 +1,9 @@
-"""Subprocess that fine-tunes GPT-2: `neurocache train-job gpt --models DIR LOG...`.
+"""The subprocess that fine-tunes GPT-2 on access logs, to predict the page that a visitor opens
+next. It runs as `neurocache train-job gpt --models DIR LOG...`.
 
-Its last output line contains `name` and `report`, or `error`. Import numpy and torch only inside
-functions: the single binary makes them importable in `run_job`.
+The last line of its output has the new model's `name` and its test `report`, or else an `error`.
+This module imports numpy and torch only inside functions, because the single binary cannot import
+them until `run_job` has made them available.
 """
 
 from __future__ import annotations
@@ -107,7 +109,9 @@ def make_latest_examples(views: Sequence[View], links: Mapping[bytes, Sequence[b
 
 
 def split_examples(examples: Examples) -> tuple[Examples, Examples]:
-    """Split the examples by time into an older training set and a newer test set."""
+    """Split the page views that a training job has collected by time: the older 75% are the
+    training set, and the newer 25% are the test set.
+    """
     split = int(len(examples.labels) * (1 - HELD_OUT_SHARE))
     return examples.select(slice(split)), examples.select(slice(split, None))
 
@@ -258,6 +262,8 @@ def _find_exclusion(record: AccessRecord, key: bytes) -> str:
 
 
 def _to_key(url: str) -> bytes:
-    """Return a URL with the scheme `http`, because logs do not record the scheme."""
+    """Return the key by which a training job identifies a page: its URL with the scheme `http`. The
+    scheme is always the same, because access logs do not record it.
+    """
     rest = url.removeprefix("https://").removeprefix("http://")
     return b"http://" + rest.encode("latin-1", "replace")
