@@ -181,7 +181,9 @@ async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(
     )
     site = await start(members=members, retry=RetryConfig(attempts_max=0))
     assert await site.send() == (200, b"origin")
-    assert await site.send(b"POST", b"CDN-Loop: other") == (200, b"origin")
+    # A POST cannot be sent again, so it skips a shield that may reject it.
+    passes = b", ".join([b"neurocache-abc"] * 4)
+    assert await site.send(b"POST", b"CDN-Loop: " + passes) == (200, b"origin")
     assert len(origin.heads) == 1
 
 

@@ -106,6 +106,11 @@ def test_mutually_shielding_nodes_fetch_from_the_origin_once(tmp_path: Path) -> 
             status, _, body = request(node.edge, "GET", "/a", headers={"Host": "shop.test"})
             assert (status, body) == (200, b"shielded")
         assert origin.count(b"/a") == 1
+        origin.responses[b"/a"] = build_response(b"edited", STORED)
+        request(nodes[0].edge, "POST", "/a", body=b"edit", headers={"Host": "shop.test"})
+        assert origin.count(b"/a") == 2
+        for node in nodes:
+            assert request(node.edge, "GET", "/a", headers={"Host": "shop.test"})[2] == b"edited"
 
 
 NGINX = """

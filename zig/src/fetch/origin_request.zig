@@ -87,7 +87,6 @@ pub fn dropUnsafeRange(input: *Input, scratch: *Scratch, response: Headers) Erro
 /// Build the origin request of a miss, choose one of the site's origins, and send the request as
 /// soon as a connection to it is available.
 pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
-    const snapshot = miss.input.snapshot;
     const now_ms = miss.loop().now_ms;
     const set: *origin_set.OriginSet = @ptrFromInt(miss.input.route().origin_set);
     if (miss.background.kind == .peer_copy) return miss.finish();
@@ -95,7 +94,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     try miss.input.keepRequest();
     const method = miss.origin.head.method;
     // Two nodes may be each other's shield.
-    const is_direct = miss.input.has_passed_before or snapshot.decision.isForOneUser();
+    const is_direct = miss.input.has_passed_before or mustSkipShields(miss);
     const shields = if (is_direct) set.findShields() else 0;
     // Checks always go to the same origin. During a rolling deployment, the origins run different
     // releases, and a check of all pages must see only one of them.
@@ -108,12 +107,28 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
         .key = miss.input.primaryKey(),
         .is_retryable = isRetryable(&miss.input, method),
         .is_safe = classification.isSafe(method),
-        .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
+        .is_near_loop_limit = isNearLoopLimit(miss.input.request.message.headers),
     };
     const member = miss.origin.attempts.?.first(now_ms) orelse {
         return failure.respond(miss, scratch, .unavailable);
     };
     try sendTo(miss, scratch, member);
+}
+
+/// Whether a request that has passed forward authentication must not go to an origin shield. The
+/// shield might share the response to a read with other users, or remove the headers that identify
+/// the user. A write request without such headers does go there, because the shield would otherwise
+/// keep its old copy of the URL.
+fn mustSkipShields(miss: *const Miss) bool {
+    if (!miss.input.snapshot.decision.isForOneUser()) return false;
+    return classification.isSafe(miss.input.request.method) or miss.authorization.identity.len > 0;
+}
+
+fn isNearLoopLimit(request: Headers) bool {
+    for (request.lines) |line| {
+        if (forwarding.isNearLoopLimit(line)) return true;
+    }
+    return false;
 }
 
 /// Whether the origin gave no response, or one whose status counts as a failure.
@@ -139,9 +154,8 @@ pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
 
 fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Error!void {
     miss.origin.member = member;
-    // A request for one user goes to a shield only if no other origin is left. It fails instead,
-    // because the shield might share the response.
-    if (member.is_shield and miss.input.snapshot.decision.isForOneUser()) {
+    // An avoided shield is still chosen if no other origin is left. The request then fails.
+    if (member.is_shield and mustSkipShields(miss)) {
         return failure.respond(miss, scratch, .unavailable);
     }
     try admission.acquire(miss, member.origin);

@@ -260,8 +260,8 @@ pub const Attempts = struct {
     is_retryable: bool,
     /// Whether the method is safe, so that two origins may work on the request at the same time.
     is_safe: bool = false,
-    /// Whether the request came through another CDN node, so that a shield may detect a loop.
-    has_passed_nodes: bool,
+    /// Whether the request has passed so many proxies that a shield may reject it as a loop.
+    is_near_loop_limit: bool,
     /// Whether to take the first usable member instead of balancing the load.
     is_pinned: bool = false,
     /// Members to use only if all others have been tried.
@@ -444,7 +444,7 @@ pub const Attempts = struct {
         var healthy: Mask = 0;
         for (self.set.members, 0..) |*member, index| {
             // This request could not be resent if the shield detected a loop.
-            if (member.is_shield and self.has_passed_nodes and !self.is_retryable) continue;
+            if (member.is_shield and self.is_near_loop_limit and !self.is_retryable) continue;
             if (member.breaker.allowsRequest(now_ms)) allowed |= bit(index);
             if (member.is_reachable) reachable |= bit(index);
             if (member.is_healthy) healthy |= bit(index);

@@ -115,7 +115,7 @@ fn begin(miss: *Miss, scratch: *Scratch, rule: *const Rule, target: []const u8) 
         .set = @ptrFromInt(settings.routes[rule.origin_set].origin_set),
         .key = "",
         .is_retryable = false,
-        .has_passed_nodes = false,
+        .is_near_loop_limit = false,
     };
     const member = miss.origin.attempts.?.first(miss.loop().now_ms) orelse
         return fail(miss, scratch);

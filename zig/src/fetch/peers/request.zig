@@ -286,7 +286,7 @@ fn beginAttempt(self: *State, input: *const Input, source: peers_sources.Source)
     const set: *origin_set.OriginSet = @ptrFromInt(set_address);
     const origin = set.members[0].origin;
     if (origin.countBusyConnections() >= origin.connectionsMax()) return null;
-    self.attempt = .{ .set = set, .key = "", .is_retryable = false, .has_passed_nodes = false };
+    self.attempt = .{ .set = set, .key = "", .is_retryable = false, .is_near_loop_limit = false };
     _ = self.attempt.first(loop.now_ms) orelse return null;
     self.source, self.progress = .{ source, .{} };
     return origin;
