@@ -67,6 +67,7 @@ from neuro.config.sites.site_loader import (
 from neuro.config.validation import find_conflicts
 from neuro.errors import ConfigError, UnitError
 from neuro.util.config_paths import CONFIG_VARIABLE, default_files
+from neuro.util.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -449,7 +450,7 @@ def _use_revision(state: _LoadState, shared: SharedText) -> tuple[str, ...]:
 
 def _reject(errors: Sequence[str]) -> None:
     if count := len(errors):
-        text = f"the configuration has {count} error{'s' if count > 1 else ''}"
+        text = f"the configuration has {format_count(count, 'error')}"
         raise ConfigError(text, faults=tuple(errors))
 
 

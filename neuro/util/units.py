@@ -1,4 +1,4 @@
-"""Parsing and formatting of sizes, durations and network addresses.
+"""Parsing and formatting of sizes, counts, durations and network addresses.
 
 The grammar is strict, because a size that is misread by a factor of 1,000 is hard to debug.
 `256mb`, `5 min` and `1e3` are rejected with an example of a valid form. `4G` means 4 GiB, as in
@@ -98,6 +98,14 @@ def format_size_rounded(size_bytes: float) -> str:
             rounded = float(f"{size_bytes / _SIZE_BYTES[unit]:.3g}")
             return f"{rounded:g} {unit}"  # 1000, not 1e+03
     return f"{size_bytes:.0f} B"
+
+
+def format_count(count: int, noun: str, plural: str = "") -> str:
+    """Format a count with its noun, as in `1 page` or `1,200 pages`.
+
+    `plural` is needed only if it is not the noun with an `s`.
+    """
+    return f"1 {noun}" if count == 1 else f"{count:,} {plural or noun + 's'}"
 
 
 def parse_duration_ms(text: str) -> int:

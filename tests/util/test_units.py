@@ -108,3 +108,9 @@ def test_only_loopback_counts_as_loopback() -> None:
 def test_a_rounded_size_is_short() -> None:
     assert units.format_size_rounded(1_610_612_736) == "1.5 GiB"
     assert units.format_size_rounded(12) == "12 B"
+
+
+def test_count_has_a_singular_noun_only_for_one() -> None:
+    counts = [units.format_count(count, "request") for count in (0, 1, 1_200)]
+    assert counts == ["0 requests", "1 request", "1,200 requests"]
+    assert [units.format_count(n, "entry", "entries") for n in (1, 2)] == ["1 entry", "2 entries"]

@@ -13,6 +13,7 @@ from neuro.cli.error_output import print_error, print_warnings
 from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import escape
 from neuro.cli.typer_extensions import App, Shared
+from neuro.util.units import format_count
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.stats import LogLine
@@ -126,7 +127,8 @@ def follow_log(
         elif name == "data":
             document = json.loads(value)
             if event == "lost":
-                print_error(f"{document['lost']} log entries dropped: the reader is too slow")
+                lost = format_count(document["lost"], "log entry", "log entries")
+                print_error(f"{lost} dropped: the reader is too slow")
             elif event == "excluded":
                 print_warnings([f"node {document['node']} is not included: {document['error']}"])
             else:

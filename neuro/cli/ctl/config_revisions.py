@@ -23,6 +23,7 @@ from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import ConfigError
 from neuro.util.deadlines import scale_deadline
+from neuro.util.units import format_count
 
 if TYPE_CHECKING:
     from neuro.features.rollout.status import Pushed, RevisionRow, Revisions, RevisionText
@@ -305,7 +306,7 @@ def _report_result(output: str, history: Revisions, row: RevisionRow, *, is_stop
             print(row["decision"])
         count = sum(node["revision"] >= number for node in history["nodes"])
         total = sum(len(history[key]) for key in ("nodes", "unmanaged_nodes", "down_nodes"))
-        print(f"revision {number} is active on {count} of {total} nodes")
+        print(f"revision {number} is active on {count} of {format_count(total, 'node')}")
     elif is_stopped:
         print(f"revision {number} was stopped; revision {history['stable']} stays active")
     else:

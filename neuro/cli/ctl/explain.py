@@ -11,6 +11,7 @@ from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import escape, print_json
 from neuro.cli.typer_extensions import App
+from neuro.util.units import format_count
 
 if TYPE_CHECKING:
     from neuro.features.explain.status import (
@@ -228,8 +229,12 @@ def _summarize_stored(response: ExplainResponse) -> list[str]:
     return [f"{_describe_body(stored)}, {state}", *headers]
 
 
+def _describe_length(length: int | None) -> str:
+    return "length not yet known" if length is None else format_count(length, "byte")
+
+
 def _describe_body(stored: StoredObject) -> str:
-    size = "length not yet known" if stored["bytes"] is None else f"{stored['bytes']} bytes"
+    size = _describe_length(stored["bytes"])
     return (
         f"status {stored['status']}, {size}, {stored['age_s']} s old"
         + (f", in slices of {stored['slice_bytes']} bytes" if stored.get("slice_bytes") else "")
@@ -240,7 +245,8 @@ def _describe_body(stored: StoredObject) -> str:
 def _describe_variant(variant: StoredVariant) -> str:
     headers = "; ".join(f"{name}: {value}" for name, value in variant["headers"])
     state = f"fresh for {variant['ttl_s']} s" if variant["ttl_s"] > 0 else "stale"
-    return f"{_escape(headers)}; status {variant['status']}, {variant['bytes']} bytes, {state}"
+    size = _describe_length(variant["bytes"])
+    return f"{_escape(headers)}; status {variant['status']}, {size}, {state}"
 
 
 def _describe_site(site: ExplainedSite | None) -> list[str]:
@@ -348,8 +354,8 @@ def _describe_state(response: ExplainResponse) -> list[str]:
         )
     if fetch["is_fetching"] or fetch["filling"]:
         lines.append(
-            f"fetch in progress: {fetch['waiting']} requests waiting, "
-            f"{fetch['filling']} cache fills readable"
+            f"fetch in progress: {format_count(fetch['waiting'], 'request')} waiting, "
+            f"{format_count(fetch['filling'], 'cache fill')} readable"
         )
     if response["uncacheable_for_s"]:
         lines.append(

@@ -7,7 +7,7 @@ number of sites, origins or nodes, so that it fits a terminal of 25 lines.
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from neuro.util.units import format_size_rounded
+from neuro.util.units import format_count, format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.features.learning.status.policy import DecisionSavings, Policy
@@ -80,7 +80,7 @@ def _describe_accuracy(accuracy: Next) -> Iterator[str]:
 def _describe_decisions(rows: list[DecisionSavings]) -> Iterator[str]:
     yield "time that learned policies (PPO) saved over fixed rules (this node, estimated)"
     for row in rows:
-        result = f"{row['saved_s']:+,.1f} s in {row['decisions']:,} decisions"
+        result = f"{row['saved_s']:+,.1f} s in {format_count(row['decisions'], 'decision')}"
         decider = "PPO decides" if row["is_active"] else "the fixed rule decides"
         note = f" ({row['note']})" if row["note"] else ""
         yield f"  {row['title'].lower()}: {result}; {decider}{note}"

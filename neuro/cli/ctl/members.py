@@ -22,7 +22,7 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
 from neuro.kvstore.client_protocol.errors import ClientError, ClusterUnreachable
 from neuro.util.deadlines import scale_deadline
-from neuro.util.units import parse_address
+from neuro.util.units import format_count, parse_address
 
 if TYPE_CHECKING:
     from neuro.cli.node_status import Status
@@ -329,7 +329,8 @@ class _Replacement:
                 return
             else:
                 needed = leader["last_index"]
-                progress = f"it has {peer['match_index']} of {needed} entries"
+                entries = format_count(needed, "entry", "entries")
+                progress = f"it has {peer['match_index']:,} of {entries}"
                 if peer["silent_s"] > SILENT_S:
                     progress = "it is not responding"
             if progress != reported and time.monotonic() >= report_s:

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.units import format_count
+
 if TYPE_CHECKING:
     from neuro.features.advice.status import SiteBypass
     from neuro.features.freshness.status import PageViewReport, SiteChecks
@@ -50,13 +52,13 @@ def describe_bypasses(bypasses: list[SiteBypass]) -> Iterator[str]:
 
 def _describe_views(views: int, without_wait: int) -> str:
     share = f", {without_wait / views:.1%} without a wait" if views else ""
-    return _count(views, "view") + share
+    return format_count(views, "view") + share
 
 
 def _describe_checks(checks: SiteChecks, now_s: float) -> Iterator[str]:
     state = checks["state"].replace("_", " ")
-    cached = f"{checks['cached']:,} of {_count(checks['pages'], 'page')} cached"
-    yield f"    background checks: {state}, {cached}, {_count(checks['due'], 'check')} due"
+    cached = f"{checks['cached']:,} of {format_count(checks['pages'], 'page')} cached"
+    yield f"    background checks: {state}, {cached}, {format_count(checks['due'], 'check')} due"
     yield f"    {_describe_delay(checks)}"
     if exception := checks["delay_exception"]:
         yield f"    may take longer: {exception}"
@@ -67,7 +69,8 @@ def _describe_checks(checks: SiteChecks, now_s: float) -> Iterator[str]:
         interval = f"every {checks['probe_interval_s']:,.0f} s"
         yield f"    last probe: {_describe_age(now_s - probed_at)}, by {nodes}, {interval}"
     yield (
-        f"    origin time: {checks['origin_s']:,.1f} s in {_count(checks['checks'], 'request')}, "
+        f"    origin time: {checks['origin_s']:,.1f} s "
+        f"in {format_count(checks['checks'], 'request')}, "
         f"{max(0, checks['budget_s']):,.0f} s left"
     )
     yield f"    sitemap: {checks['sitemap']}. {checks['sitemap_detail']}".rstrip()
@@ -84,7 +87,8 @@ def _describe_changes(checks: SiteChecks, now_s: float) -> Iterator[str]:
     yield f"    changes found: {max(checks['change_count'], len(checks['changes'])):,}"
     for change in checks["changes"][:_DETAILS_MAX]:
         age = _describe_age(now_s - change["found_at"])
-        pages = _count(change["pages"], "page") if change["pages"] else "no changed page so far"
+        count = change["pages"]
+        pages = format_count(count, "page") if count else "no changed page so far"
         url = f": {change['url']}" if change["url"] else ""
         yield f"      {age}: {pages}, shown by {_EVIDENCE[change['evidence']]}{url}"
 
@@ -102,7 +106,3 @@ def _describe_age(age_s: float) -> str:
     if age_s < 2 * 60:
         return f"{max(0, age_s):.0f} s ago"
     return f"{age_s / 60:.0f} min ago" if age_s < 2 * 3_600 else f"{age_s / 3_600:,.0f} h ago"
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -4,6 +4,8 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.units import format_count
+
 if TYPE_CHECKING:
     from neuro.features.learning.status.policy import (
         Learning,
@@ -32,7 +34,8 @@ def _describe_learning(learning: Learning) -> Iterator[str]:
     if not learning["is_on"]:
         yield "  `policy.online_learning` is off, so they are neither trained nor used"
     for each in learning["decisions"]:
-        counts = f"{each['samples']:,} outcomes, {each['updates']:,} updates"
+        outcomes = format_count(each["samples"], "outcome")
+        counts = f"{outcomes}, {format_count(each['updates'], 'update')}"
         yield f"  {each['name']}: {each['policy']} policy in effect ({counts})"
         if not each["updates"]:
             continue
@@ -40,7 +43,8 @@ def _describe_learning(learning: Learning) -> Iterator[str]:
             score = each[name]
             yield (
                 f"    {name + ':':9} reward {score['reward']:,.0f} "
-                f"({score['successes']:,} useful actions, {score['failures']:,} wasted)"
+                f"({format_count(score['successes'], 'useful action')}, "
+                f"{score['failures']:,} wasted)"
             )
         if each["curve"]:
             gains = " ".join(f"{gain:+.1f}" for gain in _compute_gains(each["curve"]))
@@ -64,7 +68,7 @@ def _describe_stale(stale: Stale, command: str) -> Iterator[str]:
     yield "staleness budget"
     for row in stale["budgets"]:
         name = f"site {row['site']}" + (f", stale[{row['rule']}]" if row["rule"] else "")
-        counts = f"{row['served_stale']:,} of {row['requests']:,} cacheable requests"
+        counts = f"{row['served_stale']:,} of {format_count(row['requests'], 'cacheable request')}"
         budget = f"1/{row['one_in']}"
         if row["is_active"]:
             yield f"  {name}: {counts} served stale, {row['outdated']:,} outdated (budget {budget})"

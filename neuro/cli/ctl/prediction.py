@@ -13,7 +13,7 @@ from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
 from neuro.engine.cpu_budget import Level
-from neuro.util.units import format_size_rounded
+from neuro.util.units import format_count, format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.features.learning.status.prediction import (
@@ -125,12 +125,14 @@ def describe(state: Prediction) -> Iterator[str]:
         yield f"  main images preloaded: {hints['images']}, used: {hints['used_images']}"
     if counts := state.get("requests"):
         total = counts["learned"] + sum(counts[name] for name, _ in _EXCLUSIONS)
-        yield f"access patterns learned from {counts['learned']} of {total} requests"
-        yield from (f"  {counts[name]} {text}" for name, text in _EXCLUSIONS if counts[name])
+        requests = format_count(total, "request")
+        yield f"access patterns learned from {counts['learned']:,} of {requests}"
+        yield from (f"  {counts[name]:,} {text}" for name, text in _EXCLUSIONS if counts[name])
     yield "budgets"
     yield f"  origin time for prefetches: {100 * state['budget']:.0f}% left, for the lowest site"
     if cpu := state.get("cpu"):
-        yield f"  CPU time for learning: limit of {cpu['cores']:g} cores"
+        cores = "1 core" if cpu["cores"] == 1 else f"{cpu['cores']:g} cores"
+        yield f"  CPU time for learning: limit of {cores}"
         yield from _describe_load(cpu)
     threshold = state["threshold"]
     yield f"  admission threshold: {threshold:g} (0.05 admits almost all, 10 almost none)"

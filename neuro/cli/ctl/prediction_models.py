@@ -27,7 +27,7 @@ from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
-from neuro.util.units import format_size_rounded
+from neuro.util.units import format_count, format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.features.learning.status.prediction import KnownModel
@@ -166,7 +166,7 @@ def forget(
             "deleted the client's history" if response["forgotten"] else "no data for this client"
         )
     else:
-        print(f"deleted the access patterns of {response['forgotten']} URLs")
+        print(f"deleted the access patterns of {format_count(response['forgotten'], 'URL')}")
     if not client and not response.get("is_replicated", True):
         print_detail("the deletion did not reach the other nodes; run the command again")
 
@@ -213,6 +213,6 @@ def _print_report(name: str, report: dict[str, Any]) -> None:
     """Print a model's training data and evaluation results."""
     print(f"model       {name}, {report.get('created', '')}")
     if "summary" in report:
-        print(f"data        {report['page_views']:,} page views")
+        print(f"data        {format_count(report['page_views'], 'page view')}")
         print(f"accuracy    {report['summary']}")
         print(f"result      {'better' if report['is_won'] else 'not significantly better'}")

@@ -9,6 +9,7 @@ from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App, fail
+from neuro.util.units import format_count
 
 if TYPE_CHECKING:
     from neuro.features.purge.status import PurgeNodes, PurgeReport
@@ -93,8 +94,7 @@ def _print_result(output: str, response: PurgeReport) -> None:
         print_json(output, response)
         return
     count = response["objects"]
-    noun = "object" if count == 1 else "objects"
-    what = "an unknown number of objects" if count is None else f"{count} {noun}"
+    what = "an unknown number of objects" if count is None else format_count(count, "object")
     verb = "marked stale" if response["soft"] else "purged"
     if response["dry_run"]:
         print(f"dry run: {what} would be {verb}")
@@ -119,5 +119,6 @@ def _describe_nodes(nodes: PurgeNodes | None) -> str:
         for state in ("pending", "down")
         if nodes.get(state)
     ]
-    summary = ", ".join([f"applied on {len(nodes['applied'])} of {count} nodes", *others])
+    applied = f"applied on {len(nodes['applied'])} of {format_count(count, 'node')}"
+    summary = ", ".join([applied, *others])
     return f" on this node; {summary}"

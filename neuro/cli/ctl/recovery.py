@@ -29,7 +29,7 @@ from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.client_protocol.json_bytes import parse_bytes
 from neuro.util import file_status
 from neuro.util.atomic_files import replacing_file
-from neuro.util.units import format_size_rounded
+from neuro.util.units import format_count, format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.config import Config
@@ -90,7 +90,8 @@ def backup(*, file: OutputFile, cluster: Cluster, output: Output) -> None:
         fix = "back up the node's configuration file too"
         print_warnings([f"the backup has no sites, as there is no cluster configuration; {fix}"])
     if summary["excluded"]:
-        print_warnings([f"{summary['excluded']} certificates did not fit into the backup"])
+        excluded = format_count(summary["excluded"], "certificate")
+        print_warnings([f"{excluded} did not fit into the backup"])
     if file == "-":
         return
     row = {"file": file, "size_bytes": size_bytes} | {name: summary[name] for name in BACKED_UP}

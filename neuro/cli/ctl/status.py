@@ -11,7 +11,7 @@ from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOp
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.kvstore.client_protocol.errors import ClientError
-from neuro.util.units import Address, format_age, format_size_rounded, parse_address
+from neuro.util.units import Address, format_age, format_count, format_size_rounded, parse_address
 
 if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient
@@ -217,7 +217,7 @@ def _describe_health(document: Status) -> str:
     if document["problems"]:
         return "degraded"
     if count := sum(alert["level"] != "notice" for alert in document["alerts"]):
-        return f"healthy, with {count} {'alert' if count == 1 else 'alerts'}"
+        return f"healthy, with {format_count(count, 'alert')}"
     return "healthy"
 
 
@@ -238,9 +238,10 @@ def _describe_node(address: Address, document: Status) -> dict[str, str]:
     lines = {
         "node": f"{document['id']} at {address}, version {document['version']}, "
         f"running for {format_age(document['uptime_s'])}",
-        "cache": f"{cache['objects']} objects, "
+        "cache": f"{format_count(cache['objects'], 'object')}, "
         f"{size(cache['bytes'])} of {size(slab['arena_bytes'])}",
-        "traffic": f"{requests} requests, {edge['connections_open']} open connections, "
+        "traffic": f"{format_count(requests, 'request')}, "
+        f"{format_count(edge['connections_open'], 'open connection')}, "
         f"hit ratio {'-' if ratio is None else f'{100 * ratio:.1f}%'}",
     }
     if "memory_bytes_max" in slab:
@@ -248,12 +249,13 @@ def _describe_node(address: Address, document: Status) -> dict[str, str]:
             f"; in memory {size(slab['memory_bytes'])} of {size(slab['memory_bytes_max'])}"
         )
     if found := slab.get("restoring"):
-        lines["restore"] = f"{found['objects']} objects, {size(found['bytes'])} found so far"
+        objects = format_count(found["objects"], "object")
+        lines["restore"] = f"{objects}, {size(found['bytes'])} found so far"
     if origins:
         lines["origins"] = (
             f"{sum(each['state'] == 'up' for each in origins)} of {len(origins)} up, "
-            f"{sum(each['requests'] for each in origins)} requests, "
-            f"{sum(each['background_requests'] for each in origins)} of them in the background"
+            f"{format_count(sum(each['requests'] for each in origins), 'request')}, "
+            f"{sum(each['background_requests'] for each in origins):,} of them in the background"
         )
     return lines
 

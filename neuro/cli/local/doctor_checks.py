@@ -42,7 +42,7 @@ from neuro.server.reports.health import describe_member
 from neuro.util import file_status
 from neuro.util.fd_limits import count_wanted_fds
 from neuro.util.listener import is_local_address
-from neuro.util.units import format_age, format_size_rounded
+from neuro.util.units import format_age, format_count, format_size_rounded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -509,7 +509,7 @@ def check_certificates(config: Config) -> Iterator[CheckResult]:
             "issue one with `neurocache ctl ca issue`",
         )
     for file, (begin, end) in validity.items():
-        text = f"{file} expires in {(end - now).days} days"
+        text = f"{file} expires in {format_count((end - now).days, 'day')}"
         if not is_expiring_soon(begin, end, now):
             yield CheckResult("ok", "certificate", text)
             continue
@@ -626,7 +626,7 @@ def check_https(config: Config) -> Iterator[CheckResult]:
     now = datetime.now(UTC)
     for certificate in certificates:
         days = int(certificate.days_left(now) // 1)
-        text = f"the certificate for {certificate.title} expires in {days} days"
+        text = f"the certificate for {certificate.title} expires in {format_count(days, 'day')}"
         for remark in certificate.remarks:
             yield CheckResult("fail" if days < 0 else "warn", "https", remark)
         if not is_expiring_soon(certificate.not_before, certificate.not_after, now):

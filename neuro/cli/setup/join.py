@@ -40,7 +40,7 @@ from neuro.engine.settings import OriginSettings
 from neuro.raft import Options
 from neuro.util import file_status
 from neuro.util.deadlines import scale_deadline
-from neuro.util.units import format_address, parse_address
+from neuro.util.units import format_address, format_count, parse_address
 
 if TYPE_CHECKING:
     from neuro.cli.node_status import Status
@@ -120,7 +120,7 @@ def _join(home: Home, host: str, token: JoinToken) -> None:
     # If this host fails, `ctl members replace` needs the region from its report.
     service.wait_for(lambda status: not status.get("report_pending"), CONTACT_S)
     kinds = {each["node"]: each["kind"] for each in get_store(status)["members"]}
-    print(f"node {node} is a {kinds[node]} in a cluster of {len(kinds)} members")
+    print(f"node {node} is a {kinds[node]} in a cluster of {format_count(len(kinds), 'member')}")
     if replaces:
         print(f"node {replaces} was removed; delete its DNS records and wipe its disk")
     if values is None and (count := status["cache"]["objects"]):

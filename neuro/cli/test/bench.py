@@ -18,7 +18,7 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.bench import Bench, TargetResult, parse_target
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster
-from neuro.util.units import format_size_rounded
+from neuro.util.units import format_count, format_size_rounded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -155,8 +155,9 @@ _FAILURES: Final = {
 
 
 def _describe_schedule(report: LoadReport) -> str:
-    processes = "1 process" if report.workers == 1 else f"{report.workers} processes"
-    base = f"{report.connections} connections, {processes}, {report.elapsed_s:.1f} s"
+    processes = format_count(report.workers, "process", "processes")
+    connections = format_count(report.connections, "connection")
+    base = f"{connections}, {processes}, {report.elapsed_s:.1f} s"
     if report.target_rate:
         return f"open loop at {report.target_rate:,.0f}/s, latency from scheduled time; {base}"
     return f"closed loop, latency from send time; {base}"
@@ -209,7 +210,7 @@ def showing_progress(seconds: float) -> Iterator[Callable[..., None]]:
             rate = (completed - last[1]) / max(now_s - last[0], 1e-6)
             if now_s - last[0] >= 1.0:
                 last[:] = [now_s, completed]
-            note = f"{completed:,} responses, {rate:,.0f}/s, {failed:,} failed"
+            note = f"{format_count(completed, 'response')}, {rate:,.0f}/s, {failed:,} failed"
             bar.update(task, completed=min(seconds, now_s - started_s), note=note)
 
         yield show

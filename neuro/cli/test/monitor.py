@@ -15,7 +15,7 @@ from neuro.cli.typer_extensions import App
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster
 from neuro.testbed.monitoring.monitor import samples_path, start_monitor, stop_monitor
-from neuro.util.units import format_size_rounded
+from neuro.util.units import format_count, format_size_rounded
 
 _COLUMNS: Final = (
     "id",
@@ -79,8 +79,9 @@ def monitor(
 def _print_summary(document: dict[str, Any]) -> None:
     count = document["samples"]
     print(
-        f"{count} samples since {document['since']}: {document['leader_changes']} leader changes, "
-        f"{document['without_leader']} samples without a leader"
+        f"{format_count(count, 'sample')} since {document['since']}: "
+        f"{format_count(document['leader_changes'], 'leader change')}, "
+        f"{format_count(document['without_leader'], 'sample')} without a leader"
     )
     rows = []
     for node in document["nodes"]:

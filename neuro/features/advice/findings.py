@@ -15,6 +15,7 @@ from neuro.features.advice.evidence import (
     select_compared,
     sum_origin_s,
 )
+from neuro.util.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -97,9 +98,8 @@ def _has_credentials_header(seen: Observation) -> bool:
 
 
 def _describe_bypass(pages: Sequence[Observation], cause: str) -> str:
-    count = count_requests(pages)
-    noun = "page request" if count == 1 else "page requests"
-    return f"{count:,} recent {noun} bypassed the cache because of {cause}."
+    requests = format_count(count_requests(pages), "recent page request")
+    return f"{requests} bypassed the cache because of {cause}."
 
 
 def advise(site: str, evidence: Evidence) -> Iterator[SiteAdvice]:

@@ -50,6 +50,7 @@ from neuro.features.freshness.sitemaps.listed_pages import (
     adopt_base,
 )
 from neuro.features.freshness.validators import ValidatorHistory
+from neuro.util.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -653,7 +654,7 @@ class SitemapReader:
 
     def _describe(self, listings: list[FileEntries]) -> tuple[State, str]:
         count = len(self._pages)
-        counted = "1 page" if count == 1 else f"{count:,} pages"
+        counted = format_count(count, "page")
         if self._feed is not None and self._feed.problem is None:
             if unused := _explain_unused([file.entries for file in self._files.values()]):
                 return unused
