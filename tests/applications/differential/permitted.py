@@ -12,7 +12,7 @@ from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, CHECK_ADDRESS
 from tests.applications.differential.comparison import Difference, Exchange
 from tests.applications.differential.messages import Received, Response
 from tests.applications.differential.resources import TEXT_TYPES
-from tests.applications.differential.site_model import split_target
+from tests.applications.differential.site_model import Site, split_target
 
 REDUCED_AGENT = "Mozilla/5.0 (compatible; cache)"
 _CLIENT_HEADERS = frozenset(("authorization", "sec-fetch-dest", "sec-fetch-mode"))
@@ -122,12 +122,13 @@ def compression(difference: Difference, exchange: Exchange) -> bool:
         case ("request header", "if-match", str(direct), str(proxied)):
             return _strip_coding(direct) == _strip_coding(proxied) and "+nc" not in proxied
         case ("response header", "etag", str(direct), str(proxied)):
-            if _is_decoded(response) and _may_get_decoded_page(exchange):
+            if _is_decoded(exchange.site, response) and _may_get_decoded_page(exchange):
                 return _strip_coding(direct) == _strip_coding(proxied)
             may_be_encoded = expected.coding or response.coding or response.status == 304
             return bool(may_be_encoded) and _strip_coding(direct) == _strip_coding(proxied)
         case ("response header", "accept-ranges", _, None):
-            if _is_decoded(response) or (not response.coding and "etag" not in response.headers):
+            is_plain_without_tag = not response.coding and "etag" not in response.headers
+            if _is_decoded(exchange.site, response) or is_plain_without_tag:
                 return _may_get_decoded_page(exchange)
             return bool(response.coding)
     return False
@@ -143,13 +144,14 @@ def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
             if "if-none-match" not in request.headers:
                 return "fwd=" in _get_cache_status(exchange)
             copy = exchange.proxied.copy
-            return copy.coding != response.coding or _is_decoded(copy) != _is_decoded(response)
+            was_decoded, is_decoded = (_is_decoded(exchange.site, r) for r in (copy, response))
+            return copy.coding != response.coding or was_decoded != is_decoded
         case ("status", _, 412, 200 | 206 | 416):
             # A weak tag never satisfies If-Match, but the node's client may hold a strong one.
             is_weak = exchange.direct.request.headers.get("if-match", "").startswith("W/")
             return is_weak and exchange.has_current_copy
         case ("status", _, _, 412):
-            if _is_decoded(exchange.proxied.copy) and "if-match" in request.headers:
+            if _is_decoded(exchange.site, exchange.proxied.copy) and "if-match" in request.headers:
                 return True  # The client holds a weak tag.
             # The reverse: the origin compressed for the node only, and weakened its own tag.
             tag = request.headers.get("if-match", "")
@@ -285,26 +287,27 @@ def _strip_coding(entity_tag: str) -> str:
     return re.sub(r'^W/|(-br|-deflate|-gzip)?(\+nc)?(?="$)', "", entity_tag)
 
 
-def _is_decoded(response: Response) -> bool:
-    """Whether a hit is an uncompressed text with a weak `ETag` and without `Accept-Ranges`."""
-    headers = response.headers
-    if (
-        response.coding
-        or "accept-ranges" in headers
-        or "; hit" not in headers.get("cache-status", "")
-    ):
+def _is_checked_page_hit(site: Site, response: Response) -> bool:
+    """Whether a response is a hit for a text on a site with checks, which cover not only HTML."""
+    is_text = response.headers.get("content-type") in TEXT_TYPES.values()
+    is_hit = "; hit" in response.headers.get("cache-status", "")
+    return "checks" in site.table and is_text and is_hit
+
+
+def _is_decoded(site: Site, response: Response) -> bool:
+    """Whether a checked page is uncompressed, with a weak `ETag` and without `Accept-Ranges`."""
+    if response.coding or "accept-ranges" in response.headers:
         return False
-    is_text = headers.get("content-type") in TEXT_TYPES.values()
-    return is_text and headers.get("etag", "").startswith("W/")
+    is_weak = response.headers.get("etag", "").startswith("W/")
+    return is_weak and _is_checked_page_hit(site, response)
 
 
 def _may_get_decoded_page(exchange: Exchange) -> bool:
-    """Whether a complete text is a hit for a client that accepts no compression."""
-    request, response = exchange.proxied.request, exchange.proxied.response
+    """Whether a complete checked page is a hit for a client that accepts no compression."""
+    request = exchange.proxied.request
     if any(map(request.accepts, ("br", "gzip", "zstd"))) or "range" in request.headers:
         return False
-    is_text = response.headers.get("content-type") in TEXT_TYPES.values()
-    return is_text and "; hit" in _get_cache_status(exchange)
+    return _is_checked_page_hit(exchange.site, exchange.proxied.response)
 
 
 def _is_hidden_by_bucket(difference: Difference, exchange: Exchange) -> bool:
@@ -326,7 +329,7 @@ def _may_resume_compressed_copy(exchange: Exchange) -> bool:
         may_be_compressed = is_text or is_multipart or "accept-encoding" in exchange.complete.vary
         return may_be_compressed and headers.get("accept-encoding", "identity") != "identity"
     copy = exchange.proxied.copy
-    return "if-range" in headers and (bool(copy.coding) or _is_decoded(copy))
+    return "if-range" in headers and (bool(copy.coding) or _is_decoded(exchange.site, copy))
 
 
 def _is_correct_range(exchange: Exchange) -> bool:

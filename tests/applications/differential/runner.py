@@ -111,7 +111,7 @@ class _Run:
             for number, names in enumerate(choose_combinations(self._rng, directory))
         ]
         tables = [site.written for site in self._sites]
-        shielded = [_configure_shield(table) for table in tables if "shield" in table]
+        shielded = [_configure_shield(site.table) for site in self._sites if "shield" in site.table]
         self._shield = Deployment(
             directory / "shield.toml", shielded, trusted_proxies=["127.0.0.1"]
         )
@@ -251,7 +251,10 @@ class _Run:
 
 
 def _configure_shield(table: Table) -> Table:
-    """Return a site with the same origins, key and bypass rules. Others would apply twice."""
+    """Return a site with the same origins, key and bypass rules. Others would apply twice.
+
+    `table` must include the rules of the site's recipe, which can also change the key.
+    """
     return {key: table[key] for key in _SHIELD_KEYS if key in table}
 
 

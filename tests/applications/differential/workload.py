@@ -28,7 +28,8 @@ _NAMES = (
 _QUERIES = ("", "", "", "?page=2", "?q=a+b%26c&page=1", "?utm_source=mail&q=", "?debug&b=2&a=1&b=1")
 _ENCODINGS = (
     *["gzip, deflate, br, zstd"] * 4,
-    *("gzip, deflate, br", "gzip, deflate", "gzip", "br", "identity", "br;q=0, gzip;q=0.5", None),
+    *("gzip, deflate, br", "gzip, deflate", "br", "br;q=0, gzip;q=0.5"),
+    *("gzip", "identity", None, None) * 2,
 )
 _COOKIES = (
     *[None] * 6,

@@ -345,3 +345,18 @@ async def test_far_node_is_not_used(cluster: PeerCluster, video: Video) -> None:
     for first in (0, MIB):
         assert await read(cluster[1], first, first + 9) == video.body[first : first + 9]
     assert not any(cluster[1].sent.values())
+
+
+async def test_owner_completes_a_file_with_an_anonymous_request(
+    cluster: PeerCluster, origin: ScriptedOrigin
+) -> None:
+    """The client's node reports a plain miss, although the origin gets a request for slices."""
+    video = Video(origin, 3 * SLICE)
+    owner, other, *_ = cluster.ranked(b"/clip")
+    await read(owner, 0, 100)
+    reply = await other.edge.get(b"/clip", b"Referer: https://search.test/")
+    assert reply.body == video.body
+    assert b"fwd=uri-miss" in reply.cache_status
+    assert b"slice" not in reply.cache_status
+    _, completion = origin.requests
+    assert (completion.get(b"if-range"), completion.get(b"referer")) == (b'"v1"', None)
