@@ -42,7 +42,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-python check-zig check-dashboard check-lock bench sim soak freeze generate docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-abi check-python check-zig check-dashboard check-lock bench sim soak freeze generate docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -231,7 +231,7 @@ test-python-release: tools
 	@packaging/test_programs.sh release
 	@$(PYTEST) -m release -o faulthandler_timeout=1800 $(PYTEST_ARGS)
 
-check: check-python check-zig check-dashboard ## run linters, formatters, type checks, import layer checks, the C ABI check and dashboard unit tests
+check: check-abi check-python check-zig check-dashboard ## run linters, formatters, type checks, import layer checks, the checks of the engine's interface and dashboard unit tests
 	@echo "check: all green"
 
 # The checks compile neither the engine nor the extensions, so that they fail early.
@@ -244,6 +244,9 @@ check-python: $(TOOLS_STAMP) $(PROJECT_STAMP) test-torch
 
 check-zig: $(ZIG_STAMP) sources
 	@$(PYTHON) build/zig_build.py check
+
+check-abi: $(TOOLS_STAMP)
+	@PYTHONPATH=build $(PYTHON) -m generators.abi --check
 
 check-dashboard: $(NODE_STAMP)
 	@flock web $(PYTHON) build/dashboard.py check
@@ -271,7 +274,9 @@ soak: tools ## run the soak test NAME, by default that of the KV store; NAME=lis
 freeze: tools | $(filter test-programs,$(MAKECMDGOALS))
 	@$(PYTHON) packaging/freeze.py
 
-generate: native $(TOOLS_STAMP) ## update the generated reference pages, the dashboard's API types and the Grafana dashboard
+generate: $(TOOLS_STAMP) ## update the engine's Python interface, the generated reference pages, the dashboard's API types and the Grafana dashboard
+	@PYTHONPATH=build $(PYTHON) -m generators.abi
+	@$(MAKE) --no-print-directory native
 	@PYTHONPATH=build:packaging $(PYTHON) -m generators
 
 docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error

@@ -31,6 +31,11 @@ import os
 import socket
 import struct
 
+from neuro._core.slab import call_function
+from neuro.abi import calls, records
+from neuro.abi.encoding import encode
+from neuro.errors import InvalidArgument
+
 include "parts/engine_abi_declarations.pxi"
 
 cdef const Api *api = <const Api *>engine_api()
@@ -56,69 +61,24 @@ cdef enum:
     LISTENER_COUNT_MAX = 64 * 9  # Threads times addresses.
 
 
-# -- Serialization of TLS credentials (format: zig/src/tls/certificate_table.zig).
-
-cdef uint32_t CREDENTIALS_VERSION = 4
-
-
-cdef bytes packed_text(bytes text):
-    return len(text).to_bytes(4, "little") + text
+cdef object to_tls_entry(certificate, names):
+    return records.TlsEntry(
+        names=names, chain_pem=certificate.chain_pem, key_pem=certificate.key_pem,
+        kind=certificate.kind)
 
 
-cdef bytes packed_list(parts):
-    """Join already packed items, prefixed with their count."""
-    cdef list items = list(parts)
-    return len(items).to_bytes(4, "little") + b"".join(items)
+cdef object replace_certificates(table, certificates, clients):
+    """Return a `TlsTable` with other certificates and another policy for client certificates.
 
-
-cdef list certificate_parts(list named):
-    """Pack a list of (certificate, names) into parts that the caller joins.
-
-    The PEM texts are not copied, because thousands of them take tens of megabytes.
+    Both change together, so that no handshake sees a mix.
     """
-    cdef list parts = [len(named).to_bytes(4, "little")]
-    cdef bytes text
-    for certificate, names in named:
-        parts.append(packed_list([packed_text(name.encode("ascii")) for name in names]))
-        for text in (certificate.chain_pem, certificate.key_pem, certificate.kind):
-            parts.append(len(text).to_bytes(4, "little"))
-            parts.append(text)
-    return parts
-
-
-cdef bytes packed_clients(clients):
-    """Pack the client certificate mode (0: off, 1: optional, 2: required) and the CAs."""
-    if clients is None:
-        return bytes(8)
-    return (2 if clients.is_required else 1).to_bytes(4, "little") + packed_text(clients.ca_pem)
-
-
-cdef class _Credentials:
-    """TLS certificates, ticket keys and ACME challenges, each of which is replaced separately.
-
-    Client certificate settings change together with the certificates, so that no handshake sees a
-    mix.
-    """
-
-    # Kept as packed parts: there may be thousands, and the other members change more often.
-    cdef list certificates
-    cdef list ticket_keys
-    cdef dict challenges
-    cdef object clients
-
-    def __cinit__(self):
-        self.certificates = certificate_parts([])
-        self.ticket_keys = [os.urandom(48)]
-        self.challenges = {}
-        self.clients = None
-
-    cdef bytes pack(self):
-        return b"".join([
-            CREDENTIALS_VERSION.to_bytes(4, "little"),
-            packed_list(map(packed_text, self.ticket_keys)),
-            packed_clients(self.clients),
-            *self.certificates,
-            *certificate_parts([(one, (name,)) for name, one in self.challenges.items()])])
+    policy = records.ClientAuthPolicy()
+    if clients is not None:
+        modes = records.ClientAuthMode
+        mode = modes.REQUIRED if clients.is_required else modes.OPTIONAL
+        policy = records.ClientAuthPolicy(mode=mode, ca_pem=clients.ca_pem)
+    entries = [to_tls_entry(one, one.names) for one in certificates]
+    return table._replace(certificates=entries, clients=policy)
 
 
 include "parts/engine_events.pxi"
@@ -148,7 +108,8 @@ cdef class Engine:
     """
 
     cdef nc_engine *pointer
-    cdef _Credentials credentials
+    # The `TlsTable` that is in effect. Each setter replaces a part of it.
+    cdef object credentials
     # Keeps the arena mapped while engine threads may read it.
     cdef Slab slab
     cdef bint is_stopped
@@ -158,7 +119,9 @@ cdef class Engine:
 
     def __cinit__(self):
         self.pointer = NULL
-        self.credentials = _Credentials()
+        self.credentials = records.TlsTable(
+            ticket_keys=[os.urandom(48)], clients=records.ClientAuthPolicy(), certificates=[],
+            challenges=[])
         self.is_stopped = False
 
     def __init__(self, Slab slab not None, listen, inherited=()):
@@ -287,7 +250,7 @@ cdef class Engine:
         return records[:<Py_ssize_t>taken]
 
     def set_sites(self, bytes table not None):
-        """Replace the site table (format: zig/src/rules/site_table.zig).
+        """Replace the site table with an encoded `SiteTable`.
 
         Raises:
             InvalidArgument: The table is malformed. The old one stays active.
@@ -317,37 +280,26 @@ cdef class Engine:
             InvalidArgument: A certificate is not PEM, or its key is too weak or does not match. The
                 old certificates stay active.
         """
-        parts = certificate_parts([(one, one.names) for one in certificates])
-        self.put_credentials("certificates", (parts, clients))
+        wanted = replace_certificates(self.credentials, certificates, clients)
+        self.put_credentials("certificates", wanted)
 
     def accepts_certificates(self, certificates, clients=None):
         """Whether `set_certificates` would succeed. Changes nothing."""
-        cdef _Credentials wanted = _Credentials()
-        wanted.certificates = certificate_parts([(one, one.names) for one in certificates])
-        wanted.clients, wanted.ticket_keys = clients, self.credentials.ticket_keys
-        return self.control(NC_CONTROL_CHECK_CREDENTIALS, wanted.pack()) == 0
+        wanted = replace_certificates(self.credentials, certificates, clients)
+        return bool(calls.check_credentials(self, encode(wanted._replace(challenges=[]))))
 
     def set_ticket_keys(self, keys):
         """Replace the 48-byte TLS session ticket keys. The first encrypts, and all decrypt."""
-        self.put_credentials("ticket_keys", list(keys))
+        self.put_credentials("ticket keys", self.credentials._replace(ticket_keys=list(keys)))
 
     def set_challenges(self, challenges):
         """Replace the `acme-tls/1` challenge certificates (RFC 8737), keyed by host name."""
-        self.put_credentials("challenges", dict(challenges))
+        entries = [to_tls_entry(one, (name,)) for name, one in challenges.items()]
+        self.put_credentials("challenges", self.credentials._replace(challenges=entries))
 
-    cdef put_credentials(self, str name, value):
-        cdef _Credentials wanted = _Credentials()
-        cdef bytes table
-        wanted.certificates, wanted.clients = (
-            value if name == "certificates"
-            else (self.credentials.certificates, self.credentials.clients))
-        wanted.ticket_keys = value if name == "ticket_keys" else self.credentials.ticket_keys
-        wanted.challenges = value if name == "challenges" else self.credentials.challenges
-        table = wanted.pack()
-        check_status(
-            api.set_credentials(self.pointer, <const uint8_t *>PyBytes_AS_STRING(table),
-                                <uint64_t>PyBytes_GET_SIZE(table)),
-            f"setting the {name}")
+    cdef put_credentials(self, str name, wanted):
+        if calls.set_credentials(self, encode(wanted)) is False:
+            raise InvalidArgument(f"setting the {name}: the engine has rejected them")
         self.credentials = wanted
 
     def read(self, uint64_t request, uint64_t count):
@@ -417,10 +369,9 @@ cdef class Engine:
             <uint64_t>PyBytes_GET_SIZE(data))
         return self.check_command(status, "fetching")
 
-    def control(self, uint32_t operation, bytes key not None=b"", uint64_t number=0):
-        """Run an NC_CONTROL_* operation and return its result."""
-        return api.control(self.pointer, operation, number, <const uint8_t *>PyBytes_AS_STRING(key),
-                               <uint64_t>PyBytes_GET_SIZE(key))
+    def call_function(self, str name not None, bytes arguments not None):
+        """Call a function of this engine with encoded arguments. `neuro.abi.calls` wraps this."""
+        return call_function(name, <size_t>self.pointer, arguments)
 
     def defer_wakes(self, schedule):
         """Batch wake-ups, so that engine threads are woken once per event loop iteration.

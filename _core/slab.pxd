@@ -8,7 +8,7 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 cdef extern from "neurocache.h" nogil:
     uint64_t NC_LENGTH_UNKNOWN
-    uint32_t NC_TIME_NEVER, NC_PAGE_BYTES, NC_KEY_BYTES_MAX, NC_ABI_VERSION
+    uint32_t NC_TIME_NEVER, NC_PAGE_BYTES, NC_KEY_BYTES_MAX
     uint32_t NC_SIZE_CLASS_NONE
     int NC_OK, NC_NOT_FOUND, NC_NO_SPACE, NC_TOO_LARGE, NC_INVALID, NC_BUSY, NC_WRONG_STATE
     int NC_SYSTEM, NC_NO_MEMORY, NC_INCOMPLETE, NC_FULL, NC_CORRUPT, NC_WOULD_WAIT
@@ -179,7 +179,3 @@ cdef int check_status(nc_status status, str operation) except -1
 
 # Return the table of engine functions from the linked library.
 cdef const nc_engine_api *engine_api() noexcept
-
-# Call `nc_caching_call` in the linked library. The void pointers refer to `nc_value` arrays.
-cdef nc_status caching_call(const char *name, const void *arguments, uint64_t count,
-                            uint8_t *buffer, uint64_t length, const void **result) noexcept

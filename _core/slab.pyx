@@ -22,11 +22,11 @@ cdef enum:
     CRC_UNLOCKED_BYTES_MIN = 65536  # from this size on, releasing the GIL is worth its cost
 
 cdef extern from "neurocache.h" nogil:
-    ctypedef struct nc_value:
+    ctypedef struct nc_engine:
         pass
-    nc_status nc_caching_call(
-        const char *, const nc_value *, uint64_t, uint8_t *, uint64_t, const nc_value **) noexcept
-    uint32_t nc_abi_version() noexcept
+    nc_status nc_call(const char *, nc_engine *, const uint8_t *, uint64_t, uint8_t *, uint64_t,
+                      const uint8_t **, uint64_t *) noexcept
+    uint64_t nc_interface_digest() noexcept
     void nc_crash_reports_enable(int32_t) noexcept
     uint32_t nc_crc32c(uint32_t, const uint8_t *, uint64_t) noexcept
     nc_status nc_slab_open(const nc_slab_options *, nc_slab **, int32_t *) noexcept
@@ -156,7 +156,7 @@ cdef dict recovery_dict(const nc_recovery *recovery):
     return result
 
 
-ABI_VERSION = nc_abi_version()
+INTERFACE_DIGEST = nc_interface_digest()
 PAGE_BYTES = NC_PAGE_BYTES
 KEY_BYTES_MAX = NC_KEY_BYTES_MAX
 TIME_NEVER = NC_TIME_NEVER
@@ -177,12 +177,6 @@ cdef const uint8_t EMPTY = 0
 
 cdef const nc_engine_api *engine_api() noexcept:
     return nc_engine_get_api()
-
-
-cdef nc_status caching_call(const char *name, const void *arguments, uint64_t count,
-                            uint8_t *buffer, uint64_t length, const void **result) noexcept:
-    return nc_caching_call(
-        name, <const nc_value *>arguments, count, buffer, length, <const nc_value **>result)
 
 
 cdef const uint8_t *bytes_of(bytes data) noexcept:
@@ -441,6 +435,7 @@ cdef class Slab:
 
 
 include "parts/geo_database.pxi"
+include "parts/function_calls.pxi"
 include "parts/site_rules.pxi"
 include "parts/slab_objects.pxi"
 include "parts/slab_eviction_policy.pxi"

@@ -13,14 +13,17 @@ import argparse
 import re
 import subprocess
 import sys
-from collections.abc import Iterable
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 ROOT = Path(__file__).resolve().parent.parent
 ZIG_TESTS = "zig"
 ALWAYS = "tests/lint"
 
-_DATA_PLANE = "engine edge features/images features/objects features/purge"
+_DATA_PLANE = "abi engine edge features/images features/objects features/purge"
 
 AREAS = {
     "_core": f"{_DATA_PLANE} kvstore/framing kvstore/log raft",
@@ -29,6 +32,7 @@ AREAS = {
     "build/generators": "cli config features/explain server/admin telemetry",
     "requirements.lock": "distribution",
     "neuro": "server",
+    "neuro/abi": _DATA_PLANE,
     "neuro/cli": "cli testbed",
     "neuro/cluster": "cluster edge/peers features/dns features/rollout",
     "neuro/config": "config cli",

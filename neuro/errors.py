@@ -128,7 +128,7 @@ class NativeMissing(NativeError):
 
 
 class NativeMismatch(NativeError):
-    """The native extension was built for a different version of the C ABI."""
+    """The native extension was built with another interface. The numbers are the two digests."""
 
     code = "native_mismatch"
     expected: int = 0

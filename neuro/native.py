@@ -1,7 +1,7 @@
 """The single import point for the native extensions in `neuro._core`.
 
-This module loads the extensions and checks their ABI version, so that a missing or stale build
-gives one clear error. Each name is loaded on first access, so both of these forms work:
+This module loads the extensions and checks the digest of their interface, so that a missing or
+stale build gives one clear error. Each name is loaded on first access, so both forms work:
 
     from neuro.native import Slab          # loads the extension now
     from neuro import native               # loads nothing; native.Slab loads it
@@ -12,10 +12,10 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING
 
+from neuro.abi.digest import INTERFACE_DIGEST
 from neuro.errors import NativeMismatch, NativeMissing
 
 if TYPE_CHECKING:
-    from neuro._core.caching import *
     from neuro._core.engine import *
     from neuro._core.frame import *
     from neuro._core.navigation import *
@@ -26,17 +26,14 @@ if TYPE_CHECKING:
     from neuro._core.slab import *
     from neuro._core.wal_fsync_thread import *
 
-ABI_VERSION = 33
-"""The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
-
 _LINKED_MODULE = "neuro._core.slab"
-_LIBRARY_MODULES = (_LINKED_MODULE, "neuro._core.engine", "neuro._core.caching")
+_LIBRARY_MODULES = (_LINKED_MODULE, "neuro._core.engine")
 """The modules that call the native library. Clients use only the others, and do not load it."""
 _NAMES_BY_MODULE = {
     "neuro._core.slab": (
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NO_DIRECT_HIT PAGE_BYTES PREFETCHED "
         "TIME_NEVER VARIANTS Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
-        "CompiledSite GeoDatabase remove_dot_segments enable_crash_reports "
+        "CompiledSite GeoDatabase call_function enable_crash_reports "
         "CACHE_REQUEST_BYTES SAMPLE_REQUESTS_MAX compute_miss_cost pretrained_eviction_weights "
         "purge_enforce purge_sweep watch_changes poll_changes filter_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_nonce"
@@ -48,7 +45,6 @@ _NAMES_BY_MODULE = {
         "WRITE_HIGH_BYTES RequestCountTable BodyEvent ClosedEvent Engine RequestEvent "
         "WritableEvent FetchEvent Origin OriginSet ClientQuota"
     ),
-    "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
     "neuro._core.raft_log_index": "ENTRY_OVERHEAD_BYTES LogStore",
     "neuro._core.frame": (
@@ -76,14 +72,14 @@ def __getattr__(name: str) -> object:
 
 
 def load(module_name: str) -> object:
-    """Import a native extension module by name, after checking the library's ABI version.
+    """Import a native extension module by name, after checking the library's interface.
 
     Raises:
         NativeMissing: The module is not built, or cannot be loaded on this host.
-        NativeMismatch: The library was built for another ABI version.
+        NativeMismatch: The library was built with another interface.
     """
     if module_name in _LIBRARY_MODULES:
-        check_abi_version()
+        check_interface()
     return _import(module_name)
 
 
@@ -93,19 +89,22 @@ def load_all() -> None:
         load(module_name)
 
 
-def check_abi_version() -> None:
-    """Verify that the native library has the ABI version that this package expects.
+def check_interface() -> None:
+    """Verify that the native library has the interface that `neuro.abi` was generated from.
+
+    Otherwise the two sides would misread each other's structs.
 
     Raises:
         NativeMissing: The library cannot be loaded.
-        NativeMismatch: The versions differ.
+        NativeMismatch: The digests of the two interfaces differ.
     """
-    found = int(getattr(_import(_LINKED_MODULE), "ABI_VERSION", 0))
-    if found != ABI_VERSION:
+    found = int(getattr(_import(_LINKED_MODULE), "INTERFACE_DIGEST", 0))
+    if found != INTERFACE_DIGEST:
         raise NativeMismatch(
-            f"the native library has ABI version {found}, but this package requires "
-            f"{ABI_VERSION}; rebuild it with `make build`",
-            expected=ABI_VERSION,
+            f"the engine is from another build: its interface has the digest {found:016x}, but "
+            f"this package requires {INTERFACE_DIGEST:016x}; run `make generate`, which also "
+            "rebuilds it",
+            expected=INTERFACE_DIGEST,
             found=found,
         )
 

@@ -35,6 +35,10 @@ pub fn build(b: *Build) void {
     const races = project.createProgram("test/races.zig", .{ .sanitize_thread = true });
     addTests(race, "race", races, filters);
 
+    const description = b.step("describe", "Build bin/describe, which prints Python's interface");
+    const unlinked: Variant = .{ .optimize = .debug, .links_libraries = false };
+    addInstall(description, "describe", project.createProgram("describe.zig", unlinked));
+
     addInstall(b.step("fuzzer", "Build bin/fuzz"), "fuzz", createFuzzer(project));
 
     // Symbols would double the time of an optimized build. The debug build replays its seeds.
@@ -92,7 +96,14 @@ const Project = struct {
     fn createWithBindings(self: Project, root: []const u8, variant: Variant) *Module {
         const module = self.createModule(root, variant);
         module.addAnonymousImport("c", .{ .root_source_file = self.bindings });
+        self.addHeaderText(module);
         return module;
+    }
+
+    /// The header is part of the interface's digest (src/interface/description.zig).
+    fn addHeaderText(self: Project, module: *Module) void {
+        const header = self.b.path("include/neurocache.h");
+        module.addAnonymousImport("neurocache.h", .{ .root_source_file = header });
     }
 
     fn createEngine(self: Project, variant: Variant) *Module {
@@ -138,6 +149,7 @@ fn addEngine(project: Project, step: *Build.Step, optimize: std.builtin.Optimize
     module.stack_check = false;
     // Zig keeps the names unless every module is stripped. The bindings have almost no code.
     module.addAnonymousImport("c", .{ .root_source_file = project.bindings, .strip = false });
+    project.addHeaderText(module);
     const engine = b.addObject(.{ .name = "engine", .root_module = module });
 
     const script = b.addWriteFiles().add("strip.ld", "SECTIONS { /DISCARD/ : { *(.debug_*) } }");

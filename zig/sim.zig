@@ -8,7 +8,7 @@ const std = @import("std");
 const builtin = @import("builtin");
 const client = @import("sim/client.zig");
 const content = @import("sim/content.zig");
-const control_plane = @import("sim/control_plane.zig");
+const python = @import("sim/python.zig");
 const fuzzer = @import("sim/fuzz/fuzzer.zig");
 const heap = @import("sim/heap.zig");
 const kernel = @import("sim/kernel.zig");
@@ -17,7 +17,7 @@ const node = @import("sim/node.zig");
 const operator = @import("sim/operator.zig");
 const request = @import("sim/request.zig");
 const world = @import("sim/world.zig");
-const Reader = @import("src/shared/binary_reader.zig").Reader;
+const encoding = @import("src/encoding.zig");
 
 // src/sys.zig uses these in place of libc.
 pub const simulated_os = kernel;
@@ -53,9 +53,9 @@ pub fn main(init: std.process.Init) !void {
     try std.posix.setrlimit(.CPU, .{ .cur = cpu_s_max, .max = cpu_s_max + 1 });
 
     var input = std.Io.File.stdin().readerStreaming(init.io, &.{});
-    var sites = Reader{ .bytes = try input.interface.allocRemaining(world.allocator, .unlimited) };
-    control_plane.configurations = try sites.value([]control_plane.Configuration, world.allocator);
-    const certificate = try sites.value(fuzzer.Certificate, world.allocator);
+    const encoded = try input.interface.allocRemaining(world.allocator, .unlimited);
+    const Input = struct { []python.Configuration, fuzzer.Certificate };
+    python.configurations, const certificate = try encoding.decode(Input, encoded, world.allocator);
 
     start();
     if (world.isFuzzing()) fuzz(count, certificate) else run(count);

@@ -2,7 +2,6 @@
 # are called through a table.
 
 cdef extern from "neurocache.h" nogil:
-    int NC_CONTROL_CHECK_CREDENTIALS
     enum:
         NC_EVENT_REQUEST, NC_EVENT_BODY, NC_EVENT_WRITABLE, NC_EVENT_CLOSED
         NC_EVENT_FETCH, NC_EVENT_REPORT
@@ -169,7 +168,6 @@ cdef extern from "neurocache.h" nogil:
             nc_engine *, nc_request, nc_object, uint64_t, uint64_t) noexcept nogil
         void (*defer_wakes)(nc_engine *, uint8_t) noexcept nogil
         void (*wake)(nc_engine *) noexcept nogil
-        nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t) noexcept nogil
         nc_status (*listen)(
             nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *) noexcept nogil
         nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *) noexcept nogil
@@ -177,7 +175,7 @@ cdef extern from "neurocache.h" nogil:
             nc_origin *, const char *, const char *, const char *, const char *) noexcept nogil
         uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t) noexcept nogil
         void (*origin_close)(nc_engine *, nc_origin *) noexcept nogil
-        nc_status (*origin_use_bucket)(nc_origin *, const char *) noexcept nogil
+        nc_status (*origin_use_bucket)(nc_origin *, const uint8_t *, uint64_t) noexcept nogil
         void (*origin_read_stats)(const nc_origin *, nc_origin_stats *) noexcept nogil
         nc_origin_set *(*origin_set_create)(
             nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t
@@ -195,6 +193,4 @@ cdef extern from "neurocache.h" nogil:
         void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t) noexcept nogil
         nc_status (*fetch_command)(
             nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t) noexcept nogil
-        int64_t (*control)(
-            nc_engine *, uint32_t, uint64_t, const uint8_t *, uint64_t) noexcept nogil
         void (*read_site_counts)(nc_engine *, nc_site_counts *, uint32_t) noexcept nogil

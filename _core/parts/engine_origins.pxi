@@ -49,11 +49,9 @@ cdef class Origin:
         """Set the quota of direct connection slots to `count`, and return the number in use."""
         return api.origin_allow(self.pointer, count, is_scarce)
 
-    def use_bucket(self, tuple members not None):
-        """Make the origin an S3 bucket, or update it. No member may contain a line break."""
-        cdef bytes lines = b"\n".join(members)
-        if api.origin_use_bucket(self.pointer, lines) != NC_OK:
-            raise MemoryError
+    def use_bucket(self, bytes bucket not None):
+        """Make the origin an S3 bucket, or update it. The argument is an encoded `Bucket`."""
+        check_status(api.origin_use_bucket(self.pointer, bucket, len(bucket)), "setting the bucket")
 
     def close(self):
         """Close idle connections and stop pooling."""

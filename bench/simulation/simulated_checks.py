@@ -15,9 +15,9 @@ from zlib import crc32
 
 from bench.simulation.log_clients import is_probably_listed
 from bench.simulation.simulated_cache import Fetch, SimulatedCache
+from neuro.abi.records import ExpiryDecision
 from neuro.config.sites.checks import ChecksConfig
 from neuro.engine.cache.change_rates import PAGE, CachedCopy
-from neuro.engine.checked_pages import Decision
 from neuro.features.freshness.messages import Fetched, Outcome, View
 from neuro.features.freshness.rules.pages import PageAllowance, Pages
 from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
@@ -128,23 +128,23 @@ class CheckedCache(SimulatedCache):
             return super()._serve_stale(stored, request)
         self._now_s = now_s
         decision = self._decide(stored, now_s, is_for_crawler=request.is_bot)
-        if decision == Decision.BUDGET:
+        if decision == ExpiryDecision.BUDGET:
             return super()._serve_stale(stored, request)
-        if decision == Decision.WAIT_IF_FEW:
+        if decision == ExpiryDecision.WAIT_IF_FEW:
             return not self._waiters.try_begin(self._keys[number], now_s)
-        if decision == Decision.SERVE and number not in self._fetches:
+        if decision == ExpiryDecision.SERVE and number not in self._fetches:
             self._fetch(Fetch(number, is_background=True), now_s)
-        return decision == Decision.SERVE
+        return decision == ExpiryDecision.SERVE
 
     def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
-        decision = Decision.BUDGET
+        decision = ExpiryDecision.BUDGET
         if self._is_page(stored.number):
             decision = self._decide(stored, at_s, is_for_crawler=False)
-        if decision == Decision.BUDGET:
+        if decision == ExpiryDecision.BUDGET:
             return super()._may_serve_stale(stored, at_s)
-        return decision == Decision.SERVE
+        return decision == ExpiryDecision.SERVE
 
-    def _decide(self, stored: Stored, at_s: float, *, is_for_crawler: bool) -> Decision:
+    def _decide(self, stored: Stored, at_s: float, *, is_for_crawler: bool) -> ExpiryDecision:
         key = self._keys[stored.number]
         copy = Copy(key, stored.cached.born_s, is_for_crawler=is_for_crawler)
         return decide(self._list_checked(key), copy, max(at_s, self._now_s))

@@ -56,7 +56,7 @@ ORIGIN_ERRORS: Final = {
     "upstream_busy": "503: all connections to the origin are in use and the queue is full",
     "upstream_open": "503: the circuit breaker of every origin is open",
     "upstream_timeout": "504: the origin did not respond in time",
-    "upload_broken": "400 or 408: the client's request body was incomplete or too slow. "
+    "request_body_broken": "400 or 408: the client's request body was incomplete or too slow. "
     "413 or 503: it had no length and could not be [buffered](../guides/traffic/buffering.md)",
 }
 

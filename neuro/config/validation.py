@@ -9,6 +9,7 @@ import ipaddress
 import stat
 from typing import TYPE_CHECKING, Any
 
+from neuro.abi import constants
 from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import AUTO, OFF
 
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from neuro.util.units import Address
 
 _MS_PER_S = 1_000
-_EXTRA_BINDS_MAX = 8  # Mirrors `count_max` in zig/src/engine/listeners.zig.
+_EXTRA_BINDS_MAX = constants.EXTRA_LISTENERS_MAX
 _WHOLE_SECONDS = (
     *("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected", "zone.ttl"),
 )

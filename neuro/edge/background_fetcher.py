@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls
+from neuro.abi.records import BackgroundKind
 from neuro.edge.browser_headers import (
     BROWSER_HEADERS,
     add_user_agent,
@@ -24,7 +26,6 @@ from neuro.engine.dry_run import Peek, peek
 from neuro.engine.http.caching import ENCODING
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import make_anonymous_request
-from neuro.native import remove_dot_segments
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
-    from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
+    from neuro.engine.background_fetches import BackgroundFetches, FetchResult
     from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.internal_request_info import RequestInfo
     from neuro.native import Engine, Slab
@@ -145,7 +146,7 @@ class BackgroundFetcher:
         self, key: bytes, headers: Headers = BROWSER_HEADERS, *, is_listed: bool = False
     ) -> Future[FetchResult] | None:
         """Start prefetching a missing or stale object. Returns None if that is not allowed."""
-        return self._start("prefetch", key, headers, is_listed=is_listed)
+        return self._start(BackgroundKind.PREFETCH, key, headers, is_listed=is_listed)
 
     def revalidate(self, key: bytes) -> Future[FetchResult] | None:
         """Start revalidating a cached object. Returns None if that is not allowed."""
@@ -156,7 +157,9 @@ class BackgroundFetcher:
             return None
         is_fresh = self._clock.wall_s() < pinned.expires
         pinned.release()
-        return self._start("refresh_ahead" if is_fresh else "prefetch", key, headers)
+        return self._start(
+            BackgroundKind.REFRESH_AHEAD if is_fresh else BackgroundKind.PREFETCH, key, headers
+        )
 
     def peek_checked(self, key: bytes, headers: Headers, *, is_listed: bool) -> Peek | None:
         """Return the cache's state for a check, or None if `check` is not allowed."""
@@ -194,7 +197,7 @@ class BackgroundFetcher:
         if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
             headers = self._keep_one_coding(request, headers)
         headers = add_user_agent(headers)
-        kind: Kind = "confirming_check" if is_confirming else "check"
+        kind = BackgroundKind.CONFIRMING_CHECK if is_confirming else BackgroundKind.CHECK
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
 
     def may_download(self, url: bytes) -> bool:
@@ -208,12 +211,12 @@ class BackgroundFetcher:
         if self._evaluate(request, is_listed=True, needs_cache=False) is None:
             return None
         return self._fetches.start(
-            "download", request, headers, key=url, skipped_tags=_SKIPPED_TAGS
+            BackgroundKind.DOWNLOAD, request, headers, key=url, skipped_tags=_SKIPPED_TAGS
         )
 
     def copy_from_peer(self, key: bytes) -> Future[FetchResult] | None:
         """Like `fetch`, but never from the origin, and also if the site has prediction disabled."""
-        return self._start("peer_copy", key, BROWSER_HEADERS)
+        return self._start(BackgroundKind.PEER_COPY, key, BROWSER_HEADERS)
 
     def warm(self, key: bytes, headers: Headers, *, is_stale: bool) -> Future[FetchResult] | None:
         """Like `fetch`, for a URL that the operator has named and that the site's rules allow.
@@ -227,7 +230,7 @@ class BackgroundFetcher:
         if site is None or _is_image(site, request):
             return None
         _set_scheme(request, site)
-        kind: Kind = "fill" if is_stale else "prefetch"
+        kind = BackgroundKind.FILL if is_stale else BackgroundKind.PREFETCH
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
 
     # ------------------------------------------------------------- helpers
@@ -250,13 +253,13 @@ class BackgroundFetcher:
         return chosen
 
     def _start(
-        self, kind: Kind, key: bytes, headers: Headers, *, is_listed: bool = False
+        self, kind: BackgroundKind, key: bytes, headers: Headers, *, is_listed: bool = False
     ) -> Future[FetchResult] | None:
         request = make_anonymous_request(primary_of(key))
         site = self._prepare_request(
-            request, needs_prediction=kind != "peer_copy", is_listed=is_listed
+            request, needs_prediction=kind != BackgroundKind.PEER_COPY, is_listed=is_listed
         )
-        if site is None or (kind != "refresh_ahead" and _is_image(site, request)):
+        if site is None or (kind != BackgroundKind.REFRESH_AHEAD and _is_image(site, request)):
             return None
         headers = add_user_agent(headers)
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
@@ -291,7 +294,9 @@ class BackgroundFetcher:
         if site is None:
             return None
         # No client request has such a key, so nothing could use the response.
-        if remove_dot_segments(target) != target or sites.is_object_api(request.authority, target):
+        if calls.remove_dot_segments(target) != target or sites.is_object_api(
+            request.authority, target
+        ):
             return None
         url = url_of(request.key)
         if target.startswith(_NODE_PATH_PREFIX) or is_excluded(url, self._excluded):

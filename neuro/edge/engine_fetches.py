@@ -8,10 +8,20 @@ from __future__ import annotations
 import functools
 import logging
 import weakref
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls, topics
+from neuro.abi.constants import FetchEventKind
+from neuro.abi.encoding import Encoded, encode
+from neuro.abi.records import (
+    FetchFailure,
+    FetchSettings,
+    LocalResponse,
+    OpenedSite,
+    OriginFetch,
+    OriginRoute,
+)
 from neuro.edge.sites.site_identity import SiteIdentity
-from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
 from neuro.engine.background_fetches import BackgroundFetches
 from neuro.engine.cache import WORDS, Outcome
 from neuro.engine.http.headers import Headers
@@ -39,42 +49,6 @@ STALE_REPLY_MS: Final = scale_deadline(250)
 """How long a request waits for the staleness budget, which normally decides within 1 ms."""
 
 
-class Report(NamedTuple):
-    """One fetch of the engine, as zig/src/fetch/report.zig writes it."""
-
-    origin: int
-    weight: int
-    """The number of fetches that this one represents."""
-    first_byte_us: int
-    origin_status: int
-    status: int
-    outcome: int
-    is_stored: int
-    is_background: int
-    forward_reason: str
-    storage_reason: str
-    header_lines: bytes
-    request_causes: bytes
-
-    @classmethod
-    def from_bytes(cls, data: bytes) -> Report:
-        """Decode the payload of a REPORT event."""
-        reader = PackedReader(data)
-        numbers = reader.read_integers(len(cls._fields) - 4)
-        reasons = reader.read_bytes().decode("ascii"), reader.read_bytes().decode("ascii")
-        return cls._make((*numbers, *reasons, reader.read_bytes(), reader.read_bytes()))
-
-    @property
-    def cache_reason(self) -> str:
-        """Why the response was not stored, or else why the request was not a hit."""
-        return self.forward_reason if self.is_stored else self.storage_reason
-
-    @property
-    def causes(self) -> tuple[str, ...]:
-        """The headers and cookies that have prevented a hit, or storing the response."""
-        return list_causes(self.cache_reason, self.request_causes, self.header_lines)
-
-
 class EngineFetches:
     """The settings and reports of one engine's fetches."""
 
@@ -89,25 +63,25 @@ class EngineFetches:
         self._upstreams = upstreams
         self._engine = upstreams.engine
         self.queries = Queries(upstreams.engine)
-        self.queries.register("invalidation-failed", _log_failed_invalidation)
-        self.queries.register("digest-mismatch", _log_digest_mismatch)
-        self.queries.register("slices-interrupted", _log_interrupted_slices)
+        self.queries.register(topics.INVALIDATION_FAILED, _log_failed_invalidation)
+        self.queries.register(topics.DIGEST_MISMATCH, _log_digest_mismatch)
+        self.queries.register(topics.SLICES_INTERRUPTED, _log_interrupted_slices)
         self.background = BackgroundFetches(upstreams.engine)
-        self.queries.register("download", self.background.receive_download)
+        self.queries.register(topics.DOWNLOAD, self.background.receive_download)
         self._get_sites = get_sites
         self._decisions = decisions
         self._costs = costs
-        # Each reload publishes all open sites on the event loop, and encoding takes 0.2 ms each.
-        self._encoded = weakref.WeakKeyDictionary["Site", bytes]()
+        # Each reload publishes all open sites on the event loop, so their encodings are kept.
+        self._encoded = weakref.WeakKeyDictionary["Site", "Encoded[OpenedSite]"]()
         self._encoded_inputs: object = None
         self._on_response: Callable[[RequestEvent, int], None] | None = None
         self.queries.register(
-            "span", functools.partial(record_span, lambda n: upstreams.pools[n].title)
+            topics.SPAN, functools.partial(record_span, lambda n: upstreams.pools[n].title)
         )
-        self.queries.register("fetch", self._record_report)
-        self.queries.register("response", self._record_local_response)
-        self.queries.register("fetch-failed", self._record_failure)
-        self.queries.register("step-failed", _log_failed_step)
+        self.queries.register(topics.FETCH, self._record_report)
+        self.queries.register(topics.RESPONSE, self._record_local_response)
+        self.queries.register(topics.FETCH_FAILED, self._record_failure)
+        self.queries.register(topics.STEP_FAILED, _log_failed_step)
 
     def watch_responses(self, listener: Callable[[RequestEvent, int], None]) -> None:
         """Set the callback for the request and outcome of each miss that the engine samples."""
@@ -119,7 +93,7 @@ class EngineFetches:
 
     def count_background(self) -> int:
         """Return the number of background revalidations and streaming fills in the engine."""
-        return max(0, self._engine.control(Control.COUNT_BACKGROUND))
+        return calls.count_background(self._engine) or 0
 
     # ---------------------------------------------------------- publishing
 
@@ -130,9 +104,9 @@ class EngineFetches:
             self._encoded.clear()
         self._encoded_inputs = inputs
         if (encoded := self._encoded.get(site)) is None:
-            members = build_fetch_settings(site, settings).values()
-            encoded = self._encoded[site] = encode((list(site.rules.hosts), *members))
-        if self._engine.control(Control.SET_FETCH_SETTINGS, encoded) < 0:
+            opened = OpenedSite(site.rules.hosts, build_fetch_settings(site, settings))
+            encoded = self._encoded[site] = encode(opened)
+        if not calls.set_fetch_settings(self._engine, encoded):
             _log.error(
                 "cannot publish the fetch settings of a site", extra={"site": site.rules.title}
             )
@@ -151,46 +125,46 @@ class EngineFetches:
         else:
             self._upstreams.handle_event(event)
 
-    def _record_report(self, query: Query) -> None:
-        event, report = query.request, Report.from_bytes(query.payload)
+    def _record_report(self, query: Query[OriginFetch]) -> None:
+        event, report = query.request, query.payload
         if (site := self._get_sites().find(event.authority)) is not None:
             self._record_fetch(site, event, report)
             if not report.is_background:
-                self._record_response(event, report.status, report.outcome, report.cache_reason)
+                self._record_response(event, report.status, report.outcome, _find_reason(report))
                 self._costs.record_miss(
-                    event.key, report.origin_status, is_cacheable=bool(report.is_stored)
+                    event.key, report.origin_status, is_cacheable=report.is_stored
                 )
 
-    def _record_fetch(self, site: Site, event: RequestEvent, report: Report) -> None:
-        key, status, is_stored = event.key, report.origin_status, bool(report.is_stored)
+    def _record_fetch(self, site: Site, event: RequestEvent, report: OriginFetch) -> None:
+        key, status, is_stored = event.key, report.origin_status, report.is_stored
         pool, latency_ms = self._upstreams.pools[report.origin], report.first_byte_us // 1_000
         action = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
         action = action if is_stored else "NOT-STORED"
-        site.decisions.record(
-            key, action, report.storage_reason, status, pool.settings.url, report.causes
-        )
+        causes = list_causes(_find_reason(report), report.request_causes, report.header_lines)
+        reason = report.storage_reason.decode("ascii")
+        site.decisions.record(key, action, reason, status, pool.settings.url, causes)
         self._costs.record(key, latency_ms, is_cacheable=is_stored, count=report.weight)
         headers = Headers.from_bytes(report.header_lines)
         for origins in site.origins.sets:
             origins.check_clock(pool, headers)
 
-    def _record_local_response(self, query: Query) -> None:
+    def _record_local_response(self, query: Query[LocalResponse]) -> None:
         """Record a cached, synthetic or peer's response."""
-        reader = PackedReader(query.payload)
-        _, status, outcome = reader.read_integers(3)
-        self._record_response(query.request, status, outcome, reader.read_bytes().decode("ascii"))
+        response = query.payload
+        reason = response.reason.decode("ascii")
+        self._record_response(query.request, response.status, response.outcome, reason)
 
     def _record_response(self, event: RequestEvent, status: int, outcome: int, reason: str) -> None:
         self._decisions.record(event.key, WORDS[outcome].decode("ascii"), reason, status)
         if self._on_response is not None:
             self._on_response(event, outcome)
 
-    def _record_failure(self, query: Query) -> None:
-        reader, event = PackedReader(query.payload), query.request
-        weight, number, index, status = reader.read_integers(4)
-        reason, site = reader.read_bytes().decode("ascii"), self._get_sites().find(event.authority)
+    def _record_failure(self, query: Query[FetchFailure]) -> None:
+        failure, event = query.payload, query.request
+        index, status, weight = failure.member_index, failure.status, failure.weight
+        reason, site = failure.reason.decode("ascii"), self._get_sites().find(event.authority)
         for origins in site.origins.sets if site else ():
-            if origins.native.number == number and origins.members:
+            if origins.native.number == failure.origin_set and origins.members:
                 url = origins.members[index].pool.settings.url
                 action = "FELL-BACK" if status else "FAILED"
                 self._decisions.record(event.key, action, reason, status, url)
@@ -201,62 +175,50 @@ class EngineFetches:
                 return
 
 
-def _log_failed_step(query: Query) -> None:
+def _find_reason(report: OriginFetch) -> str:
+    """Return why the response was not stored, or else why the request was not a hit."""
+    return (report.forward_reason if report.is_stored else report.storage_reason).decode("ascii")
+
+
+def _log_failed_step(query: Query[None]) -> None:
     method, target = query.request.method, query.request.target
     _log.info("headers too large to process", extra={"method": method, "target": target})
 
 
-def _log_failed_invalidation(query: Query) -> None:
+def _log_failed_invalidation(query: Query[bytes]) -> None:
     _log.error("cannot write an invalidation to disk", extra={"reason": query.payload.decode()})
 
 
-def _log_interrupted_slices(query: Query) -> None:
+def _log_interrupted_slices(query: Query[bytes]) -> None:
     _log.info("sliced response interrupted", extra={"reason": query.payload.decode()})
 
 
-def _log_digest_mismatch(query: Query) -> None:
+def _log_digest_mismatch(query: Query[bytes]) -> None:
     algorithm = query.payload.decode().replace("_", "-")
     _log.warning("response not cached because of a digest mismatch", extra={"algorithm": algorithm})
 
 
-def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object]:
-    """Return the members of `FetchSettings` in zig/src/rules/fetch_settings.zig, in order."""
-    policy = site.policy
+def build_fetch_settings(site: Site, settings: EdgeSettings) -> FetchSettings:
+    """Return what the engine needs besides a site's rules to fetch for it."""
     routes = zip(site.origins.sets, site.rules.config.origin_sets, strict=True)
-    return {
-        "routes": [(origins.native.number, config.origin_host or "") for origins, config in routes],
-        "policy": tuple(
-            _to_encodable(value, is_optional=value is policy.heuristic) for value in policy.native
-        ),
-        "rules_digest": policy.rules_digest,
-        "peer_digest": policy.rules_digest + SiteIdentity.of(site.rules.config).digest,
-        "is_cluster_wide": site.rules.config.peer_scope == "cluster",
-        "edited_names": site.rules.edited_patterns,
-        "collapse_wait_ms": settings.limits.collapse_wait_ms,
-        "trace_every": [recorder.every] if (recorder := get_recorder()) else [],
-        "vary_names_max": policy.vary_names_max,
-        "variants_max": policy.variants_max,
-        "image_wait_ms": site.rules.config.images.wait_ms,
-        "image_timeout_ms": site.rules.config.images.timeout_ms,
-        "tunnels_max": settings.listen.tunnels_max,
-        "tunnel_idle_ms": settings.listen.tunnel_idle_timeout_ms,
-        "revalidates_on_other_etag": policy.revalidates_on_other_etag,
-        "cdn_id": site.cdn_id,
-        "is_behind_proxies": bool(settings.trusted_proxies),
-        "has_adaptive_ttl": policy.has_adaptive_ttl,
-        "has_staleness_budget": site.has_staleness_budget,
-        "stale_reply_ms": STALE_REPLY_MS,
-        "has_checks": site.has_checks,
-        "slice_bytes": policy.slice_bytes,
-        "combines_without_validator": policy.combines_without_validator,
-        "fills_max": settings.limits.fills_max,
-        "background_slots": settings.limits.background_max,
-    }
-
-
-def _to_encodable(value: object, *, is_optional: bool) -> object:
-    if is_optional:
-        return [] if value is None else [value]
-    if isinstance(value, frozenset):
-        return sorted(value)
-    return list(value) if isinstance(value, tuple) else value
+    return FetchSettings(
+        routes=[
+            OriginRoute(each.native.number, config.origin_host or "") for each, config in routes
+        ],
+        policy=site.policy,
+        rules_digest=site.rules_digest,
+        peer_digest=site.rules_digest + SiteIdentity.of(site.rules.config).digest,
+        edited_names=site.rules.edited_patterns,
+        collapse_wait_ms=settings.limits.collapse_wait_ms,
+        trace_every=recorder.every if (recorder := get_recorder()) else None,
+        tunnels_max=settings.listen.tunnels_max,
+        tunnel_idle_ms=settings.listen.tunnel_idle_timeout_ms,
+        cdn_id=site.cdn_id,
+        is_behind_proxies=bool(settings.trusted_proxies),
+        has_adaptive_ttl=site.has_adaptive_ttl,
+        has_staleness_budget=site.has_staleness_budget,
+        stale_reply_ms=STALE_REPLY_MS,
+        has_checks=site.has_checks,
+        fills_max=settings.limits.fills_max,
+        background_slots=settings.limits.background_max,
+    )

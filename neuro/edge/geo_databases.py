@@ -10,9 +10,10 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls
+from neuro.abi.records import GeoKind
 from neuro.config.revision import make_config_error
 from neuro.config.sites.conditions import GEO_SETTINGS
-from neuro.engine.abi_constants import Control
 from neuro.errors import ConfigError
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, wait_until
@@ -90,7 +91,8 @@ class GeoDatabases(Service):
             data = await asyncio.to_thread(_read_unless_too_large, file)
         except OSError as error:
             raise make_config_error(f"{setting}: cannot read `{file}`: {error.strerror}") from error
-        if self._engine.control(Control.SET_GEO_DATABASE, data, list(GEO_SETTINGS).index(key)) < 0:
+        kind = GeoKind.COUNTRY if key == "countries" else GeoKind.ASN
+        if not calls.set_geo_database(self._engine, kind, data):
             raise make_config_error(
                 f"{setting}: invalid file `{file}`: expected an uncompressed MaxMind DB (.mmdb) "
                 f"of at most {FILE_BYTES_MAX >> 20} MiB, with data for `{key}`"

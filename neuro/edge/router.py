@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, Literal
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls, topics
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import OBJECT_PATH
 from neuro.engine.http.headers import Headers
@@ -45,7 +45,7 @@ class Router:
         get_unready_reasons: Callable[[], Sequence[str]] | None,
     ) -> None:
         """Create the router. Without `get_unready_reasons`, it serves no readiness checks."""
-        self._control = engine.control
+        self._engine = engine
         self._get_sites = get_sites
         self._clock = clock
         self._get_unready_reasons = get_unready_reasons
@@ -54,8 +54,8 @@ class Router:
         self._acme_challenges: dict[bytes, bytes] = {}  # Key authorizations by request target.
         self._has_warned = False
         # These are the messages of zig/src/fetch/routing.zig.
-        queries.register("open-site", self._open_site)
-        queries.register("untrusted-proxy", lambda query: self._warn_of_proxy(query.request))
+        queries.register(topics.OPEN_SITE, self._open_site)
+        queries.register(topics.UNTRUSTED_PROXY, lambda query: self._warn_of_proxy(query.request))
 
     def register(self, endpoint: Literal["object-api", "purge", "peer"], handler: Handler) -> None:
         """Set the handler of an endpoint. The object API also gets the object requests of peers."""
@@ -64,17 +64,18 @@ class Router:
     def set_purge_methods(self, methods: Collection[bytes]) -> None:
         """Select which of PURGE and BAN are purges, and do not reach an origin."""
         self._purge_methods = methods
-        bits = (b"PURGE" in methods) | (b"BAN" in methods) << 1  # `Routing` in abi_types.zig
-        self._control(Control.SET_ROUTING, number=bits)
+        calls.set_routing(
+            self._engine, handles_purge=b"PURGE" in methods, handles_ban=b"BAN" in methods
+        )
 
     def serve_acme_challenges(self, by_token: Mapping[bytes, bytes]) -> None:
         """Replace the key authorizations that are served for ACME HTTP-01 challenges."""
         pending = {_ACME_PATH + token: text for token, text in by_token.items()}
         for target in pending.keys() ^ self._acme_challenges.keys():
-            self._control(Control.SET_ACME_TARGET, target, number=target in pending)
+            calls.set_acme_target(self._engine, target, is_pending=target in pending)
         self._acme_challenges = pending
 
-    def _open_site(self, query: Query) -> None:
+    def _open_site(self, query: Query[None]) -> None:
         try:
             self._get_sites().find(query.request.authority)
         finally:

@@ -13,6 +13,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.abi import calls
+from neuro.abi.constants import HistoryPart
 from neuro.edge.displayed_prefetches import DisplayedPrefetches
 from neuro.edge.engine_fetches import EngineFetches
 from neuro.edge.geo_databases import GeoDatabases
@@ -25,6 +27,7 @@ from neuro.edge.origins.url_origin_stats import OriginCosts
 from neuro.edge.peers.service import PeerService
 from neuro.edge.router import Router
 from neuro.edge.sites.cache_decision_log import DecisionLog
+from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.edge.sites.challenge_page import derive_keys
 from neuro.edge.sites.site import Site
 from neuro.edge.sites.site_identity import SiteIdFile
@@ -32,7 +35,6 @@ from neuro.edge.sites.site_origins import SiteOrigins
 from neuro.edge.sites.site_policy_builder import make_policy
 from neuro.edge.sites.site_table import SiteTable
 from neuro.edge.sites.stale_rules import StaleRules
-from neuro.engine.abi_constants import Control, HistoryPart
 from neuro.engine.access_log import AccessLogWriter
 from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
@@ -88,7 +90,7 @@ def _make_engine(
 def _install_startup_key(engine: native.Engine) -> bytes:
     """Return the key that signs until the node has stored keys, or has those of its cluster."""
     key = secrets.token_bytes()
-    engine.control(Control.SET_CHALLENGE_KEYS, derive_keys([key]))
+    calls.set_challenge_keys(engine, derive_keys([key]))
     return key
 
 
@@ -127,7 +129,7 @@ class EdgeService(Service):
         self.queries = self.fetches.queries
         self._slot_queries = SlotQueries(self.queries, self.upstreams, self._find_site_title)
         self.router = Router(engine, self.queries, self.get_sites, clock, get_unready_reasons)
-        self.access = AccessFeed(engine.poll_access, partial(engine.control, Control.SATURATED_FOR))
+        self.access = AccessFeed(engine.poll_access, lambda: calls.find_saturated_ms(engine) or 0)
         self.log_writer = AccessLogWriter(engine)
         self.peers: PeerService | None = None
         """None without a cluster."""
@@ -184,7 +186,7 @@ class EdgeService(Service):
         """
         self._first_key = self._first_key or keys[0]
         kept = [self._startup_key] if self._first_key in keys else []
-        self.engine.control(Control.SET_CHALLENGE_KEYS, derive_keys([*keys, *kept]))
+        calls.set_challenge_keys(self.engine, derive_keys([*keys, *kept]))
 
     def enable_peer_sharing(self, parts: PeerServiceParts) -> PeerService:
         """Fetch misses from peers and serve objects to them. Call before creating features."""
@@ -372,7 +374,7 @@ class EdgeService(Service):
         """Activate a compiled site table. Cannot fail."""
         self._health.configure(settings.sites)
         self._resize_pools(settings)
-        self.engine.control(Control.SET_LOCAL_ALIAS, table.local_alias)
+        calls.set_local_alias(self.engine, table.local_alias)
         self.engine.set_sites(table.encode(self._text_every))
         self.sites, self.settings, self._checked = table, settings, table
         if table.has_changed_sites:
@@ -426,6 +428,7 @@ class EdgeService(Service):
         handler = Site(
             rules=rules,
             policy=make_policy(site, rules),
+            rules_digest=digest_rules(site, rules.config),
             origins=origins,
             decisions=self.decisions,
             stale_rules=StaleRules(rules.config.stale, site.outdated_one_in),

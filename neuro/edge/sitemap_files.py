@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from urllib.parse import urljoin
 
+from neuro.abi.records import FetchOutcome
 from neuro.edge.browser_headers import OWN_AGENT
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.edge.parsing.sitemap_listing import (
@@ -16,7 +17,7 @@ from neuro.edge.parsing.sitemap_listing import (
     Url,
     split_url,
 )
-from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
+from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchResult
 from neuro.engine.http.headers import Headers
 from neuro.util.url_encoding import encode_url
 from neuro.util.worker_process import WorkerUnavailable

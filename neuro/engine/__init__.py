@@ -2,7 +2,7 @@
 
 From Python to the engine and back:
 
-1. `settings` configures the engine, and `abi_constants` encodes the messages to and from it.
+1. `settings` configures the engine, and `neuro.abi` has its generated functions and messages.
 2. `event_dispatcher` reads its events. It passes on `queries`, and the requests for the node's own
    endpoints.
 3. Each such request is a `client_exchange`. `request_handler_wrapper` guarantees it one response,

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.abi_constants import Control, encode
+from neuro.abi import calls
+from neuro.abi.encoding import encode
+from neuro.abi.records import AccessLogSettings, LogFormat, LoggedClients, LogOptions
 from neuro.telemetry.access_records import SYNTHETIC_REASONS
 
 if TYPE_CHECKING:
@@ -29,10 +31,9 @@ class AccessLogWriter:
             OSError: The process is out of descriptors or memory, or the thread has been blocked
                 during many changes. The old settings stay in effect.
         """
-        files = [] if descriptor is None else [descriptor]
-        options = (config.access_clients, list(SYNTHETIC_REASONS))
-        settings = encode((files, config.access_format, has_tail, options))
-        if (code := self._engine.control(Control.SET_ACCESS_LOG, settings)) > 0:
+        options = LogOptions(LoggedClients(config.access_clients), SYNTHETIC_REASONS)
+        settings = AccessLogSettings(descriptor, LogFormat(config.access_format), has_tail, options)
+        if code := calls.set_access_log(self._engine, encode(settings)):
             raise OSError(code, os.strerror(code), config.access_file)
 
     def poll_tail(self) -> bytes:

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import struct
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi.constants import ACCESS
 from neuro.engine.cpu_budget import CpuBudget
 from neuro.util.service import Service
 from neuro.util.tasks import IDLE_S, Changes, find_tick_delay_s
@@ -26,8 +26,7 @@ if TYPE_CHECKING:
     from neuro.engine.work_budget import WorkBudget
     from neuro.telemetry.schemas.counters import SamplingStats
 
-RECORD_BYTES: Final = 64
-"""sizeof(nc_access); equal to `neuro.native.ACCESS_RECORD_BYTES`."""
+RECORD_BYTES: Final = ACCESS.size
 
 DRAIN_INTERVAL_S: Final = 0.1
 SAMPLING_INTERVAL_S: Final = 0.5
@@ -41,9 +40,9 @@ DRAIN_RECORDS_MAX: Final = 16_384
 QUEUE_RECORDS_MAX: Final = 262_144
 """Maximum unread records per subscriber: 16 MiB."""
 
-RECORD: Final = struct.Struct("=Q16sQQQIHBBQ")  # nc_access of zig/include/neurocache.h
-RECORD_HASH_OFFSET: Final = 8
-RECORD_FLAGS_OFFSET: Final = 55
+RECORD: Final = ACCESS.select(*ACCESS.fields, as_bytes=["hash"])
+RECORD_HASH_OFFSET: Final = ACCESS.fields["hash"].offset
+RECORD_FLAGS_OFFSET: Final = ACCESS.fields["flags"].offset
 _log = logging.getLogger("neuro.edge")
 
 

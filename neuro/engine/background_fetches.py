@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from enum import IntEnum
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.abi_constants import Control, PackedReader, encode
+from neuro.abi import calls, constants
+from neuro.abi.encoding import decode, encode
+from neuro.abi.readers import read_background_result
+from neuro.abi.records import BackgroundKind, BackgroundRequest, DownloadPart, FetchOutcome, Scheme
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -16,46 +18,35 @@ if TYPE_CHECKING:
     from neuro.engine.queries import Query
     from neuro.native import Engine
 
-Kind = Literal[
-    "fill", "prefetch", "refresh_ahead", "peer_copy", "check", "confirming_check", "download"
-]
-DOWNLOAD_BYTES_MAX: Final = 16 << 20
-"""Limit on a downloaded body in its content coding. Mirrors drivers/downloading.zig."""
+DOWNLOAD_BYTES_MAX: Final = constants.DOWNLOAD_BYTES_MAX
+"""Limit on a downloaded body in its content coding."""
 _US_PER_S: Final = 1_000_000
-
-
-class FetchOutcome(IntEnum):
-    """How a background fetch ended."""
-
-    SKIPPED = 0
-    """No request was sent: it is unnecessary, already in progress, or over the site's limit."""
-    FAILED = 1
-    STORED = 2
-    REVALIDATED = 3
-    DOWNLOADED = 4
 
 
 class FetchResult(NamedTuple):
     """The result of a background fetch, once its body is complete."""
 
-    outcome: int = FetchOutcome.SKIPPED
+    outcome: FetchOutcome = FetchOutcome.SKIPPED
+    """`SKIPPED` means that no request was sent: it is unnecessary, already in progress, or over the
+    site's limit.
+    """
     status: int = 0
     """The status of the response, or 0 if there was none."""
     retry_after_s: int = 0
     first_byte_us: int = 0
-    was_awaited: int = False
+    was_awaited: bool = False
     """Whether a client was waiting for the response when it arrived."""
     body_bytes: int = 0
     handle: int = 0
     """Slab handle of the stored or revalidated object."""
-    is_withdrawn: int = False
+    is_withdrawn: bool = False
     """Whether a check has found the page gone, moved or private, and has removed its copies.
 
     A check that fails with status 200 but without this flag could not store a public page: the
     cache is full, a purge has intervened, or the body was incomplete or empty. After a refusal such
     as 403, only a `confirming_check` removes the copies.
     """
-    is_empty: int = False
+    is_empty: bool = False
     """Whether an empty 200 was discarded, because the stored response has content.
 
     This happens only on sites with checks. A `confirming_check` stores such a response.
@@ -86,7 +77,7 @@ class BackgroundFetches:
 
     def start(
         self,
-        kind: Kind,
+        kind: BackgroundKind,
         request: RequestInfo,
         headers: Iterable[tuple[bytes, bytes]],
         *,
@@ -101,27 +92,38 @@ class BackgroundFetches:
         """
         lines = b"".join(b"%b: %b\r\n" % header for header in headers)
         head = b"GET %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (request.target, request.authority, lines)
-        number, command = next(self._ids), encode((kind, request.scheme, key, head, skipped_tags))
+        command = BackgroundRequest(kind, Scheme(request.scheme.decode()), key, head, skipped_tags)
+        number = next(self._ids)
         result: asyncio.Future[FetchResult] = asyncio.get_running_loop().create_future()
-        if self._engine.control(Control.START_BACKGROUND, command, number=number) < 0:
+        if not calls.start_background(self._engine, number, encode(command)):
             result.set_result(FetchResult())
         else:
             self._pending[number] = result
         return result
 
-    def receive_download(self, query: Query) -> None:
+    def receive_download(self, query: Query[DownloadPart]) -> None:
         """Keep the header lines of a response, or the next part of a downloaded body."""
-        reader = PackedReader(query.payload)
-        [number] = reader.read_integers(1)
-        self._downloads.setdefault(number, []).append(reader.remainder())
+        self._downloads.setdefault(query.payload.fetch_id, []).append(query.payload.bytes)
 
     def handle_result(self, number: int, payload: bytes) -> None:
         """Complete the future of the fetch with this ID."""
         header_lines, *parts = self._downloads.pop(number, [b""])
-        if not (result := self._pending.pop(number)).cancelled():
-            reader = PackedReader(payload)
-            numbers = reader.read_integers(FetchResult._fields.index("location"))
-            location = reader.read_bytes()
-            reason = reader.read_bytes().decode("ascii")
-            body = b"".join(parts)
-            result.set_result(FetchResult._make((*numbers, location, reason, header_lines, body)))
+        if (future := self._pending.pop(number)).cancelled():
+            return
+        reported = read_background_result(decode(payload))
+        result = FetchResult(
+            outcome=reported.outcome,
+            status=reported.status,
+            retry_after_s=reported.retry_after_s,
+            first_byte_us=reported.first_byte_us,
+            was_awaited=reported.was_awaited,
+            body_bytes=reported.body_bytes,
+            handle=reported.handle,
+            is_withdrawn=reported.is_withdrawn,
+            is_empty=reported.is_empty,
+            location=reported.location,
+            reason=reported.reason.value if reported.reason else "",
+            header_lines=header_lines,
+            body=b"".join(parts),
+        )
+        future.set_result(result)

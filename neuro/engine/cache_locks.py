@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls
 
 if TYPE_CHECKING:
     from neuro.native import Engine
@@ -18,9 +18,8 @@ class CacheLocks:
 
     def uncacheable_for_ms(self, key: bytes) -> int:
         """Return how much longer requests for this key are not collapsed."""
-        return max(0, self._engine.control(Control.UNCACHEABLE_FOR, key))
+        return calls.find_uncacheable_ms(self._engine, key) or 0
 
     def waiting(self, key: bytes) -> int | None:
         """Return how many requests wait for the fetch of this key, or None if there is none."""
-        count = self._engine.control(Control.COUNT_WAITERS, key)
-        return None if count < 0 else count
+        return calls.count_waiters(self._engine, key)

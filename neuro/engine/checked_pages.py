@@ -6,34 +6,22 @@ node.
 
 from __future__ import annotations
 
-import struct
-from enum import IntEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
-from neuro.engine.abi_constants import Control, encode
+from neuro.abi import calls
+from neuro.abi.constants import CHECKED_PAGE, CheckedPageFlag
+from neuro.abi.records import CheckedCutoffs, CheckedUpdate, ExpiryDecision
 from neuro.engine.cache.key import primary_of
 
 if TYPE_CHECKING:
     from neuro.native import Engine
 
 HASH_BYTES: Final = 8
-PAGE_RECORD: Final = struct.Struct(f"<{HASH_BYTES}sQII")
+PAGE_RECORD: Final = CHECKED_PAGE.select(*CHECKED_PAGE.fields, as_bytes=["key_hash"])
 """The start of a key's hash, its cutoff, its checked variant, and flags."""
 _EPOCH_S: Final = -1e9
 """The monotonic time of 0 ms. A cutoff that has survived a reboot precedes the clock's own zero."""
-
-
-class Decision(IntEnum):
-    """How the engine responds with a copy that is expired or outdated."""
-
-    SERVE = 0
-    """It serves the copy at once, and revalidates it in the background."""
-    WAIT = 1
-    WAIT_IF_FEW = 2
-    """The client waits, unless two others already wait for outdated pages of the site."""
-    BUDGET = 3
-    """The staleness budget decides."""
 
 
 class CheckedList(NamedTuple):
@@ -94,15 +82,15 @@ def encode_page(
         is_swept: Whether sweeps check it. Otherwise crawlers get it even if it is outdated.
         is_queued: Whether a check will replace its outdated copies.
     """
-    flags = (
-        is_ttl_final is not None,
-        is_ttl_final,
-        is_stable,
-        is_swept,
-        is_queued,
-        variant is not None,
-    )
-    bits = sum(1 << position for position, flag in enumerate(flags) if flag)
+    flags = {
+        CheckedPageFlag.IS_TTL_KNOWN: is_ttl_final is not None,
+        CheckedPageFlag.IS_TTL_FINAL: is_ttl_final,
+        CheckedPageFlag.IS_STABLE: is_stable,
+        CheckedPageFlag.IS_SWEPT: is_swept,
+        CheckedPageFlag.IS_QUEUED: is_queued,
+        CheckedPageFlag.IS_VARIANT_KNOWN: variant is not None,
+    }
+    bits = sum(flag for flag, is_set in flags.items() if is_set)
     return PAGE_RECORD.pack(key_hash, cutoff_ms, variant or 0, bits)
 
 
@@ -114,26 +102,33 @@ class CheckedPages:
 
     def set_list(self, site_id: int, checked: CheckedList, now_ms: int) -> None:
         """Replace the list of a site. `now_ms` is the present time of its watcher."""
-        message = encode((now_ms, *checked[:-1]))
-        self._engine.control(Control.SET_CHECKED_PAGES, message, number=site_id)
+        cutoffs = CheckedCutoffs(
+            checked_until_ms=checked.checked_until_ms,
+            pages_cutoff_ms=checked.pages_cutoff_ms,
+            files_cutoff_ms=checked.files_cutoff_ms,
+            age_s_max=checked.age_s_max,
+            is_ttl_mostly_final=checked.is_ttl_mostly_final,
+            serves_crawlers=checked.serves_crawlers,
+        )
+        update = CheckedUpdate(now_ms, cutoffs, checked.pages, checked.is_partial)
+        calls.set_checked_pages(self._engine, site_id, update)
 
     def remove_list(self, site_id: int) -> None:
         """Remove the list and the cutoffs of a site."""
-        self._engine.control(Control.SET_CHECKED_PAGES, number=site_id)
+        calls.set_checked_pages(self._engine, site_id, None)
 
     def is_outdated(self, key: bytes) -> bool:
         """Whether the response at a primary or variant key predates its cutoff."""
-        return self._engine.control(Control.IS_OUTDATED, key) == 1
+        return bool(calls.is_outdated(self._engine, key))
 
-    def decide(self, key: bytes, at_s: float) -> Decision:
+    def decide(self, key: bytes, at_s: float) -> ExpiryDecision:
         """Return the decision for a person who requests an expired response at a Unix time."""
-        result = self._engine.control(Control.DECIDE_ON_EXPIRED, key, number=int(at_s))
-        return Decision.WAIT if result < 0 else Decision(result)
+        return calls.decide_on_expired(self._engine, key, int(at_s)) or ExpiryDecision.WAIT
 
     def count_served(self) -> int:
         """Return the number of expired responses that the lists have allowed."""
-        return max(0, self._engine.control(Control.COUNT_CHECKED_VIEWS))
+        return calls.count_checked_views(self._engine) or 0
 
     def sum_saved_us(self) -> int:
         """Return the time that the fetches of those responses had taken."""
-        return max(0, self._engine.control(Control.SUM_CHECKED_FETCH_US))
+        return calls.sum_checked_fetch_us(self._engine) or 0

@@ -14,7 +14,7 @@ import enum
 from collections import deque
 from typing import TYPE_CHECKING
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls
 from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError
 
@@ -274,7 +274,7 @@ class ClientExchange:
         more: bool = False,
     ) -> None:
         self._require_present()
-        self._engine.control(Control.SET_LOG_REASON, self.reason.encode(), self.request.request)
+        calls.set_log_reason(self._engine, self.request.request, self.reason)
         self.sent = (status, outcome)
         self._check(
             self._engine.respond(

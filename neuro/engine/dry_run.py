@@ -2,53 +2,27 @@
 
 from __future__ import annotations
 
-from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls
+from neuro.abi.records import DryRunLookup, DryRunQuery, DryRunResult, Handler, Plan, PlanAction
 from neuro.engine.cache import CacheRequest
+from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import Location, RequestInfo
-from neuro.native import call_caching_rule
 from neuro.telemetry.access_records import SYNTHETIC_REASONS
 
 if TYPE_CHECKING:
-    from neuro.engine.http.headers import Headers
     from neuro.native import Engine
 
 
-class Action(StrEnum):
-    """`Action` in zig/src/http/caching/request_plan.zig."""
-
-    SERVE_FRESH = "serve-fresh"
-    SERVE_STALE = "serve-stale"
-    SERVE_AND_REVALIDATE = "serve-and-revalidate"
-    REVALIDATE = "revalidate"
-    FETCH = "fetch"
-    REJECT = "reject"
-
-    @property
-    def serves(self) -> bool:
-        """Whether the client gets the stored response without waiting for the origin."""
-        return self.startswith("serve")
-
-
-class Plan(NamedTuple):
-    """The cache's decision for one request.
-
-    Attributes:
-        forward: The `fwd` parameter of Cache-Status, if the request goes to the origin.
-        reason: A code of `neuro.features.explain.reason_codes`.
-        may_collapse: Whether other requests may wait for this one.
-    """
-
-    action: Action
-    forward: str
-    reason: str
-    may_collapse: bool
+SERVING_ACTIONS: Final = frozenset(
+    (PlanAction.SERVE_FRESH, PlanAction.SERVE_STALE, PlanAction.SERVE_AND_REVALIDATE)
+)
+"""With these, the client gets the stored response without waiting for the origin."""
 
 
 class Lookup(NamedTuple):
-    """The members of `Result` in zig/src/fetch/dry_run.zig, which documents them."""
+    """The state of the cache for a request. zig/src/fetch/dry_run.zig documents the fields."""
 
     request: CacheRequest
     handle: int | None
@@ -78,7 +52,7 @@ class DryRun(NamedTuple):
         lookup: The state of the cache, for any handler. None unless the site is open.
     """
 
-    handler: Literal["rejection", "rule", "control-plane", "cache"]
+    handler: Handler
     status: int
     reason: str
     is_miss: bool
@@ -96,45 +70,50 @@ def dry_run(engine: Engine, request: RequestInfo, headers: Headers) -> DryRun:
         headers: A Host header replaces the authority of `request`.
     """
     if (result := _run(engine, request, headers)) is None:
-        return DryRun("rejection", 503, "failure", False, request, None)
-    handler, status, rule_reason, is_miss, identity, lookup = result
-    if identity is None:
-        return DryRun(handler, status, "bad-request", is_miss, request, None)
-    scheme, authority, target, key, client, is_relayed, is_object_api, country, asn = identity
+        return DryRun(Handler.REJECTION, 503, "failure", False, request, None)
+    if (identity := result.request) is None:
+        return DryRun(result.handler, result.status, "bad-request", result.is_miss, request, None)
+    country = identity.country.to_bytes(2).decode("latin-1") if identity.country else ""
     identified = RequestInfo(
         method=request.method,
-        target=target,
-        authority=authority,
-        key=key,
-        client_address=client.decode("ascii"),
-        scheme=scheme,
-        is_relayed=is_relayed,
-        is_object_api=is_object_api,
-        location=Location(country.to_bytes(2).decode("latin-1") if country else "", asn),
+        target=identity.target,
+        authority=identity.authority,
+        key=identity.key,
+        client_address=identity.client_address.decode("ascii"),
+        scheme=identity.scheme,
+        is_relayed=identity.is_relayed,
+        is_object_api=identity.is_object_api,
+        location=Location(country, identity.asn),
     )
-    reason = SYNTHETIC_REASONS[rule_reason] if handler == "rule" else ""
-    return DryRun(handler, status, reason, is_miss, identified, lookup and _read_lookup(lookup))
+    reason = SYNTHETIC_REASONS[result.rule_reason] if result.handler is Handler.RULE else ""
+    lookup = None if result.lookup is None else _convert_lookup(result.lookup)
+    return DryRun(result.handler, result.status, reason, result.is_miss, identified, lookup)
 
 
 def peek(engine: Engine, request: RequestInfo, headers: Headers) -> Peek | None:
     """Like `dry_run`, but return only the state of the cache, or None unless the site is open."""
-    if (result := _run(engine, request, headers)) is None or result[-1] is None:
+    if (result := _run(engine, request, headers)) is None or result.lookup is None:
         return None
-    _, _, handle, _, (action, _, _, may_collapse), *_ = result[-1]
-    return Peek(handle or 0, action.startswith("serve"), may_collapse)
+    plan = result.lookup.plan
+    return Peek(result.lookup.object or 0, plan.action in SERVING_ACTIONS, plan.may_collapse)
 
 
-def _run(engine: Engine, request: RequestInfo, headers: Headers) -> Any:
-    if (address := engine.control(Control.PREPARE_DRY_RUN)) < 0:
-        return None
+def _run(engine: Engine, request: RequestInfo, headers: Headers) -> DryRunResult | None:
     host = b"" if b"host" in headers else b"Host: %b\r\n" % request.authority
     lines = host + headers.to_bytes()
     head = b"%b %b HTTP/1.1\r\n%b\r\n" % (request.method, request.target, lines)
     client = request.client_address.partition("%")[0].encode("ascii")  # Without an IPv6 zone.
-    return call_caching_rule("dry_run", address, (head, client, request.scheme == b"https"))
+    return calls.dry_run(engine, DryRunQuery(head, client, has_tls=request.scheme == b"https"))
 
 
-def _read_lookup(members: Any) -> Lookup:
-    request, is_image, handle, marker_handle, (action, *plan), *rest = members
-    request = CacheRequest.from_native(request, is_image=is_image)
-    return Lookup(request, handle, marker_handle, Plan(Action(action), *plan), *rest)
+def _convert_lookup(found: DryRunLookup) -> Lookup:
+    return Lookup(
+        request=CacheRequest.from_native(found.request, is_image=found.is_image),
+        handle=found.object,
+        marker_handle=found.marker,
+        plan=found.plan,
+        status=found.status,
+        bypasses_cache=found.bypasses_cache,
+        may_use_budget=found.may_use_budget,
+        validators=Headers(found.validators),
+    )

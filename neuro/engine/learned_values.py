@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import struct
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from neuro.engine.abi_constants import Control, encode
+from neuro.abi import calls
+from neuro.abi.encoding import encode
+from neuro.abi.records import HitCount, ImageList
 
 if TYPE_CHECKING:
     from neuro.native import Engine
-
-_UNIX_TIME: Final = struct.Struct("=I")
 
 
 class LearnedValues:
@@ -23,23 +22,22 @@ class LearnedValues:
 
     def set_hit_count(self, key: bytes, hits: int, since_s: float, expires_s: float) -> None:
         """Set an object's hits in the lifetime that ends at `expires_s`. 0 removes the entry."""
-        value = encode((int(expires_s), hits, int(since_s * 1_000))) if hits else b""
-        self._engine.control(Control.SET_HIT_COUNT, key + value, number=len(key))
+        count = HitCount(int(expires_s), hits, int(since_s * 1_000)) if hits else None
+        calls.set_hit_count(self._engine, key, count)
 
     def discard_page_files(self) -> None:
         """Discard the engine's image lists and rule files, also those that are on their way."""
         self.rule_file_version += 1
-        self._engine.control(Control.RESET_PAGE_FILES, number=self.rule_file_version)
+        calls.reset_page_files(self._engine, self.rule_file_version)
 
-    def set_image_list(self, page_hash: int, content: bytes) -> None:
-        """Set the images that the page with this hash of its own key names. Empty removes them."""
-        self._engine.control(Control.SET_IMAGE_LIST, content, number=page_hash)
+    def set_image_list(self, page_hash: int, images: ImageList) -> None:
+        """Set the images that the page with this hash of its own key preloads."""
+        calls.set_image_list(self._engine, page_hash, encode(images) if images.links else None)
 
     def set_prefetch_budget(self, visitor_id: int, full_at_s: float) -> None:
         """Set the Unix time at which a visitor's budget for unused prefetches is full again."""
-        value = _UNIX_TIME.pack(int(full_at_s))
-        self._engine.control(Control.SET_PREFETCH_BUDGET, value, number=visitor_id)
+        calls.set_prefetch_budget(self._engine, visitor_id, int(full_at_s))
 
     def count_demand_fetches(self) -> int:
         """Return the number of origin requests for the cache that were not prefetches."""
-        return max(0, self._engine.control(Control.COUNT_DEMAND_FETCHES))
+        return calls.count_demand_fetches(self._engine) or 0

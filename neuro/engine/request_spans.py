@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.abi_constants import PackedReader
 from neuro.engine.cache import WORDS
 from neuro.engine.cache.sensitive_urls import redact_query
 from neuro.telemetry.spans import Span, get_recorder
@@ -12,6 +11,7 @@ from neuro.telemetry.spans import Span, get_recorder
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from neuro.abi.records import FinishedSpan
     from neuro.engine.queries import Query
     from neuro.native import RequestEvent
     from neuro.telemetry.spans import Attributes
@@ -20,26 +20,28 @@ _SERVER_ERROR: Final = 500
 _NS_PER_US: Final = 1_000
 
 
-def record_span(origin_title: Callable[[int], str], query: Query) -> None:
+def record_span(origin_title: Callable[[int], str], query: Query[FinishedSpan]) -> None:
     """Export a finished span from zig/src/fetch/tracing.zig."""
     if (recorder := get_recorder()) is None:
         return
-    reader, request = PackedReader(query.payload), query.request
-    started_us, ended_us, number, status = reader.read_integers(4)
-    kind, trace, parent, span_id, text = (reader.read_bytes().decode("ascii") for _ in range(5))
-    span, at_ns = Span(recorder, kind, trace, parent), ended_us * _NS_PER_US
-    span.id, span.started_ns = span_id, started_us * _NS_PER_US
-    if kind == "request":
+    finished, request = query.payload, query.request
+    detail, at_ns = finished.detail, finished.ended_us * _NS_PER_US
+    span = Span(recorder, detail[0], finished.trace_id.decode(), finished.parent_id.decode())
+    span.id, span.started_ns = finished.id.decode(), finished.started_us * _NS_PER_US
+    if detail[0] == "request":
+        response = detail[1]
         span.name = request.method.decode("latin-1")
-        end_request_span(span, request, status, number, text, at_ns=at_ns)
-    elif kind == "store":
-        span.end({"neurocache.is_stored": bool(number)}, at_ns=at_ns)
+        reason = response.reason.decode()
+        end_request_span(span, request, response.status, response.outcome, reason, at_ns=at_ns)
+    elif detail[0] == "store":
+        span.end({"neurocache.is_stored": detail[1]}, at_ns=at_ns)
     else:
-        span.name, span.is_client = origin_title(number), True
-        if status:
-            span.attributes["http.response.status_code"] = status
+        attempt = detail[1]
+        span.name, span.is_client = origin_title(attempt.origin), True
+        if attempt.status:
+            span.attributes["http.response.status_code"] = attempt.status
         path = request.target.partition(b"?")[0].decode("latin-1")
-        span.end({"url.path": path}, text, at_ns=at_ns)
+        span.end({"url.path": path}, attempt.error_code.decode(), at_ns=at_ns)
 
 
 def end_request_span(

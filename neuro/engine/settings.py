@@ -7,7 +7,6 @@ defaults here. The module also defines the interface for replacing TLS certifica
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import urlsplit
@@ -23,16 +22,18 @@ from neuro.config.sites.origins import (
     HealthConfig,
     RetryConfig,
 )
-from neuro.config.sites.schema import SiteConfig
-from neuro.config.sites.site_value_types import Network
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.engine.http.hostname_classification import has_public_name, host_of, is_numeric
 from neuro.util.invariants import check
 from neuro.util.units import Address
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
+    from neuro.abi.records import SiteOptions
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.config.sites.site_value_types import Network
     from neuro.util.served_directory import ServedDirectory, ServedSocket
 
 MIB = 1 << 20
@@ -199,29 +200,15 @@ class OriginsSettings:
 
 @dataclass(frozen=True, slots=True)
 class SiteSettings:
-    """Effective settings of one site, after inheriting from the node's sections.
-
-    `neuro.edge.sites.cache_rules_hash` hashes several attributes by name if they differ from their
-    defaults here. The hash is stored with cached objects, so those names and defaults must not
-    change.
-    """
+    """Effective settings of one site, after inheriting from the node's sections."""
 
     origins: OriginsSettings | OriginSettings  # The site's own: a set, which may be empty, or one.
+    options: SiteOptions  # The settings that the engine reads as they are configured.
     routes: tuple[OriginsSettings, ...] = ()  # The rest of `rules.origin_sets`.
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None applies only RFC 9111. Its hosts replace `hosts`.
-    profile: str = "strict"  # Or "permissive"; see neuro.edge.sites.site_policy_builder.
-    default_ttl_s: int = 0  # See docs/development/decisions/0011.
-    negative_ttl_s: int = 0
-    heuristic_percent: int = 10  # Of the time since `Last-Modified`; 0 disables the heuristic.
-    heuristic_max_s: int = 3_600  # Limits the effect of a wrong heuristic TTL to 1 hour.
     adaptive_ttl: bool = False  # Derive the heuristic TTL from the request rate.
     outdated_one_in: int = 0  # Default staleness budget, as 1 in N responses; 0 disables it.
-    stale_when_disconnected_s: int = 86_400
-    checks_content_type: bool = False  # See .
-    object_bytes_max: int = 100 * MIB  # Larger responses are not stored as one object.
-    slice_bytes: int = 0  # Slice size for large responses and range requests; 0 disables slicing.
-    ignore_request_cache_control: bool = True  # Clients cannot force origin requests.
     redirects_to_https: bool = False
     hsts_s: int = 0  # `max-age` of the HSTS header; 0 omits it.
     # Replaces the rules hash on a canary node, so its objects are not shared.

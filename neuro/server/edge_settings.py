@@ -7,8 +7,9 @@ descriptors and memory.
 from __future__ import annotations
 
 from dataclasses import fields, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from neuro.abi.records import Profile
 from neuro.config.cache_sizing import (
     FREE_BYTES_MIN,
     choose_buffer_bytes,
@@ -29,7 +30,6 @@ from neuro.config.sites.rules import RespondRule
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
 from neuro.config.sites.site_value_types import DASHBOARD
 from neuro.edge.sites.signed_urls import PARAMETERS as SIGNATURE_PARAMETERS
-from neuro.edge.sites.site_policy_builder import PERMISSIVE
 from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
 from neuro.engine.settings import (
     BETWEEN_BYTES_MS,
@@ -47,6 +47,7 @@ from neuro.engine.settings import (
     SiteSettings,
     UpstreamTimeouts,
 )
+from neuro.engine.site_options import read_site_options
 from neuro.server.auth_token_loader import NodeTokens
 from neuro.server.config_file_digests import CaDigests, digest_origin_cas
 from neuro.util.fd_limits import (
@@ -250,11 +251,11 @@ def _make_down_site(config: Config, site: SiteConfig) -> SiteSettings:
 def _make_site(
     config: Config, site: SiteConfig, cas: CaDigests, directories: Directories
 ) -> SiteSettings:
-    def inherit(name: str) -> Any:
-        """Return the site's value of a cache option, or that of `[cache]` if it is unset."""
-        site_value = getattr(site.cache, name)
-        return getattr(config.cache, name) if site_value is None else site_value
-
+    options = read_site_options(site, config.cache)
+    limited = options.cache._replace(
+        object_bytes_max=min(options.cache.object_bytes_max, config.cache.object_bytes_max),
+        slice_bytes=min(options.cache.slice_bytes, config.cache.object_bytes_max),
+    )
     return SiteSettings(
         origins=_make_origins(config, site, site, cas, directories),
         routes=tuple(
@@ -262,17 +263,9 @@ def _make_site(
         ),
         hosts=site.hosts,
         rules=site,
-        profile=inherit("profile"),
-        default_ttl_s=inherit("default_ttl_ms") // _MS_PER_S,
-        negative_ttl_s=inherit("negative_ttl_ms") // _MS_PER_S,
-        heuristic_percent=config.cache.heuristic_percent,
+        options=options._replace(cache=limited),
         adaptive_ttl=config.policy.adaptive_ttl,
         outdated_one_in=config.policy.outdated_max,
-        stale_when_disconnected_s=inherit("stale_when_disconnected_ms") // _MS_PER_S,
-        object_bytes_max=min(inherit("object_bytes_max"), config.cache.object_bytes_max),
-        slice_bytes=min(site.cache.slice_bytes, config.cache.object_bytes_max),
-        checks_content_type=inherit("check_content_type"),
-        ignore_request_cache_control=not config.cache.request_directives,
         redirects_to_https=should_redirect_to_https(config.https),
         hsts_s=config.https.hsts_ms // _MS_PER_S,
     )
@@ -352,7 +345,7 @@ def _make_origin(
         bucket=NO_BUCKET if is_shield else own.bucket,
         connections_max=connections_max,
         has_configured_limit=configured_max < _ORIGIN_CONNECTIONS_DEFAULT,
-        tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,
+        tolerates_loose_framing=(site.cache.profile or config.cache.profile) == Profile.PERMISSIVE,
         timeouts=UpstreamTimeouts(
             connect_ms=site_value.connect_ms or CONNECT_MS,
             first_byte_ms=first_byte_ms,

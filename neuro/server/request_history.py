@@ -11,12 +11,12 @@ import asyncio
 import contextlib
 import logging
 import sqlite3
-import struct
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
+from neuro.abi.constants import DURATION_COUNT
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.server.savings import SavingsCounter
 from neuro.telemetry.access_records import (
@@ -44,7 +44,7 @@ FILE_BYTES_MAX: Final = 64 << 20
 WRITE_INTERVAL_S: Final = 5
 _WRITE_TIMEOUT_S: Final = scale_deadline(3.0)
 """Bounds how long a stalled disk delays a shutdown or a restart."""
-_DURATION: Final = struct.Struct("=III")  # NC_HISTORY_DURATIONS of zig/include/neurocache.h
+_DURATION: Final = DURATION_COUNT.select("row", "duration_us", "count")
 _MISS_OUTCOMES: Final = ("miss", "revalidated", "bypass")
 _log = logging.getLogger("neuro.server")
 

@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 import ipaddress
-import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.abi.constants import ACCESS_TEXT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_TEXT: Final = struct.Struct("=QQIHHHHBBBB16s")  # nc_access_text
+_TEXT: Final = ACCESS_TEXT.select(
+    "serial",
+    "received_us",
+    "length",
+    "target_length",
+    "authority_length",
+    "referer_length",
+    "agent_length",
+    "method_length",
+    "minor_version",
+    "client_family",
+    "client_address",
+)
 SYNTHETIC_REASONS: Final = (
     *("prefetch-declined", "speculation-rules"),  # Indexed in browser_prefetch.zig.
     *("unknown-host", "not-encoded", "object-api", "retry-page"),  # Indexed in synthetic.zig.
@@ -19,12 +32,6 @@ SYNTHETIC_REASONS: Final = (
     *("path-traversal", "no-route", "challenge"),
 )
 """Why the engine responded itself. Its access records hold an index into this tuple."""
-SPECULATIVE_FLAG: Final = 2  # NC_ACCESS_SPECULATIVE
-PAGE_VIEW_FLAG: Final = 4  # NC_ACCESS_PAGE_VIEW
-OPEN_FLAG: Final = 8  # NC_ACCESS_OPEN
-COOKIE_FLAG: Final = 16  # NC_ACCESS_COOKIE
-SYNTHETIC_FLAG: Final = 64  # NC_ACCESS_SYNTHETIC
-ABORTED_FLAG: Final = 128  # NC_ACCESS_ABORTED
 
 
 class _Text(NamedTuple):
@@ -50,7 +57,7 @@ def read_texts(data: bytes) -> Iterator[tuple[int, _Text]]:
     while position < len(data):
         head = _TEXT.unpack_from(data, position)
         serial, received_us, length, *lengths = head[:8]
-        protocol, family, _, address = head[8:]
+        protocol, family, address = head[8:]
         parts = []
         at = position + _TEXT.size
         # The method's length is last in the record, but its text comes first.

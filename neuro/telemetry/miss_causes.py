@@ -5,16 +5,15 @@ A cause is `KIND:NAME`, such as `header:x-app-version`. Wraps zig/src/access_log
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from neuro import native
+from neuro.abi import calls
+from neuro.abi.records import CauseKey
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from neuro.config.sites.schema import KeyConfig
-
-_KEY_LISTS: Final = ("headers", "ignored_headers", "cookies")
 
 
 class Suggestion(NamedTuple):
@@ -35,7 +34,7 @@ def list_causes(reason: str, request_causes: bytes, response_head: bytes = b"") 
         request_causes: The lines that the engine has written.
         response_head: The header lines of the origin's response.
     """
-    found = native.call_caching_rule("list_causes", reason.encode(), request_causes, response_head)
+    found = calls.list_causes(reason.encode(), request_causes, response_head)
     return tuple(found.decode("ascii").split(",")) if found else ()
 
 
@@ -47,7 +46,7 @@ def suggest_for_causes(
     A suggested list starts with its values in `key`. Returns None if the origin or a rule excludes
     the response on purpose, or if no setting is likely to be safe.
     """
-    current = [[name.encode() for name in getattr(key, each)] if key else [] for each in _KEY_LISTS]
-    texts = (text.encode(errors="replace") for text in (path, reason, ",".join(causes)))
-    found = native.call_caching_rule("suggest_for_causes", *texts, current)
-    return Suggestion(found[0].decode(), found[1].decode().split("\n")) if found else None
+    current = CauseKey(key.headers, key.ignored_headers, key.cookies) if key else CauseKey()
+    texts = [text.encode(errors="replace") for text in (path, reason, ",".join(causes))]
+    found = calls.suggest_for_causes(texts[0], texts[1], texts[2], current)
+    return Suggestion(found.text.decode(), found.lines.decode().split("\n")) if found else None

@@ -5,10 +5,10 @@ The number of site labels is bounded, because each adds event loop time to every
 
 from __future__ import annotations
 
-import struct
 from operator import sub
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypedDict
 
+from neuro.abi.constants import SITE_COUNTS
 from neuro.telemetry.stat_declarations import (
     OTHER,
     Counter,
@@ -22,8 +22,10 @@ if TYPE_CHECKING:
     Counts = Sequence[int]
     """nc_site_counts of zig/include/neurocache.h."""
 
-_ROW: Final = struct.Struct("=16Q32x")
-_PAGE_VIEWS: Final = struct.Struct("=128x4Q")
+_ROW: Final = SITE_COUNTS.select(
+    "requests", "body_bytes", "hits", "lookups", "status_class", "duration_sum_us", "duration"
+)
+_PAGE_VIEWS: Final = SITE_COUNTS.select("page_views")
 """The traffic counters and the page views in one nc_site_counts."""
 REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 8, 9
 _VIEWS, _VIEWS_WITHOUT_WAIT = 16, 17

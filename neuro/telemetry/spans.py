@@ -13,7 +13,7 @@ import time
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.native import call_caching_rule
+from neuro.abi import calls
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -99,7 +99,7 @@ def begin_request(name: str, headers: Iterable[Header]) -> Span | None:
     if not _recorders:
         return None
     recorder = _recorders[0]
-    parent = call_caching_rule("find_trace_parent", list(headers))
+    parent = calls.find_trace_parent(list(headers))
     if parent is None:
         if not recorder.every or _random.randrange(recorder.every):
             return None

@@ -13,19 +13,23 @@ import os
 import random
 import threading
 import time
-from collections.abc import Iterator
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.edge.peers.settings import SharingRules
+from neuro.edge.peers.settings import SHARING_RULES
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.kvstore.replica.feature_versions import FIRST_VERSION, VARIABLE, VERSION
 from neuro.testbed.http_client import fetch
 from tests.support.balancer import HOST, Balancer, Page, is_hit, purge, run_balanced_cluster
-from tests.support.cluster import Cluster
 from tests.support.node_process import SLOW_POLL_S, ServedNode, wait_until
 from tests.support.program import SOURCES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.real_deadlines
 
@@ -170,7 +174,7 @@ def check_inherited(node: ServedNode, pages: list[str]) -> None:
         status = fetch(node.edge.port, page, headers={"Host": HOST}).headers["cache-status"]
         if (
             "detail=peer-" in status
-            or time.monotonic() - began_s < SharingRules().lookup_timeout_ms / 1_000
+            or time.monotonic() - began_s < SHARING_RULES.lookup_timeout_ms / 1_000
         ):
             told.append(status)
     assert len(told) >= RARE_COUNT and all("detail=peer-" in status for status in told), told

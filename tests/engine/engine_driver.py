@@ -11,11 +11,9 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
-from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from neuro._core.engine import (
     OUTCOME_MISS,
@@ -26,9 +24,8 @@ from neuro._core.engine import (
     WritableEvent,
 )
 from neuro._core.slab import Slab
+from neuro.abi import calls
 from neuro.config.schema import ObjectsConfig
-from neuro.config.sites.schema import SiteConfig
-from neuro.engine.abi_constants import Control
 from neuro.engine.settings import (
     EdgeSettings,
     ListenSettings,
@@ -38,11 +35,18 @@ from neuro.engine.settings import (
     UpstreamTimeouts,
 )
 from neuro.engine.storage import ObjectStore
-from neuro.telemetry.schemas.counters import EngineStats
 from neuro.telemetry.stat_declarations import read_counter
 from neuro.util.units import Address
 from tests.support.assembled_edge import AssembledEdge
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+from tests.support.site_settings import make_site_settings
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Sequence
+    from types import TracebackType
+
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.telemetry.schemas.counters import EngineStats
 
 WAIT_S = 30.0
 """Timeout for any single step, generous enough for a busy host."""
@@ -261,13 +265,13 @@ class EngineDriver:
         self._service.access._poll = lambda _: b""  # Leave the records for `poll_access`.
         await self._service.__aenter__()
         # As in a cluster, Python also gets the reads of objects that are not in the slab.
-        self.engine.control(Control.SET_STANDALONE, number=0)
+        calls.set_standalone(self.engine, is_standalone=False)
         self.engine.defer_wakes(None)  # The commands come from the test's thread.
         self._loop.add_reader(self.engine.event_fd, self._collect_events)
 
     def _make_site(self, rules: SiteConfig | None, **options: Any) -> SiteSettings:
         hosts = rules.hosts if rules else ()
-        return SiteSettings(self._origin_settings, hosts=hosts, rules=rules, **options)
+        return make_site_settings(self._origin_settings, hosts=hosts, rules=rules, **options)
 
     def __enter__(self) -> Self:
         return self

@@ -7,16 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import gzip
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from tests.support.edge import Edge, StartEdge
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
-from tests.support.waiting import Until
+
+if TYPE_CHECKING:
+    from tests.support.edge import Edge, StartEdge
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+    from tests.support.waiting import Until
 
 
 def slow_path_count(edge: Edge) -> int:
@@ -136,7 +138,7 @@ async def test_request_directives_are_obeyed_where_the_site_says_so(
     start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"x", b"Cache-Control: max-age=600", b'ETag: "1"')
-    async with start_edge(origin.url, ignore_request_cache_control=False) as edge:
+    async with start_edge(origin.url, request_directives=True) as edge:
         await settle(edge, b"/a")
         assert origin.counts[b"/a"] == 1
         await edge.get(b"/a", b"Cache-Control: no-cache")

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.native import remove_dot_segments
+from neuro.abi import calls
 from tests.engine.reference_parsers import (
     END,
     ParsedRequest,
@@ -63,7 +63,7 @@ def find_difference(
 
 def _as_forwarded(theirs: ParsedRequest, mine: ParsedRequest) -> ParsedRequest:
     """Apply the node's rewrites: a cacheable HEAD becomes a GET, and dot segments are removed."""
-    theirs = replace(theirs, target=remove_dot_segments(theirs.target))
+    theirs = replace(theirs, target=calls.remove_dot_segments(theirs.target))
     is_widened = (theirs.method, mine.method) == (b"HEAD", b"GET")
     return replace(theirs, method=b"GET") if is_widened else theirs
 

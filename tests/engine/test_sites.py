@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import os
 import random
-import struct
 import threading
 import time
 from fnmatch import fnmatchcase
 from itertools import combinations, product
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import unquote
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from neuro.abi.encoding import Encoded, encode
 from neuro.config.sites.rules import BypassRule, CorsConfig, RewriteRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
@@ -31,6 +31,9 @@ from neuro.native import ANY_COOKIE
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.http.caching_rules import ignores_all
 from tests.support.edge import site_rules
+
+if TYPE_CHECKING:
+    from neuro.abi import records
 
 LABEL = st.sampled_from(["a", "b", "c", "example", "org"])
 NAMES = st.lists(LABEL, min_size=1, max_size=4).map(".".join)
@@ -54,9 +57,14 @@ def table(**settings: Any) -> bytes:
     return encode_sites([SiteRules(make_site(**settings))])
 
 
+def set_sites(driver: EngineDriver, encoded: bytes) -> None:
+    """Pass any bytes as the site table."""
+    driver.engine.set_sites(cast("Encoded[records.SiteTable]", encoded))
+
+
 def install(driver: EngineDriver, encoded: bytes) -> None:
     """Activate a table much faster than a reload. Its sites are not open, so they serve only hits."""
-    driver.engine.set_sites(encoded)
+    set_sites(driver, encoded)
     deadline = time.monotonic() + WAIT_S
     while not driver.engine.are_sites_settled():
         assert time.monotonic() < deadline
@@ -291,23 +299,23 @@ def test_a_malformed_table_is_rejected_and_the_old_one_stays() -> None:
         install(driver, good)
         for cut in range(1, len(good)):
             with pytest.raises(InvalidArgument):
-                driver.engine.set_sites(good[:cut])
+                set_sites(driver, good[:cut])
         for bad in (
             good + b"\0",
             table(hosts=("a", "a")),
             table(hosts=("*", "*")),
             table(hosts=("",)),
-            struct.pack("<III", 1, 0, 0),
-            struct.pack("<III", 2, 0, 1 << 30),
+            encode((1, 0, 0)),
+            b"\x96\x00\xdd\x40\x00\x00\x00",  # It announces 2^30 trusted networks.
         ):
             with pytest.raises(InvalidArgument):
-                driver.engine.set_sites(bad)
+                set_sites(driver, bad)
         for _ in range(2_000):
             noise = bytearray(good)
             for _ in range(seed.randint(1, 4)):
                 noise[seed.randrange(len(noise))] = seed.randrange(256)
             try:
-                driver.engine.set_sites(bytes(noise))
+                set_sites(driver, bytes(noise))
             except InvalidArgument:
                 continue
             install(driver, good)

@@ -125,7 +125,7 @@ def test_request_beyond_the_stale_window_waits_for_the_origin(
 
 
 def test_request_directives_reach_the_origin_if_enabled(driver: EngineDriver) -> None:
-    driver.reload(ignore_request_cache_control=False)
+    driver.reload(request_directives=True)
     client = driver.client()
     for line in ("Cache-Control: no-cache", "pragma: no-cache"):
         driver.put("/a")

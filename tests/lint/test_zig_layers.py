@@ -32,6 +32,7 @@ BELOW_MISS = (
 
 LAYERS = (
     ({ENTRY},),
+    ({"interface"},),
     ({"engine"},),
     ({"http3"},),
     ({"http2"},),

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import struct
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from unittest.mock import Mock
 
-import pytest
-
+from neuro.abi.constants import ACCESS
 from neuro.cluster.pki.peer_tls_contexts import RENEW_HINT
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage import ObjectHead, ObjectStore
@@ -28,9 +26,12 @@ from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS
 from tests.cli.parsing import parse
 from tests.telemetry.samples import engine_stats, slab_stats, upstream_stats
 
+if TYPE_CHECKING:
+    import pytest
+
 SAMPLED_MAX, _ = LIMITS["top_lists"]
 NOW_S = 1_800_000_000
-_RECORD = struct.Struct("=QQQQQQIHBBQ")
+_RECORD = ACCESS.select(*ACCESS.fields)
 KEYS = {1: b"http://a.test/one", 2: b"http://b.test/two", 3: b"cache:/three"}
 
 

@@ -6,11 +6,9 @@ import asyncio
 import contextlib
 import socket
 import struct
-from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
 from ipaddress import ip_network
-from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import pytest
 import pytest_asyncio
@@ -18,7 +16,6 @@ import pytest_asyncio
 from neuro.config.schema import ObjectsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.edge.peers.service import PeerService, PeerServiceParts
 from neuro.engine.settings import (
     EdgeLimits,
     EdgeSettings,
@@ -30,14 +27,21 @@ from neuro.engine.settings import (
     UpstreamTimeouts,
 )
 from neuro.engine.storage import ObjectStore
-from neuro.features.learning.pipeline import Pipeline
 from neuro.native import Slab
 from neuro.telemetry.stat_declarations import read_counter
-from neuro.util.clock import Clock
 from tests.engine.engine_driver import listen_settings
 from tests.support.assembled_edge import AssembledEdge
 from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.site_settings import make_site_settings
 from tests.support.waiting import DEADLINE_S, Until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterable
+    from pathlib import Path
+
+    from neuro.edge.peers.service import PeerService, PeerServiceParts
+    from neuro.features.learning.pipeline import Pipeline
+    from neuro.util.clock import Clock
 
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -247,7 +251,7 @@ async def run_edge(
         )
         site_options.setdefault("object_bytes_max", object_bytes_max)
         site_options.setdefault("origins", origin_settings)
-        sites = (SiteSettings(**site_options),)
+        sites = (make_site_settings(**site_options),)
     settings = EdgeSettings(
         listen=listen or listen_settings(),
         sites=sites,

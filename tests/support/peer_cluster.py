@@ -11,10 +11,8 @@ import ctypes
 import socket
 import ssl
 from collections import UserDict
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from pathlib import Path
-from typing import Any
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -23,22 +21,27 @@ from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, NodeInfo
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.edge.peers.service import PeerServiceParts
-from neuro.edge.peers.settings import SharingRules
-from neuro.edge.peers.topology import PeerRoute
+from neuro.edge.peers.settings import SHARING_RULES
 from neuro.engine.cache.rendezvous_hash import rank_nodes
-from tests.support.edge import Edge, StartEdge
 from tests.support.memory_calls import CallNetwork
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+    from pathlib import Path
+
+    from neuro.abi.records import PeerRoute, SharingRules
+    from tests.support.edge import Edge, StartEdge
 
 SITE_KEY = b"http://site.test"
 HOLDING_COUNT = 4_194_304  # NC_DIRECTORY_COUNTER_COUNT
-PATIENT = SharingRules(
+PATIENT = SHARING_RULES._replace(
     directory_timeout_ms=20_000,
     connect_timeout_ms=20_000,
     lookup_timeout_ms=20_000,
     silent_timeout_ms=20_000,
 )
 """Timeouts that do not expire on a busy machine."""
-COPIES_ONLY_POPULAR = replace(PATIENT, copy_bytes_max=0)
+COPIES_ONLY_POPULAR = PATIENT._replace(copy_bytes_max=0)
 
 
 def directory_counter(key_hash: bytes) -> ctypes.c_uint8:

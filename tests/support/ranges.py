@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from neuro.engine.http.headers import Headers
-from neuro.native import call_caching_rule
+from tests.support import abi
+
+if TYPE_CHECKING:
+    from neuro.engine.http.headers import Headers
 
 
 def parse_range(value: bytes, total: int) -> Span | Unsatisfiable | None:
@@ -38,10 +41,10 @@ class Unsatisfiable:
 
 def parse_ranges(value: bytes, total: int) -> tuple[Span, ...] | Unsatisfiable | None:
     """Return the coalesced spans that a Range value selects, or None for all `total` bytes."""
-    kind, spans = call_caching_rule("select_ranges", value, total)
-    if kind == "spans":
-        return tuple(Span(*span) for span in spans)
-    return Unsatisfiable() if kind == "unsatisfiable" else None
+    selected = abi.select_ranges(value, total)
+    if selected[0] == "spans":
+        return tuple(Span(*span) for span in selected[1])
+    return Unsatisfiable() if selected[0] == "unsatisfiable" else None
 
 
 def select_span(
@@ -63,11 +66,11 @@ def select_spans(
     """
     if method != b"GET" or b"range" not in request:
         return None
-    value = call_caching_rule("applicable_range", request, stored, now_s)
+    value = abi.applicable_range(request, stored, now_s)
     return None if value is None else parse_ranges(value, total)
 
 
 def parse_content_range(value: bytes) -> tuple[Span, int | None] | None:
     """Return the span and total (None for "*") of a Content-Range, or None if it is malformed."""
-    parsed = call_caching_rule("parse_content_range", value)
+    parsed = abi.parse_content_range(value)
     return None if parsed is None else (Span(*parsed[0]), parsed[1])

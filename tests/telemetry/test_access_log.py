@@ -12,16 +12,15 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi import calls
 from neuro.config.sections.log import LogConfig
-from neuro.engine.abi_constants import Control
 from neuro.engine.access_log import AccessLogWriter
 from neuro.features.learning.sessions.access_log_parser import AccessLogReader
 from neuro.server.access_log_controller import AccessLogController
@@ -33,7 +32,11 @@ from tests.support.access_log import capture_log
 from tests.support.edge import poll_until, run_edge
 from tests.support.lifecycle import enter_service, exit_service
 from tests.support.node_process import wait_until
-from tests.support.scripted_origin import ScriptedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from tests.support.scripted_origin import ScriptedOrigin
 
 MFD_ALLOW_SEALING, F_ADD_SEALS, F_SEAL_GROW = 2, 1033, 4
 """Not every build of Python has these constants."""
@@ -63,7 +66,7 @@ def test_combined_line_ends_with_cache_status_reason_duration_and_host() -> None
         )
         request = driver.next_request().request
         get_hits(driver, 1, 'User-Agent: x" 200\t1 \xff\\')
-        driver.engine.control(Control.SET_LOG_REASON, b"because", request)
+        calls.set_log_reason(driver.engine, request, b"because")
         driver.respond_in_full(request, b"content")
         client.read_response()
         client.send(b"BROKEN\r\n\r\n")

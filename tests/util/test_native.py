@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from neuro import errors, native
+from neuro.abi.digest import INTERFACE_DIGEST
 from neuro.errors import NativeMismatch, NativeMissing
 from neuro.util.clock import SystemClock
 from neuro.util.invariants import InvariantError, check
@@ -63,13 +64,15 @@ def test_a_missing_extension_says_how_to_build_it() -> None:
     assert caught.value.module == "neuro._core.nowhere"
 
 
-def test_another_version_of_the_library_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    native.check_abi_version()
-    other = native.ABI_VERSION + 1
-    monkeypatch.setattr(native, "_import", lambda _: SimpleNamespace(ABI_VERSION=other))
-    with pytest.raises(NativeMismatch) as caught:
-        native.check_abi_version()
-    assert (caught.value.expected, caught.value.found) == (native.ABI_VERSION, other)
+@pytest.mark.parametrize("library", [SimpleNamespace(INTERFACE_DIGEST=1), SimpleNamespace()])
+def test_an_engine_from_another_build_is_rejected(
+    library: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    native.check_interface()
+    monkeypatch.setattr(native, "_import", lambda _: library)
+    with pytest.raises(NativeMismatch, match="make generate") as caught:
+        native.load_all()
+    assert caught.value.expected == INTERFACE_DIGEST
 
 
 # -- The exception hierarchy: codes, attributes and its diagram.

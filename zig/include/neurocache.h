@@ -9,9 +9,10 @@
  *   slab and fetches the misses. A request for the node itself is queued as an event for
  *   Python, which responds with the nc_request_* functions.
  *
- * Every type and function shared between Zig and Cython is declared here, by hand. Zig takes the
- * types in shared/abi_types.zig from this file. For the others, static asserts
- * (zig/test/abi_check.c) and nc_abi_version() detect a mismatch between the two sides.
+ * This file declares what the Cython extensions call directly, because it runs per request or owns
+ * native memory. Zig takes the types in shared/abi_types.zig from here, and static asserts
+ * (zig/test/abi_check.c) check the others. Everything else goes through nc_call, and is declared in
+ * zig/src/interface/interface.zig, from which its Python side is generated.
  *
  * Conventions:
  *
@@ -27,9 +28,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 33u
-
-uint32_t nc_abi_version(void);
+/* Return a hash of this file and of the generated interface. Python refuses any other library. */
+uint64_t nc_interface_digest(void);
 
 /* Write a backtrace to `fd` on a panic or fatal signal, and give the calling thread a signal stack. */
 void nc_crash_reports_enable(int32_t fd);
@@ -58,40 +58,18 @@ enum {
     NC_WOULD_WAIT = -12,
 };
 
-/* --------------------------------------------------------- caching rules */
+/* ------------------------------------------------------- generated interface */
 
-enum {
-    NC_VALUE_NONE,
-    NC_VALUE_BOOLEAN, /* in as_unsigned */
-    NC_VALUE_SIGNED,
-    NC_VALUE_UNSIGNED,
-    NC_VALUE_FLOAT,
-    NC_VALUE_BYTES,
-    NC_VALUE_TEXT,    /* ASCII in as_bytes; results only */
-    NC_VALUE_TUPLE,   /* followed by its `length` members */
-    NC_VALUE_HEADERS, /* followed by `length` tuples of a name and a value; results only */
-};
-
-/* One node of a tree of values. A tree is stored as an array, in preorder. */
-typedef struct {
-    uint64_t kind;
-    uint64_t length;
-    union {
-        int64_t as_signed;
-        uint64_t as_unsigned;
-        double as_float;
-        const char *as_bytes;
-    };
-} nc_value;
+typedef struct nc_engine nc_engine;
 
 /*
- * Call the pure function `name` of zig/src/engine/caching_abi.zig. `arguments` holds one tree per
- * parameter, `count` nodes in all. The result points into `buffer` and the arguments. Returns
- * NC_NOT_FOUND for an unknown name, NC_INVALID if the arguments do not match the function's
- * signature, and NC_NO_SPACE if the buffer is too small.
+ * Call the function `name` of zig/src/interface/interface.zig. `arguments` is a msgpack array, and
+ * `engine` is NULL unless the function takes one. The encoded result is in `buffer`. Returns
+ * NC_NOT_FOUND for an unknown name, NC_INVALID for arguments that the function does not accept,
+ * NC_WRONG_STATE if the engine has stopped, and NC_NO_MEMORY if the buffer is too small.
  */
-nc_status nc_caching_call(const char *name, const nc_value *arguments, uint64_t count,
-                          uint8_t *buffer, uint64_t buffer_length, const nc_value **result);
+nc_status nc_call(const char *name, nc_engine *engine, const uint8_t *arguments, uint64_t length,
+                  uint8_t *buffer, uint64_t buffer_length, const uint8_t **out, uint64_t *out_length);
 
 /* ------------------------------------------------------------------ slab */
 
@@ -618,8 +596,6 @@ uint32_t nc_simulator_explore(nc_simulator *simulator, const nc_cache_request *r
 
 /* ---------------------------------------------------------------- engine */
 
-typedef struct nc_engine nc_engine;
-
 /* Request handle: thread, exchange index and generation. Stale handles are rejected. */
 typedef uint64_t nc_request;
 
@@ -886,7 +862,7 @@ enum { /* the records of the request history; there are none if access_text_byte
      * "SCHEME WEIGHT STATUS OUTCOME REASON\0CAUSES\0HEADER LINES" (shared/request_history.zig).
      */
     NC_HISTORY_SAMPLES,
-    /* Three uint32_t: a site's row, a duration in microseconds, and a number of new responses. */
+    /* `DurationCount` in shared/request_history.zig. */
     NC_HISTORY_DURATIONS,
 };
 
@@ -894,33 +870,19 @@ enum { /* the records of the request history; there are none if access_text_byte
 uint64_t nc_engine_poll_history(nc_engine *engine, uint32_t part, uint8_t *out, uint64_t capacity);
 
 /*
- * Replace the site table (format: rules/site_table.zig). Until the first call, no host has a site.
+ * Replace the site table (`Description` in rules/site_table.zig). Until the first call, no host has a site.
  * A malformed table returns NC_INVALID and leaves the old one active. Call from one thread only.
  */
 nc_status nc_engine_set_sites(nc_engine *engine, const uint8_t *table, uint64_t length);
 
 /*
  * One site's rules and cache key settings, for requests that the engine does not serve: `ctl explain`,
- * dry runs, prefetches and peer requests. engine/rules_abi.zig defines the formats. A site is immutable,
- * so any thread may query it. Queries count toward no rate limit.
+ * dry runs, prefetches and peer requests. `bytes` is a `Description` of engine/rules_abi.zig. A site
+ * is immutable, so any thread may pass it to the functions of interface/site_functions.zig.
  */
 typedef struct nc_site nc_site;
-typedef struct nc_bytes {
-    uint8_t *data; /* the caller calls free() */
-    uint64_t length;
-} nc_bytes;
 nc_status nc_site_create(const uint8_t *bytes, uint64_t length, nc_site **out);
 void nc_site_destroy(nc_site *site);
-/*
- * Compute a request's cache key, or the decision of the rules. The
- * result is a sequence of strings, each after its 32-bit length. NC_INVALID: a limit is exceeded.
- */
-nc_status nc_site_query(const nc_site *site, const uint8_t *query, uint64_t length, nc_bytes *out);
-/* Return 1 if a rule that matched a request, given as in its decision, also matches this response. */
-uint8_t nc_site_rule_applies(const nc_site *site, uint32_t match, uint16_t status, const uint8_t *content_type,
-                             uint64_t length);
-/* Remove dot segments from a request target into `out`, which holds `length` bytes. Returns the length. */
-uint64_t nc_remove_dot_segments(const uint8_t *target, uint64_t length, uint8_t *out);
 
 /* A MaxMind DB with country data. It is immutable, so any thread may use it. */
 typedef struct nc_geo_database nc_geo_database;
@@ -939,12 +901,6 @@ nc_status nc_geo_database_find(const nc_geo_database *database, const uint8_t *a
 
 /* Return NC_OK if every thread uses the newest site table, else NC_WRONG_STATE. */
 nc_status nc_engine_sites_settled(nc_engine *engine);
-/*
- * Replace the certificates, session ticket keys and ACME challenge certificates for new TLS
- * handshakes (format: tls/certificate_table.zig). Length 0 disables TLS. Returns NC_INVALID and keeps the
- * old ones if the table is malformed, or if a key is too weak or does not match its certificate.
- */
-nc_status nc_engine_set_credentials(nc_engine *engine, const uint8_t *table, uint64_t length);
 
 #define NC_DURATION_BUCKETS 24 /* bucket i counts durations below 2^i microseconds */
 
@@ -1059,8 +1015,8 @@ uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce);
 void nc_origin_set_limit(nc_origin *origin, uint32_t connections_max, uint8_t is_configured);
 /* Close the origin's idle connections and stop pooling. */
 void nc_origin_close(nc_engine *engine, nc_origin *origin);
-/* Make the origin an S3 bucket, or update it. `lines` has the members of Bucket in upstream/s3.zig. */
-nc_status nc_origin_use_bucket(nc_origin *origin, const char *lines);
+/* Make the origin an S3 bucket, or update it. `bytes` is a `Bucket` of upstream/s3.zig. */
+nc_status nc_origin_use_bucket(nc_origin *origin, const uint8_t *bytes, uint64_t length);
 void nc_origin_read_stats(const nc_origin *origin, nc_origin_stats *out);
 
 /* The origins of a site or route (upstream/origin_set.zig); freed with its engine. */
@@ -1141,7 +1097,7 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
      * if it was a cache fill; data: the name of the fetch's failure, if any.
      */
     NC_FETCH_EVENT_BODY_ABORTED,
-    /* The result of NC_CONTROL_START_BACKGROUND. number: its ID; payload: fetch/state/background.zig */
+    /* A background fetch has ended. number: its ID; payload: `Result` of fetch/state/background.zig */
     NC_FETCH_EVENT_BACKGROUND_ENDED,
     NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fetch ended */
     /*
@@ -1158,71 +1114,6 @@ enum {
 };
 
 #define NC_DIRECTORY_COUNTER_COUNT 4194304u
-/*
- * Operations of nc_engine_control, which coordinates Python with the fetches
- * (shared/cache_lock.zig).
- */
-enum {
-    NC_CONTROL_REPLY,                /* number: a query of fetch/miss.zig; key: its reply */
-    /*
-     * Add to the current site table; `key` is the encoded value (rules/site_table.zig). Returns -1
-     * if it is invalid.
-     */
-    NC_CONTROL_SET_FETCH_SETTINGS,
-    /* Cache sharing; see zig/src/shared/cluster.zig and zig/src/engine/peer_connections.zig. */
-    NC_CONTROL_SET_CLUSTER, NC_CONTROL_SET_KNOWN_POSITION, NC_CONTROL_SET_APPLIED_POSITION,
-    NC_CONTROL_QUERY_PREVIOUS_OWNERS, NC_CONTROL_LISTEN_FOR_PEERS,
-    NC_CONTROL_LOAD_PEER_CREDENTIALS, NC_CONTROL_READ_PEER_COUNTER,
-    NC_CONTROL_SET_OBJECTS_END, NC_CONTROL_SET_INVALIDATION_BATCH,
-    NC_CONTROL_CHOOSE_HANDLING,      /* counts a read of a peer's object; returns a Handling */
-    /* Fills in progress (shared/active_fills.zig). */
-    NC_CONTROL_FIND_FILL,            /* returns the readable fill with this key, or -1 */
-    NC_CONTROL_COUNT_FILLS,          /* returns their number for this primary key */
-    NC_CONTROL_PREPARE_DRY_RUN,      /* returns the first argument of the caching rule `dry_run` */
-    NC_CONTROL_SET_ACME_TARGET,      /* key: a request target; number: whether its challenge is pending */
-    NC_CONTROL_SET_CHALLENGE_KEYS,   /* key: 3 keys of 16 bytes, newest first (challenge.zig) */
-    NC_CONTROL_SET_GEO_DATABASE,     /* key: a MaxMind DB file; number: 0 for countries, 1 for ASNs */
-    NC_CONTROL_SET_LOCAL_ALIAS,      /* key: the URL that `localhost` stands for (local_alias.zig) */
-    NC_CONTROL_CHECK_CREDENTIALS,    /* returns -1 if nc_engine_set_credentials would reject `key` */
-    NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
-    /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */
-    NC_CONTROL_SET_HIT_COUNT,
-    NC_CONTROL_RESET_PAGE_FILES,     /* rules and image lists; number: the version of the next ones */
-    NC_CONTROL_SET_IMAGE_LIST,       /* number: hash[0] of a page's key; key: its list, or empty */
-    NC_CONTROL_SET_PREFETCH_BUDGET,  /* number: a visitor; key: the Unix time when it is full, 4 bytes */
-    NC_CONTROL_COUNT_DEMAND_FETCHES, /* returns the origin fetches for the cache, except prefetches */
-    /* Serving checked pages after their TTL (shared/checked_pages.zig). */
-    NC_CONTROL_SET_CHECKED_PAGES,    /* number: a site's ID; key: its list, or empty to remove it */
-    NC_CONTROL_IS_OUTDATED,          /* key: a cache key; returns 1 if it predates its cutoff */
-    NC_CONTROL_DECIDE_ON_EXPIRED,    /* number: a Unix time; key: a cache key; returns a Decision */
-    NC_CONTROL_COUNT_CHECKED_VIEWS,  /* returns the responses that were served */
-    NC_CONTROL_SUM_CHECKED_FETCH_US, /* returns the time that their fetches had taken */
-    /* Shedding optional work (shared/load/saturation.zig). */
-    NC_CONTROL_SATURATED_FOR,        /* returns the remaining milliseconds of saturation */
-    NC_CONTROL_SET_SATURATED,        /* for tests; number: the milliseconds for which it lasts */
-    NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */
-    NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */
-    /* Purges, as fetches in flight see them (slab/purge/purge_history.zig). */
-    NC_CONTROL_BEGIN_PURGE,          /* key: selectors; returns the previous sequence number */
-    NC_CONTROL_SET_PENDING_PURGES,   /* the slab does not enforce the purges after `number` yet */
-    NC_CONTROL_BLOCK_RULES,          /* store nothing that was fetched under this rules digest */
-    /*
-     * number: address of the object directory's NC_DIRECTORY_COUNTER_COUNT byte counters, which
-     * must outlive the engine (shared/shared_state.zig).
-     */
-    NC_CONTROL_SET_DIRECTORY,
-    NC_CONTROL_SET_ROUTING,          /* number: a Routing of shared/abi_types.zig */
-    NC_CONTROL_SET_STANDALONE,       /* number: whether all uploaded objects are in the slab */
-    NC_CONTROL_SET_ACCESS_LOG,       /* key: Settings of access_log/log_writer.zig; returns an errno */
-    NC_CONTROL_SET_LOG_REASON,       /* number: a request, before its response; key: a reason code */
-    /* The following operations take a request collapsing key. */
-    NC_CONTROL_COUNT_WAITERS,        /* returns the requests that wait for its fetch; -1 without one */
-    NC_CONTROL_UNCACHEABLE_FOR,      /* returns the remaining milliseconds of hit-for-miss */
-    /* Statistics (upstream/origin_state.zig). */
-    NC_CONTROL_TAKE_ACTIVE_ORIGIN,   /* returns an origin that was used since it was last taken, or 0 */
-};
-/* Run a control operation. Also returns -1 if the engine has stopped. */
-int64_t nc_engine_control(nc_engine *engine, uint32_t operation, uint64_t number, const uint8_t *key, uint64_t length);
 
 /*
  * Table of the engine functions. Only one extension module links the library; the others call it
@@ -1259,13 +1150,12 @@ typedef struct nc_engine_api {
     nc_status (*write_object)(nc_engine *, nc_request, nc_object, uint64_t, uint64_t);
     void (*defer_wakes)(nc_engine *, uint8_t);
     void (*wake)(nc_engine *);
-    nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t);
     nc_status (*listen)(nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *);
     nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *);
     nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *, const char *);
     uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t);
     void (*origin_close)(nc_engine *, nc_origin *);
-    nc_status (*origin_use_bucket)(nc_origin *, const char *);
+    nc_status (*origin_use_bucket)(nc_origin *, const uint8_t *, uint64_t);
     void (*origin_read_stats)(const nc_origin *, nc_origin_stats *);
     nc_origin_set *(*origin_set_create)(nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t);
     void (*member_set_health)(nc_origin_set *, uint32_t, uint8_t, uint64_t);
@@ -1276,7 +1166,6 @@ typedef struct nc_engine_api {
     uint32_t (*member_take_unreported)(nc_origin_set *, uint32_t, uint8_t);
     void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t);
     nc_status (*fetch_command)(nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t);
-    int64_t (*control)(nc_engine *, uint32_t, uint64_t, const uint8_t *, uint64_t);
     void (*read_site_counts)(nc_engine *, nc_site_counts *, uint32_t);
 } nc_engine_api;
 

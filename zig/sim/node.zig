@@ -7,7 +7,7 @@ const kernel = @import("kernel.zig");
 const network = @import("network.zig");
 const preemption = @import("preemption.zig");
 const world = @import("world.zig");
-const ControlPlane = @import("control_plane.zig").ControlPlane;
+const Python = @import("python.zig").Python;
 const Engine = @import("../src/engine/engine.zig").Engine;
 const Miss = @import("../src/fetch/miss.zig").Miss;
 const Slab = @import("../src/slab/slab.zig").Slab;
@@ -32,7 +32,7 @@ pub const Node = struct {
     /// Starts at 1.
     id: u16,
     engine: *Engine,
-    control_plane: ControlPlane = undefined,
+    python: Python = undefined,
 
     pub fn start(self: *Node, id: u16) void {
         var errno: i32 = 0;
@@ -50,7 +50,7 @@ pub const Node = struct {
             loop.* = .{ .node = self, .thread = thread };
             kernel.fileOf(thread.worker.epoll).owner = &loop.task;
         }
-        self.control_plane.start(engine, id);
+        self.python.start(engine, id);
     }
 
     pub fn clientPort(self: *const Node) u16 {
@@ -114,7 +114,7 @@ pub const Node = struct {
             expectNone("fetches", thread.fetches.count);
         }
         expectNone("encoders", shared.buffer_budget.encoder_bytes.raw);
-        self.control_plane.checkIdle();
+        self.python.checkIdle();
     }
 
     /// Print what the misses wait for, to explain a request that does not end.
@@ -137,8 +137,8 @@ pub const Node = struct {
         self.engine.readStats(&stats);
         world.count("buffer drops", stats.buffer_drops);
         world.count("client timeouts", stats.timeouts_send + stats.timeouts_body);
-        world.count("peer responses", self.engine.shared.cluster.read("sent_entry").?);
-        self.control_plane.deinit();
+        world.count("peer responses", self.engine.shared.cluster.read(.sent_entry));
+        self.python.deinit();
         self.engine.destroy();
         slab.close() catch world.fail("leak: an object is pinned or a fill is open", .{});
     }

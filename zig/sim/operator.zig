@@ -5,10 +5,14 @@ const sys = @import("../src/sys.zig");
 const purge_module = @import("../src/slab/purge/purge.zig");
 const purge_by_key = @import("../src/slab/purge/purge_by_key.zig");
 const content = @import("content.zig");
-const control_plane = @import("control_plane.zig");
+const python = @import("python.zig");
 const node = @import("node.zig");
 const request = @import("request.zig");
 const world = @import("world.zig");
+const encoding = @import("../src/encoding.zig");
+const engine_functions = @import("../src/interface/engine_functions.zig");
+const fetch_background = @import("../src/fetch/background.zig");
+const Selectors = @import("../src/slab/purge/purge_history.zig").Selectors;
 const Resource = content.Resource;
 const must = world.must;
 
@@ -26,10 +30,10 @@ fn act(_: *world.Task) void {
 }
 
 pub fn reload() void {
-    const index = world.below(control_plane.configurations.len);
+    const index = world.below(python.configurations.len);
     world.trace("configuration {d} is loaded", .{index});
     world.count("reloads", 1);
-    for (node.all) |*each| each.control_plane.reload(control_plane.configurations[index]);
+    for (node.all) |*each| each.python.reload(python.configurations[index]);
 }
 
 /// Purge the resource of a cache key, with no other task running between the phases.
@@ -47,15 +51,24 @@ fn prefetch(resource: *const Resource) void {
     const key = writeKey(resource, &buffers[0]);
     const format = "GET {s} HTTP/1.1\r\nhost: " ++ content.host ++ "\r\n\r\n";
     const head = must(std.fmt.bufPrint(&buffers[1], format, .{resource.path}));
-    const kind = world.pickText(
-        &.{ "fill", "prefetch", "refresh_ahead", "peer_copy", "check", "download" },
+    const kind = world.pick(
+        @FieldType(fetch_background.Arguments, "kind"),
+        &.{ .fill, .prefetch, .refresh_ahead, .peer_copy, .check, .download },
     );
-    world.trace("background fetch ({s}) of {s}", .{ kind, key });
+    world.trace("background fetch ({t}) of {s}", .{ kind, key });
     world.count("prefetches", 1);
-    const python = &node.pick().control_plane;
-    const skipped_tags: u64 = 0;
-    python.background_count += 1;
-    python.send(.start_background, 1 + request.count, .{ kind, "http", key, head, skipped_tags });
+    const target = &node.pick().python;
+    target.background_count += 1;
+    var buffer: [512]u8 = undefined;
+    const fetch = encoding.encodeInto(&buffer, fetch_background.Arguments{
+        .kind = kind,
+        .scheme = .http,
+        .key = key,
+        .head = head,
+        .skipped_tags = 0,
+    });
+    const id = 1 + request.count;
+    std.debug.assert(engine_functions.start_background(target.engine, id, .{ .bytes = fetch }));
 }
 
 /// A change at the origins and its purge, in the phases that Python goes through.
@@ -84,11 +97,13 @@ const Purge = struct {
         const key = writeKey(resource, &self.buffer);
         self.text = if (self.selector == .tags) std.fs.path.basename(key) else key;
         self.position += 1;
-        var lists: [4][]const []const u8 = @splat(&.{});
-        lists[@backingInt(self.selector)] = (&self.text)[0..1];
+        var selectors = Selectors{};
+        switch (self.selector) {
+            inline else => |tag| @field(selectors, @tagName(tag)) = (&self.text)[0..1],
+        }
         for (node.all, self.rules[0..node.all.len]) |*each, *rule| {
-            each.control_plane.control(.set_known_position, self.position, "");
-            each.control_plane.send(.begin_purge, 0, lists);
+            engine_functions.set_known_position(each.engine, self.position);
+            _ = engine_functions.begin_purge(each.engine, selectors);
             rule.* = std.mem.zeroes(purge_module.Rule);
             rule.length = @intCast(self.text.len);
             (if (self.is_soft) &rule.soft else &rule.hard).* = each.engine.slab.generation.raw;
@@ -107,8 +122,8 @@ const Purge = struct {
                     } else {
                         must(purge_module.enforce(each.engine.slab, &self.rulesOf(each)));
                     }
-                    each.control_plane.control(.set_pending_purges, std.math.maxInt(u64), "");
-                    each.control_plane.control(.set_applied_position, self.position, "");
+                    engine_functions.set_pending_purges(each.engine, null);
+                    engine_functions.set_applied_position(each.engine, self.position);
                 }
                 if (!self.is_soft) self.resource.unpurged_version = self.new_version;
                 self.enter(if (self.selector == .keys) .done else .enforced);

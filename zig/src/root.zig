@@ -8,11 +8,9 @@ pub const panic = crash_report.panic;
 /// The signal stack is thread-local data, which glibc zeroes for every thread. A crash report needs
 /// two signal frames of up to 12 KiB and the unwinder.
 pub const std_options: std.Options = .{ .signal_stack_size = 64 << 10 };
-pub const abi_version: u32 = 33;
 
-export fn nc_abi_version() u32 {
-    return abi_version;
-}
+/// The interface for Python as data, exposed for zig/describe.zig.
+pub const description = @import("interface/description.zig");
 
 /// Slab internals, exposed for zig/test.
 pub const slab = struct {
@@ -50,6 +48,7 @@ pub const caching = struct {
     pub const validation = @import("http/caching/validation.zig");
     pub const vary = @import("http/caching/vary.zig");
     pub const Scratch = @import("http/scratch.zig").Scratch;
+    pub const SiteOptions = @import("site_options.zig").SiteOptions;
 };
 
 /// The HTTP/1 request parser, exposed for zig/test.
@@ -81,6 +80,6 @@ comptime {
         _ = @import("engine/abi.zig");
         _ = @import("engine/rules_abi.zig");
         _ = @import("engine/geo_database_abi.zig");
-        _ = @import("engine/caching_abi.zig");
+        _ = @import("interface/call.zig");
     }
 }

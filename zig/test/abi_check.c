@@ -106,7 +106,6 @@ int main(void) {
     nc_slab *slab = NULL;
     nc_slab_stats stats;
     int32_t error = 0;
-    EXPECT(nc_abi_version() == NC_ABI_VERSION);
     EXPECT(nc_slab_open(&options, &slab, &error) == NC_OK);
     store(slab, "known", "hello", 5);
     store(slab, "unknown", "world", NC_LENGTH_UNKNOWN);

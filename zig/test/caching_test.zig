@@ -123,11 +123,16 @@ fn exercise(
     received: Headers,
     update: Headers,
 ) !bool {
-    const policy = caching.types.Policy{
-        .default_ttl_s = 30,
-        .respects_request_directives = random.boolean(),
-        .rejects_deceptive_types = true,
-    };
+    const policy = caching.types.Policy{ .options = std.mem.zeroInit(caching.SiteOptions, .{
+        .cache = .{
+            .default_ttl_s = 30,
+            .heuristic_percent = 10,
+            .object_bytes_max = 100 << 20,
+            .stale_when_disconnected_s = 86_400,
+            .request_directives = random.boolean(),
+            .check_content_type = true,
+        },
+    }) };
     const request = caching.types.Request{
         .uri = pick(random, &[_][]const u8{
             "http://h/a/b?q",

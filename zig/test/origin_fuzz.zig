@@ -17,14 +17,20 @@ const ResponseReader = @import("../src/upstream/response_reader.zig").ResponseRe
 const Scratch = @import("../src/http/scratch.zig").Scratch;
 const Site = @import("../src/rules/site_table.zig").Site;
 const check = @import("rules_fuzz.zig").check;
+const SiteOptions = @import("../src/site_options.zig").SiteOptions;
 const mem = std.mem;
 
 const now_s = 1_800_000_000;
 const client_address = "192.0.2.1";
 const options = mem.zeroInit(Options, .{ .head_bytes_max = 8192, .field_count_max = 100 });
 const policy = types.Policy{
-    .default_ttl_s = 60,
-    .rejects_deceptive_types = true,
+    .options = mem.zeroInit(SiteOptions, .{ .cache = .{
+        .default_ttl_s = 60,
+        .heuristic_percent = 10,
+        .object_bytes_max = 100 << 20,
+        .stale_when_disconnected_s = 86_400,
+        .check_content_type = true,
+    } }),
     .targets = [_][]const u8{cache_control.rule_header} ++ cache_control.default_targets,
 };
 var buffer: [1 << 20]u8 = undefined;

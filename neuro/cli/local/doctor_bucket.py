@@ -12,10 +12,10 @@ import time
 from email.utils import mktime_tz, parsedate_tz
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls
 from neuro.cli.local.config_loading import TIMEOUT_MS
-from neuro.edge.origins.bucket import encode_bucket
+from neuro.edge.origins.bucket import describe_bucket
 from neuro.edge.origins.direct_request import send_directly
-from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from neuro.config.sites.bucket import Credentials
@@ -44,8 +44,8 @@ _CAUSES: Final = (
 def diagnose(origin: OriginSettings, credentials: Credentials) -> tuple[str, str] | None:
     """Return the problem with a bucket and its fix, or None if the bucket accepts requests."""
     key, now_s = (origin.bucket.prefix + _MISSING_KEY).encode(), int(time.time())
-    bucket = encode_bucket(origin, credentials)
-    request = call_caching_rule("sign_s3_request", bucket, b"GET", key, b"", now_s)
+    bucket = describe_bucket(origin, credentials)
+    request = calls.sign_s3_request(bucket, b"GET", key, b"", now_s)
     try:
         sending = send_directly(origin, request, _BODY_BYTES_MAX)
         received = asyncio.run(asyncio.wait_for(sending, TIMEOUT_MS / 1_000))
@@ -56,7 +56,7 @@ def diagnose(origin: OriginSettings, credentials: Credentials) -> tuple[str, str
     date = (received.headers.get(b"date") or b"").decode("latin-1")
     if (parsed := parsedate_tz(date)) and (skew_s := abs(mktime_tz(parsed) - now_s)) > SKEW_S_MAX:
         return f"the clock differs from the bucket's by {skew_s} s", "synchronize it with NTP"
-    code = call_caching_rule("find_s3_error_code", body).decode()
+    code = calls.find_s3_error_code(body).decode()
     if code == "NoSuchKey":
         return None
     response = f"{received.status} {code}".strip()

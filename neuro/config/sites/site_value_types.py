@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from neuro.abi import constants
 from neuro.config.value_types import (
     ITEMS_MAX,
     ORIGIN_OR_DIRECTORY,
@@ -439,8 +440,8 @@ MEDIA_TYPE = ValueType(
     str,
 )
 
-LOCAL_HOSTS = ("localhost", "127.0.0.1", "[::1]")
-"""The hosts that stand for a site's `public_url`. Mirrored in zig/src/net/local_alias.zig."""
+LOCAL_HOSTS = tuple(host.decode() for host in constants.LOCAL_HOSTS)
+"""The hosts that stand for a site's `public_url`."""
 
 
 def _parse_site_url(text: str) -> str:

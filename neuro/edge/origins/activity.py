@@ -6,7 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Protocol
 from weakref import WeakKeyDictionary
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -42,7 +42,7 @@ class OriginActivity:
 
     def read_totals(self) -> Counter[str]:
         """Return the sums since startup. Only `client_responses` includes the peers."""
-        while (number := self._engine.control(Control.TAKE_ACTIVE_ORIGIN)) > 0:
+        while number := calls.take_active_origin(self._engine):
             if (pool := self._pools.get(number)) is not None:
                 self._current.add(pool)
         for pool in self._current | self._previous:

@@ -9,6 +9,8 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi.encoding import encode
+from neuro.abi.records import Bucket
 from neuro.config.sites.bucket import Credentials, read_credentials
 from neuro.errors import ConfigError
 
@@ -23,12 +25,21 @@ _log = logging.getLogger("neuro.edge")
 POLL_INTERVAL_S: Final = 1.0
 
 
-def encode_bucket(origin: OriginSettings, credentials: Credentials | None) -> tuple[bytes, ...]:
-    """Return the members of `Bucket` in zig/src/upstream/s3.zig."""
+def describe_bucket(origin: OriginSettings, credentials: Credentials | None) -> Bucket:
+    """Return an origin's bucket as the engine takes it. Without credentials, it is public."""
     bucket = origin.bucket
-    secrets = [each.reveal() for each in credentials] if credentials else ["", "", ""]
-    texts = (bucket.name, bucket.prefix, bucket.region, bucket.index, bucket.fallback, *secrets)
-    return (origin.authority, *(text.encode() for text in texts))
+    key_id, secret, token = [each.reveal() for each in credentials] if credentials else ["", "", ""]
+    return Bucket(
+        host=origin.authority,
+        name=bucket.name,
+        prefix=bucket.prefix,
+        region=bucket.region,
+        index_=bucket.index,
+        fallback=bucket.fallback,
+        key_id=key_id,
+        secret=secret,
+        token=token,
+    )
 
 
 class CredentialsWatcher:
@@ -45,7 +56,7 @@ class CredentialsWatcher:
     def add(self, origin: Origin, settings: OriginSettings) -> None:
         """Configure a new origin before its first request, if it is a bucket."""
         if (file := settings.bucket.credentials_file) is not None:
-            origin.use_bucket(encode_bucket(settings, self._read(file)))
+            origin.use_bucket(encode(describe_bucket(settings, self._read(file))))
             self._files[origin] = settings, file
             self._task = self._task or asyncio.get_running_loop().create_task(self._poll())
 
@@ -63,7 +74,7 @@ class CredentialsWatcher:
             found = await asyncio.to_thread(self._read_all, {file for _, file in files.values()})
             for origin, (settings, file) in files.items():
                 if found[file] is not None:
-                    origin.use_bucket(encode_bucket(settings, found[file]))
+                    origin.use_bucket(encode(describe_bucket(settings, found[file])))
 
     def _read_all(self, files: set[Path]) -> dict[Path, Credentials | None]:
         return {file: self._read(file) for file in files}

@@ -10,8 +10,9 @@ import asyncio
 import re
 from typing import TYPE_CHECKING, Final, Self
 
+from neuro.abi import constants
+from neuro.abi.constants import Failure, FetchCommand, FetchEventKind
 from neuro.edge.origins.fetch_errors import Endpoint, make_error
-from neuro.engine.abi_constants import Failure, FetchCommand, FetchEventKind
 from neuro.engine.http.headers import Headers
 from neuro.errors import InvalidHeaderError, UpstreamClosed, UpstreamError, UpstreamProtocolError
 
@@ -21,8 +22,8 @@ if TYPE_CHECKING:
     from neuro.engine.http.headers import Header
     from neuro.native import Engine, FetchEvent
 
-EVENT_BYTES_MIN: Final = 64
-"""The least that one piece of a body counts toward the window. Mirrors python_fetch.zig."""
+EVENT_BYTES_MIN: Final = constants.EVENT_BYTES_MIN
+"""The least that one piece of a body counts toward the window."""
 
 _REQUEST_LINE: Final = re.compile(rb"(GET|HEAD|POST) [\x21-\x7e]+ HTTP/1\.1\r\n")
 

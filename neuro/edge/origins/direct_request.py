@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import httptools
 
+from neuro.abi import calls
 from neuro.engine.http.headers import Headers
-from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
@@ -101,7 +101,7 @@ def _verify_like_the_engine(tls: ssl.SSLObject, origin: OriginSettings) -> None:
     chain = tls.get_unverified_chain()
     name = origin.server_name.encode("idna")
     file = os.fsencode(origin.tls_ca_file) if origin.tls_ca_file else None
-    if (reason := call_caching_rule("find_origin_distrust", chain, name, file)) is not None:
+    if (reason := calls.find_origin_distrust(chain, name, file)) is not None:
         raise ssl.SSLError(ssl.SSL_ERROR_SSL, f"certificate verify failed: {reason.decode()}")
 
 

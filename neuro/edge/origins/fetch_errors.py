@@ -6,7 +6,7 @@ import os
 import ssl
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.engine.abi_constants import Failure
+from neuro.abi.constants import Failure
 from neuro.errors import (
     UpstreamBucketError,
     UpstreamClosed,

@@ -12,11 +12,11 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.abi.constants import AttemptOutcome, Balance, Breaker, Failure, Health
 from neuro.edge.origins.clock_skew import ClockSkewMonitor
 from neuro.edge.origins.failure_log import FailureLog
 from neuro.edge.origins.fetch_errors import make_error
 from neuro.edge.origins.health_check import HealthSnapshot, HealthState
-from neuro.engine.abi_constants import AttemptOutcome, Balance, Breaker, Failure, Health
 from neuro.errors import (
     UpstreamBusy,
     UpstreamError,

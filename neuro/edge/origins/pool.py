@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from neuro import native
+from neuro.abi.constants import FetchCommand, FetchEventKind
 from neuro.edge.files.servers import FileServers
 from neuro.edge.origins.activity import OriginActivity
 from neuro.edge.origins.bucket import CredentialsWatcher
@@ -28,7 +29,6 @@ from neuro.edge.origins.resolver import (
     unpack_addresses,
 )
 from neuro.edge.origins.stats import UpstreamStats
-from neuro.engine.abi_constants import FetchCommand, FetchEventKind
 from neuro.errors import UpstreamError
 
 if TYPE_CHECKING:

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import topics
+from neuro.abi.records import SlotGrant, SlotRequest
 from neuro.edge.origins.fair_queue import SlotHolder
-from neuro.engine.abi_constants import PackedReader, encode
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.errors import UpstreamBusy
 from neuro.util.service import Service, cancel_tasks
@@ -40,8 +41,8 @@ class SlotQueries(Service):
         self._find_site_title = find_site_title
         self._tasks: dict[int, asyncio.Task[None]] = {}  # By miss ID.
         self._starts = asyncio.Semaphore(STARTS_AT_ONCE)
-        queries.register("slot-acquire", self._acquire)
-        queries.register("slot-release", self._release)
+        queries.register(topics.SLOT_ACQUIRE, self._acquire)
+        queries.register(topics.SLOT_RELEASE, self._release)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         """Release all slots at the end, which must follow the engine's last message."""
@@ -50,29 +51,31 @@ class SlotQueries(Service):
         self._tasks.clear()
         await cancel_tasks(*tasks)
 
-    def _acquire(self, query: Query) -> None:
-        origin, is_background = PackedReader(query.payload).read_integers(2)
+    def _acquire(self, query: Query[SlotRequest, SlotGrant]) -> None:
+        origin, is_background = query.payload.origin, query.payload.is_background
         request = query.request
         holder = SlotHolder(
             # A background request must not count against the client that triggered it.
             client=ANONYMOUS_ADDRESS if is_background else request.client_address,
             has_body=request.has_body,
             site=self._find_site_title(request.authority),
-            is_background=bool(is_background),
+            is_background=is_background,
         )
         slots = self._upstreams.pools[origin].slots
         self._tasks[query.miss_id] = asyncio.create_task(self._hold(query, slots, holder))
 
-    async def _hold(self, query: Query, slots: ConnectionSlots, holder: SlotHolder) -> None:
+    async def _hold(
+        self, query: Query[SlotRequest, SlotGrant], slots: ConnectionSlots, holder: SlotHolder
+    ) -> None:
         async with self._starts:
             await asyncio.sleep(0)
         try:
             async with slots.hold(holder):
-                query.reply(encode("go"))
+                query.reply(SlotGrant.GO)
                 await asyncio.Future()
         except UpstreamBusy:
-            query.reply(encode("busy"))
+            query.reply(SlotGrant.BUSY)
 
-    def _release(self, query: Query) -> None:
+    def _release(self, query: Query[None]) -> None:
         if (task := self._tasks.pop(query.miss_id, None)) is not None:
             task.cancel()

@@ -14,14 +14,15 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
+from neuro.abi import constants
 from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.page_spelling import collapse_spaces, normalize_tag, normalize_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-PAGE_BYTES_MAX: Final = 1 << 20
-"""Limit on a page, with and without its content coding. Mirrored in staleness_budget.zig."""
+PAGE_BYTES_MAX: Final = constants.COMPARED_BYTES_MAX
+"""Limit on a page, with and without its content coding."""
 TOKENS_MAX: Final = 100_000
 DIFFERENCES_MAX: Final = 64
 NAME_LENGTH_MAX: Final = 100

@@ -13,11 +13,11 @@ import struct
 from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Final, Protocol, runtime_checkable
 
+from neuro.abi.records import FetchOutcome
 from neuro.cluster.coordination.call_codec import at_most
 from neuro.cluster.coordination.member_calls import Procedure
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.access_log_feed import RECORD_BYTES, isolate_failure
-from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.engine.work_budget import WorkBudget

@@ -14,9 +14,9 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.abi.constants import FetchCommand
 from neuro.edge.origins.clock_skew import ClockSkewMonitor
 from neuro.edge.origins.pool import OriginPool
-from neuro.engine.abi_constants import FetchCommand
 from neuro.engine.settings import OriginMember, OriginSettings, UpstreamTimeouts
 from neuro.util.deadlines import scale_deadline
 from neuro.util.fd_limits import cap_connections

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from neuro.edge.peers.connections import PeerRejected
 from neuro.edge.peers.service import PeerServiceParts
-from neuro.edge.peers.settings import LEARNED_BYTES_MAX, SharingRules
+from neuro.edge.peers.settings import LEARNED_BYTES_MAX, SHARING_RULES
 from neuro.errors import StartError
 from neuro.kvstore.mtls.certificates import CertificateError, read_identity
 from neuro.util.listener import bind_listener, describe_bind_error
@@ -74,7 +74,9 @@ class PeerListener:
             lambda: not control.has_peers,
             control.company,
             None if tls is None else (tls.files.ca, tls.files.certificate, tls.files.key),
-            SharingRules(learned_bytes_max=LEARNED_BYTES_MAX * self._config.prediction.enabled),
+            SHARING_RULES._replace(
+                learned_bytes_max=LEARNED_BYTES_MAX * self._config.prediction.enabled
+            ),
             self._config.sharing.public_url or "",
         )
 

@@ -10,10 +10,28 @@ import asyncio
 import contextlib
 import logging
 import os
-from dataclasses import astuple, dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.abi import calls, topics
+from neuro.abi.encoding import encode
+from neuro.abi.records import (
+    ClusterPeer,
+    ClusterView,
+    Handling,
+    KnownCertificate,
+    Listing,
+    OriginPeerRoutes,
+    PeerCounter,
+    PeerFailure,
+    PeerRead,
+    PeerResponse,
+    PeerRoute,
+    RedirectClient,
+    Scheme,
+    SharingRules,
+)
 from neuro.cluster.coordination.responsiveness import Link
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.edge.peers.connections import PeerCertificates, PeerPool, read_file_stamps
@@ -24,9 +42,8 @@ from neuro.edge.peers.node_requests import (
     format_peer_header,
     parse_result,
 )
-from neuro.edge.peers.settings import Handling, SharingRules
+from neuro.edge.peers.settings import SHARING_RULES
 from neuro.edge.peers.topology import Topology
-from neuro.engine.abi_constants import Control, PackedReader, encode
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.engine.http.headers import Headers
@@ -73,7 +90,6 @@ _log = logging.getLogger("neuro.edge")
 BACKLOG: Final = 1_024
 POLL_S: Final = 0.25
 """Interval at which the certificate files and the node's readiness are checked for changes."""
-_POSITION_UNKNOWN: Final = 2**64 - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +110,7 @@ class PeerServiceParts:
     """If given, the port stays closed until this is set."""
     tls_files: Sequence[Path] | None = None
     """The cluster's CA, this node's certificate and its key."""
-    rules: SharingRules = field(default_factory=SharingRules)
+    rules: SharingRules = SHARING_RULES
     public_url: str = ""
     """The URL to which peers may redirect clients for this node's large objects, if any."""
     find_public_url_problem: Callable[[], str] = str
@@ -138,7 +154,9 @@ class PeerService(Service):
         self._engine = upstreams.engine
         self._decisions = decisions
         self._origins = origins  # By the URL of each member.
-        self._routes: dict[OriginSet, tuple[object, ...]] = {}  # Those that are not the default.
+        self._routes: dict[
+            OriginSet, tuple[PeerRoute, PeerRoute]
+        ] = {}  # Those that are not the default.
         self._get_sites = get_sites
         self._clock = clock
         self._certificates = PeerCertificates(parts.identify, self._on_certificates_changed)
@@ -156,16 +174,16 @@ class PeerService(Service):
         self.is_alone = parts.is_alone
         self.send_upload: Callable[[ClientExchange], Awaitable[None]] | None = None
         """Responds to a request for `DOWNLOAD_PATH`."""
-        queries.register("directory", self._look_up_directory)
-        queries.register("peer-response", self._record_response)
-        queries.register("peer-failed", self._record_failure)
+        queries.register(topics.DIRECTORY, self._look_up_directory)
+        queries.register(topics.PEER_RESPONSE, self._record_response)
+        queries.register(topics.PEER_FAILED, self._record_failure)
         upstreams.verifiers[0] = self._verify_inbound
 
     async def _lifespan(self) -> AsyncIterator[None]:
         """Share the cache. The port opens as soon as the cluster has another member."""
         membership, purges = self._control.membership, self._control.purges
         self._is_running = True
-        self._engine.control(Control.SET_DIRECTORY, number=native.KEY_COUNTERS_ADDRESS)
+        calls.set_directory(self._engine, native.KEY_COUNTERS_ADDRESS)
         self._cleanups.callback(membership.watch_epoch(self._on_joined))
         self._cleanups.callback(membership.watch_nodes(self._on_nodes_changed))
         self._cleanups.callback(purges.watch_purges(self._publish_positions))
@@ -201,7 +219,7 @@ class PeerService(Service):
         """Return the counters of the requests to peers ("sent") and from peers ("received")."""
 
         def read(name: str) -> int:
-            return max(0, self._engine.control(Control.READ_PEER_COUNTER, name.encode("ascii")))
+            return calls.read_peer_counter(self._engine, PeerCounter[name.upper()]) or 0
 
         both = ("entry", "plain", "miss")
         closed_count = read("connections_closed")
@@ -226,7 +244,7 @@ class PeerService(Service):
         self, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
     ) -> tuple[int, ...]:
         """Return the nodes that own the keys of these origins for this node, which may be one."""
-        return self.topology.route(origins, is_cluster_wide=is_cluster_wide).owners
+        return tuple(self.topology.route(origins, is_cluster_wide=is_cluster_wide).owners)
 
     def find_owner(
         self, key: bytes, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
@@ -278,12 +296,26 @@ class PeerService(Service):
         request, headers = exchange.request, exchange.headers
         is_far = node in self.topology.route((), is_cluster_wide=False).far
         is_far |= self._is_in_other_group(node)
-        url = request.scheme, request.authority, request.target
-        client = (*url, list(headers), b"cookie" in headers, request.is_relayed, True)
-        response_bytes, public_url = response.content_length or 0, parse_result(response.headers)[1]
-        sent = list(response.headers.without(b"connection", PEER_HEADER.lower()))
-        read = (request.key, size_bytes, response_bytes, fits, is_far, public_url, sent, client)
-        return Handling(max(0, self._engine.control(Control.CHOOSE_HANDLING, encode(read))))
+        client = RedirectClient(
+            scheme=Scheme(request.scheme.decode()),
+            authority=request.authority,
+            target=request.target,
+            headers=headers,
+            has_session_cookie=b"cookie" in headers,
+            is_relayed=request.is_relayed,
+            is_object_api=True,
+        )
+        read = PeerRead(
+            key=request.key,
+            size_bytes=size_bytes,
+            response_bytes=response.content_length or 0,
+            fits=fits,
+            is_far=is_far,
+            public_url=parse_result(response.headers)[1],
+            response_headers=response.headers.without(b"connection", PEER_HEADER.lower()),
+            client=client,
+        )
+        return calls.choose_handling(self._engine, read) or Handling.PROXY
 
     # ---------------------------------------------------------- publishing
 
@@ -312,20 +344,23 @@ class PeerService(Service):
             return
         parts, default = self._parts, self._list_routes([])
         pools = [self._get_pool(*each) for each in self.list_peers().items()]
-        view = (
-            parts.node,
-            parts.tls_files is not None,
-            astuple(parts.rules),
-            parts.public_url,
-            self._accepts_redirects,
-            [(pool.node, pool.origin_set.number) for pool in pools],
-            list(self._certificates.nodes.items()),
-            default,
-            sorted((origins.native.number, routes) for origins, routes in self._routes.items()),
+        exceptions = [
+            OriginPeerRoutes(o.native.number, routes) for o, routes in self._routes.items()
+        ]
+        view = ClusterView(
+            own=parts.node,
+            uses_tls=parts.tls_files is not None,
+            rules=parts.rules,
+            public_url=parts.public_url,
+            accepts_redirects=self._accepts_redirects,
+            peers=[ClusterPeer(pool.node, pool.origin_set.number) for pool in pools],
+            certificates=[KnownCertificate(*each) for each in self._certificates.nodes.items()],
+            routes=default,
+            exceptions=sorted(exceptions, key=lambda each: each.origin_set),
         )
         if (encoded := encode(view)) != self._published:
             self._published = encoded
-            self._engine.control(Control.SET_CLUSTER, encoded)
+            calls.set_cluster(self._engine, encoded)
             for listener in self.route_listeners:
                 listener()
 
@@ -342,13 +377,10 @@ class PeerService(Service):
                 self._publish()
             await sleep_until_tick(POLL_S)
 
-    def _list_routes(self, origins: list[OriginsSettings]) -> tuple[object, ...]:
+    def _list_routes(self, origins: list[OriginsSettings]) -> tuple[PeerRoute, PeerRoute]:
         """Return the routes for both peer scopes, as the engine reads them."""
-        routes = (self.topology.route(origins, is_cluster_wide=each) for each in (False, True))
-        return tuple(
-            (*map(list, (r.owners, r.fallbacks, r.far, r.slow)), r.is_origin_unreachable)
-            for r in routes
-        )
+        near = self.topology.route(origins, is_cluster_wide=False)
+        return near, self.topology.route(origins, is_cluster_wide=True)
 
     def _get_pool(self, node: int, address: str) -> PeerPool:
         pool = self._pools.get(node)
@@ -360,22 +392,22 @@ class PeerService(Service):
             self._pools[node] = pool
         return pool
 
-    def _find_known_position(self) -> int:
+    def _find_known_position(self) -> int | None:
         """Return how far a peer must have applied the purge log for its objects to be usable.
 
         This includes purges that are not applied here yet, because a purge does not match objects
-        that are stored while it is being applied.
+        that are stored while it is being applied. Returns None while that position is unknown.
         """
         purges = self._control.purges
         newest = max(purges.position, purges.last_sequence)
-        return newest if purges.is_current and not purges.has_uncommitted else _POSITION_UNKNOWN
+        return newest if purges.is_current and not purges.has_uncommitted else None
 
     def _publish_positions(self) -> None:
-        self._engine.control(Control.SET_KNOWN_POSITION, number=self._find_known_position())
-        self._engine.control(Control.SET_APPLIED_POSITION, number=self._control.purges.position)
+        calls.set_known_position(self._engine, self._find_known_position())
+        calls.set_applied_position(self._engine, self._control.purges.position)
 
     def _on_joined(self, _epoch: int) -> None:
-        self._engine.control(Control.QUERY_PREVIOUS_OWNERS)
+        calls.query_previous_owners(self._engine)
         self._on_nodes_changed()
 
     def _on_nodes_changed(self) -> None:
@@ -399,7 +431,7 @@ class PeerService(Service):
                 _log.error("cannot open the peer port", extra={"reason": error.strerror})
                 return
             listener.setblocking(False)
-            if self._engine.control(Control.LISTEN_FOR_PEERS, number=listener.fileno()) < 0:
+            if not calls.listen_for_peers(self._engine, listener.fileno()):
                 _log.error("cannot open the peer port", extra={"reason": "too many open files"})
 
     async def _listen_later(self, has_peers: asyncio.Event) -> None:
@@ -413,11 +445,12 @@ class PeerService(Service):
 
     def _load_tls(self) -> None:
         """Load the port's TLS files if they have changed. While unusable, the old ones stay."""
-        files = self._parts.tls_files or ()
+        if (files := self._parts.tls_files) is None:
+            return
         with contextlib.suppress(OSError):
             if (stamps := read_file_stamps(files)) != self._tls_stamps:
-                paths = b"".join(os.fsencode(path) + b"\0" for path in files)
-                if self._engine.control(Control.LOAD_PEER_CREDENTIALS, paths) == 0:
+                ca_file, certificate_file, key_file = map(os.fsencode, files)
+                if calls.load_peer_credentials(self._engine, ca_file, certificate_file, key_file):
                     self._tls_stamps = stamps
 
     def _verify_inbound(self, _fetch: int, certificate: bytes) -> None:
@@ -495,8 +528,8 @@ class PeerService(Service):
 
     # ------------------------------------------------ messages of the engine
 
-    def _look_up_directory(self, query: Query) -> None:
-        """Reply with the `Listing` of zig/src/fetch/peers/sources.zig."""
+    def _look_up_directory(self, query: Query[None, Listing]) -> None:
+        """Reply with the live peers that have a fresh copy of the requested object."""
         entry = self._control.metadata.find(hash_key(query.request.key))
         if entry is None:
             query.reply()
@@ -505,22 +538,21 @@ class PeerService(Service):
         left_s, pools = entry.expires_at - self._clock.wall_s(), self._pools
         holders = filter(self.list_peers().__contains__, entry.nodes)
         fresh = [n for n in holders if n in pools and left_s + pools[n].clock.behind_s > 0]
-        query.reply(encode((fresh, entry.size_bytes, entry.expires_at, entry.content_hash)))
+        query.reply(Listing(fresh, entry.size_bytes, entry.expires_at, entry.content_hash))
 
-    def _record_response(self, query: Query) -> None:
-        reader, key = PackedReader(query.payload), query.request.key
-        node, status, own_now_s, peer_now_s = reader.read_integers(4)
+    def _record_response(self, query: Query[PeerResponse]) -> None:
+        response, key = query.payload, query.request.key
+        node, status = response.node, response.status
         self.responsiveness.record_response(node, Link.PEER_PORT)
-        if peer_now_s:
+        if response.peer_now_s:
             self._decisions.record(key, "FROM-PEER", f"peer-{node}", status)
             if node in self._pools:
-                self._pools[node].clock.record(own_now_s - peer_now_s)
-        elif reason := reader.read_bytes().decode("latin-1"):
-            causes = list_causes(reason, reader.read_bytes(), reader.read_bytes())
+                self._pools[node].clock.record(response.own_now_s - response.peer_now_s)
+        elif reason := response.rejection.decode("latin-1"):
+            causes = list_causes(reason, response.request_causes, response.header_lines)
             self._decisions.record(key, "NOT-STORED", reason, status, f"node {node}", causes)
 
-    def _record_failure(self, query: Query) -> None:
-        reader = PackedReader(query.payload)
-        (node,), reason = reader.read_integers(1), reader.read_bytes().decode("latin-1")
+    def _record_failure(self, query: Query[PeerFailure]) -> None:
+        node, reason = query.payload.node, query.payload.detail.decode("latin-1")
         _log.info("peer request failed", extra={"peer": node, "reason": reason})
         self.responsiveness.suspect(node, Link.PEER_PORT)

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi.records import PeerRoute
 from neuro.cluster.coordination.responsiveness import Link
 from neuro.edge.peers.round_trips import measure_round_trips
 from neuro.edge.peers.sharing_group import choose_group
@@ -49,22 +50,6 @@ SAMPLE_COUNT: Final = 3
 """The minimum of this many samples counts, because queuing can only add to a round-trip time."""
 MEASUREMENTS_MAX: Final = 32
 """Concurrent test connections."""
-
-
-@dataclass(frozen=True, slots=True)
-class PeerRoute:
-    """The nodes that take part in the misses of one site on this node."""
-
-    owners: tuple[int, ...] = ()
-    """Nodes among which rendezvous hashing chooses a key's owner. May exclude this node."""
-    fallbacks: tuple[int, ...] = ()
-    """Peers that can fetch if this node cannot connect to the origin, nearest first."""
-    far: frozenset[int] = frozenset()
-    """Peers whose small responses are stored even if they are cold."""
-    slow: frozenset[int] = frozenset()
-    """Peers that are not worth querying even if they have the object: the origin is nearer."""
-    is_origin_unreachable: bool = False
-    """Whether all requests go to `fallbacks` first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,13 +101,15 @@ def choose_route(
     if relays := [node for node in usable if lost_urls.intersection(view.origins_up.get(node, ()))]:
         limit_s = math.inf if is_cluster_wide else view.peers_s[relays[0]] + NEAR_S
         owners = [node for node in relays if view.peers_s[node] <= limit_s]
-        return PeerRoute(tuple(sorted(owners)), tuple(relays), far, is_origin_unreachable=True)
+        return PeerRoute(
+            tuple(sorted(owners)), tuple(relays), tuple(sorted(far)), is_origin_unreachable=True
+        )
 
     fallbacks = tuple(node for node in usable if not list_lost_sets(node))
     if is_cluster_wide:
-        return PeerRoute(tuple(sorted([view.own, *usable])), fallbacks, far)
-    slow = frozenset(node for node in far if view.peers_s[node] >= origin_s and not lost)
-    return PeerRoute(tuple(sorted({view.own, *usable} - far)), fallbacks, far, slow)
+        return PeerRoute(tuple(sorted([view.own, *usable])), fallbacks, tuple(sorted(far)))
+    slow = tuple(node for node in sorted(far) if view.peers_s[node] >= origin_s and not lost)
+    return PeerRoute(tuple(sorted({view.own, *usable} - far)), fallbacks, tuple(sorted(far)), slow)
 
 
 @dataclass(slots=True)

@@ -13,10 +13,13 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.cache_sizing import OBJECT_BYTES_MAX
 from neuro.config.file_snapshot import config_files
 from neuro.config.option_declaration import CacheEffect, select_by_effect
+from neuro.config.sections.cache import CacheConfig
 from neuro.config.sites.origins import OriginsConfig, RouteRule
 from neuro.config.sites.schema import SiteConfig
+from neuro.engine.site_options import read_site_options
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -26,10 +29,19 @@ if TYPE_CHECKING:
 _HASHED: Final = select_by_effect(
     SiteConfig, CacheEffect.STORED_RESPONSE, CacheEffect.ORIGIN_REQUEST
 )
-_INHERITED: Final = (
-    *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),
-    "checks_content_type",
-)
+_INHERITED: Final = {
+    "profile": "profile",
+    "default_ttl_s": "default_ttl_s",
+    "negative_ttl_s": "negative_ttl_s",
+    "heuristic_percent": "heuristic_percent",
+    "check_content_type": "checks_content_type",
+}
+"""The hashed fields of `CacheOptions` that may come from the node's `[cache]`, each with its name
+in the hash. The hash is stored with cached objects, so those names must not change.
+"""
+_DEFAULTS: Final = read_site_options(
+    SiteConfig(), CacheConfig(object_bytes_max=OBJECT_BYTES_MAX)
+).cache
 _HASHED_IN_ROUTE: Final = {item.name for item in dataclasses.fields(RouteRule)}.difference(
     select_by_effect(OriginsConfig, CacheEffect.ORIGIN_CONNECTION)
 )
@@ -44,9 +56,10 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     """
     if site.canary_hash:
         return site.canary_hash
-    written = list_non_default_settings(config, _HASHED) | list_non_default_settings(
-        site, _INHERITED
-    )
+    written = list_non_default_settings(config, _HASHED)
+    for name, hashed_name in _INHERITED.items():
+        if (value := getattr(site.options.cache, name)) != getattr(_DEFAULTS, name):
+            written[hashed_name] = str(value)
     for name in written.keys() & _HASHED_PARTS.keys():
         del written[name]
         if part := _HASHED_PARTS[name](config):

@@ -10,12 +10,13 @@ from __future__ import annotations
 import hmac
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import constants
 from neuro.edge.sites.navigation_retry import RETRY_SCRIPT, Mode, make_security_policy, render_head
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_KEY_COUNT: Final = 3
+_KEY_COUNT: Final = constants.CHALLENGE_KEY_COUNT
 _KEY_BYTES: Final = 16
 
 # The script has its own SHA-256 (FIPS 180-4), because `crypto.subtle` is unavailable without HTTPS

@@ -1,8 +1,8 @@
 """Compiles a site's configuration into the rows of its rule table.
 
 The engine tests the rows in order (zig/src/rules/rule_table.zig), so `compile_rules` defines the
-order in which rules apply. A row holds conditions and one action. Each action is a tuple of its
-name and its members, in the order in which zig/src/rules/action.zig declares them.
+order in which rules apply. A row holds conditions and one action. Each action is a pair of its
+name and its record, which zig/src/rules/action.zig declares.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ import hashlib
 import mimetypes
 import re
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from neuro.abi import records
+from neuro.abi.records import Action, Content, Limit, PathMode, RateLimit, Template
 from neuro.config.file_snapshot import config_files
 from neuro.config.secret import read_secret
 from neuro.config.sites.access import (
@@ -28,9 +30,8 @@ from neuro.config.sites.rules import RESERVED_HEADERS, STORAGE_HEADERS
 from neuro.config.sites.site_value_types import Rate, StatusRange
 from neuro.config.sites.wildcard_values import CLIENT_ADDRESS_VARIABLE
 from neuro.edge.sites.challenge_page import CONTENT_SECURITY_POLICY, render_page
-from neuro.edge.sites.condition_encoding import ANY_PATH, PathMode, encode_clauses
+from neuro.edge.sites.condition_encoding import ANY_PATH, encode_clauses
 from neuro.edge.sites.navigation_retry import Mode
-from neuro.engine.abi_constants import encode
 from neuro.engine.http.semantics import CONTENT_STATUSES, HEURISTIC_STATUSES
 from neuro.telemetry.access_records import SYNTHETIC_REASONS
 
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
 
     Lines = Iterable[tuple[str, str]]
 
-Action = tuple[Any, ...]
 
 THROTTLE_BURST: Final = 10
 """Requests that a `throttle` client rule with a low rate admits at once."""
@@ -72,12 +72,18 @@ LIFETIME_HEADERS: Final = frozenset(
 
 # Without these, a partial, compressed or negotiated body would pass as the plain response.
 _REMOVED_ONLY_BY_NAME: Final = frozenset(("content-encoding", "content-range", "vary"))
-_NONE: Final[Action] = ("none",)
+_NONE: Final[Action] = ("none", None)
 _ALL: Final = RequestRule()
 _TEXT: Final = "text/plain; charset=utf-8"
 _NO_STORE: Final = ("Cache-Control", "no-store")
 _NEVER_STORED: Final = (_NO_STORE, ("Vary", "*"))
 """The Cache API of service workers ignores `no-store`, but rejects `Vary: *`."""
+_REPLACED: Final = {
+    None: records.ErrorPageReplaces.GATEWAY_FAILURES,
+    True: records.ErrorPageReplaces.ALL,
+    False: records.ErrorPageReplaces.NONE,
+}
+"""Which responses of an origin an error page replaces, by its `replace_origin`."""
 _NS_PER_MS: Final = 1_000_000
 _EXTENSION_PATTERN: Final = re.compile(r".*\*.*\.[^/]+")
 """Matches a path pattern that selects files by their extension, such as `*.css`."""
@@ -127,7 +133,7 @@ class Row:
     @property
     def is_for_delivery(self) -> bool:
         """Whether the row changes responses when they are sent, and not only before storage."""
-        return self.action[0] in ("headers", "cors", "error_page")
+        return self.action[0] in ("headers", "cors", "error-page")
 
     @property
     def is_for_engine(self) -> bool:
@@ -135,25 +141,34 @@ class Row:
         return self.action is not _NONE or self.bypasses_cache or self.group is not Group.NONE
 
     @property
-    def exemption(self) -> str:
+    def exemption(self) -> records.Exemption:
         """How the exceptions of a bypass select paths; see zig/src/http/caching/types.zig."""
         exceptions: tuple[Conditions, ...] = getattr(self.conditions, "unless", ())
         paths = [path for exception in exceptions for path in exception.path]
         if not (self.bypasses_cache and paths):
-            return "none"
-        return "extension" if any(map(_EXTENSION_PATTERN.fullmatch, paths)) else "path"
+            return records.Exemption.NONE
+        is_extension = any(map(_EXTENSION_PATTERN.fullmatch, paths))
+        return records.Exemption.EXTENSION if is_extension else records.Exemption.PATH
 
-    def to_bytes(self) -> bytes:
-        """Encode the row as `Rule` in zig/src/rules/rule_table.zig."""
-        clauses = encode_clauses(
+    def to_rule(self) -> records.Rule:
+        """Return the row as the engine takes it."""
+        when, unless = encode_clauses(
             (self.conditions, *self.extra),
             self.path_mode,
             exception_mode=self.exception_mode,
             is_shared=self.is_shared,
             exempts_robots_txt=self.exempts_robots_txt,
         )
-        flags = (self.is_for_misses, self.bypasses_cache, self.exemption)
-        return encode((clauses, self.group, self.tags, flags, self.action))
+        return records.Rule(
+            when=when,
+            unless=unless,
+            group=self.group,
+            tags=self.tags,
+            is_for_misses=self.is_for_misses,
+            bypasses_cache=self.bypasses_cache,
+            exemption=self.exemption,
+            action=self.action,
+        )
 
 
 def compile_rules(
@@ -195,20 +210,22 @@ def compile_rules(
 
 
 def _template(
-    status: int, reason: str, lines: Lines, content: tuple[str, str], *, accepts_page: bool
-) -> Action:
+    status: int, reason: str, lines: Lines, content: Content, *, accepts_page: bool
+) -> Template:
     all_lines = (("Cache-Status", f"NeuroCache; detail={reason}"), *lines)
-    return (status, SYNTHETIC_REASONS.index(reason), _join(all_lines), content, accepts_page)
+    return Template(
+        status, SYNTHETIC_REASONS.index(reason), _join(all_lines), content, accepts_page
+    )
 
 
-def _error(status: int, reason: str, text: str, *lines: tuple[str, str]) -> Action:
-    content = (_TEXT, f"{text}\n")
+def _error(status: int, reason: str, text: str, *lines: tuple[str, str]) -> Template:
+    content = Content(_TEXT, f"{text}\n")
     return _template(status, reason, (*_NEVER_STORED, *lines), content, accepts_page=True)
 
 
-def _bodiless(status: int, reason: str, *lines: tuple[str, str]) -> Action:
+def _bodiless(status: int, reason: str, *lines: tuple[str, str]) -> Template:
     caching = () if status in (301, 308) else (_NO_STORE,)  # Browsers may keep permanent redirects.
-    return _template(status, reason, (*caching, *lines), ("", ""), accepts_page=False)
+    return _template(status, reason, (*caching, *lines), Content("", ""), accepts_page=False)
 
 
 def _join(lines: Lines) -> str:
@@ -219,15 +236,15 @@ def _join(lines: Lines) -> str:
 _TRAVERSAL: Final = _error(400, "path-traversal", "The path contains a `..` segment")
 
 
-def _too_many(reason: str = "rate-limited") -> Action:
+def _too_many(reason: str = "rate-limited") -> Template:
     return _error(429, reason, "Too many requests; try again later")
 
 
-def _limit(name: object, rate: Rate, burst: int, *, is_per_client: bool) -> Action:
-    """Encode a limit whose counts survive a reload as long as `name`, rate and burst are equal."""
+def _limit(name: object, rate: Rate, burst: int, *, is_per_client: bool) -> Limit:
+    """Return a limit whose counts survive a reload as long as `name`, rate and burst are equal."""
     digest = hashlib.blake2b(repr((name, rate, burst)).encode(), digest_size=8).digest()
     interval_ns = rate.period_ms * _NS_PER_MS // rate.events
-    return (int.from_bytes(digest, "little"), interval_ns, burst, is_per_client)
+    return Limit(int.from_bytes(digest, "little"), interval_ns, burst, is_per_client)
 
 
 # -- Rules that apply when a response is sent.
@@ -237,8 +254,8 @@ def _hsts(max_age_s: int) -> Iterator[Row]:
     """Source: RFC 6797 section 7.2. An origin's own header takes precedence."""
     if max_age_s:
         line = _join([("Strict-Transport-Security", f"max-age={max_age_s}")])
-        action: Action = ("headers", ["strict-transport-security"], [], line, True)
-        yield Row("https.hsts", 0, RequestRule(scheme="https"), action)
+        edit = records.HeaderEdit(["strict-transport-security"], [], line, is_default=True)
+        yield Row("https.hsts", 0, RequestRule(scheme="https"), ("headers", edit))
 
 
 def _public_path_cookies(site: SiteConfig) -> Iterator[Row]:
@@ -252,7 +269,7 @@ def _public_path_cookies(site: SiteConfig) -> Iterator[Row]:
         if paths := tuple(path for each in site.forward_auth for path in each.path):
             unless.append(ResponseConditions(path=paths))
         rule = ResponseRule(path=site.public_paths, methods=("GET",), unless=tuple(unless))
-        action: Action = ("headers", ["set-cookie"], [], _join(()), False)
+        action: Action = ("headers", records.HeaderEdit(["set-cookie"], [], "", is_default=False))
         # The last request header rule is the one that `public_paths` implies.
         yield Row("request_headers", len(site.request_headers) - 1, rule, action, PathMode.DECODED)
 
@@ -264,7 +281,8 @@ def _delivery_headers(site: SiteConfig) -> Iterator[Row]:
             names = [name.lower() for name in (*edit.remove, *dict(edit.set))]
             has_pattern = any("*" in name for name in names)
             protected = sorted(RESERVED_HEADERS | STORAGE_HEADERS) if has_pattern else []
-            action = ("headers", names, protected, _join(edit.set), False)
+            change = records.HeaderEdit(names, protected, _join(edit.set), is_default=False)
+            action: Action = ("headers", change)
             yield Row("response_headers", index, edit, action, PathMode.DECODED)
 
 
@@ -280,15 +298,15 @@ def _cors(config: CorsConfig) -> Iterator[Row]:
     origins = [] if "*" in config.origins else list(config.origins)
     # Browsers omit the default port.
     origins += [origin.removesuffix(":*") for origin in origins if origin.endswith(":*")]
-    return _cors_rows(config, ("cors", origins, _join(lines)))
+    return _cors_rows(config, ("cors", records.CorsPolicy(origins, _join(lines))))
 
 
 def _error_pages(site: SiteConfig) -> Iterator[Row]:
     for index, page in enumerate(site.error_page):
         media_type = mimetypes.guess_type(page.file.name)[0] or "text/html"
         media_type += "; charset=utf-8" if media_type.startswith("text/") else ""
-        replaces = {None: "gateway_failures", True: "all", False: "none"}[page.replace_origin]
-        action = ("error_page", replaces, media_type.encode("ascii"), config_files.read(page.file))
+        content = Content(media_type.encode("ascii"), config_files.read(page.file))
+        action: Action = ("error-page", records.ErrorPage(_REPLACED[page.replace_origin], content))
         yield Row("error_page", index, page, action, PathMode.DECODED, is_shared=True)
 
 
@@ -297,7 +315,7 @@ def _error_pages(site: SiteConfig) -> Iterator[Row]:
 
 def _access_lists(site: SiteConfig) -> Iterator[Row]:
     text = "Access denied: this site does not accept requests from your network"
-    denied = ("respond", _error(403, "access", text))
+    denied: Action = ("respond", _error(403, "access", text))
     for index, rule in enumerate(site.access):
         if rule.deny:
             yield Row("access", index, rule, denied, extra=(Conditions(networks=rule.deny),))
@@ -307,7 +325,7 @@ def _access_lists(site: SiteConfig) -> Iterator[Row]:
         if methods := rule.allow_methods:
             implied = ("HEAD",) if "GET" in methods and "HEAD" not in methods else ()
             allow = ("Allow", ", ".join((*methods, *implied)))  # RFC 9110 section 15.5.6
-            action = ("respond", _error(405, "method-denied", "Method not allowed", allow))
+            action: Action = ("respond", _error(405, "method-denied", "Method not allowed", allow))
             others = RequestRule(unless=(Conditions(methods=methods),))
             yield Row("access", index, rule, action, extra=(others,))
 
@@ -334,7 +352,7 @@ def _rate_limits(site: SiteConfig) -> Iterator[Row]:
         burst_min = PAGE_LOAD_BURST if _covers_site(rule) else STRICT_BURST
         burst = rule.burst or _choose_burst(rule, rule.rate, burst_min)
         limit = _limit(rule, rule.rate, burst, is_per_client=True)
-        action = ("rate_limit", [limit], _too_many())
+        action: Action = ("rate-limit", RateLimit([limit], _too_many()))
         yield Row("rate_limit", index, rule, action, is_for_misses=rule.applies_to == "misses")
     config, limits = site.limits, []
     if config.client_rate is not None:
@@ -342,7 +360,8 @@ def _rate_limits(site: SiteConfig) -> Iterator[Row]:
     if config.site_rate is not None:
         limits.append(_limit("site", config.site_rate, config.site_burst, is_per_client=False))
     if limits:
-        action, is_for_misses = ("rate_limit", limits, _too_many()), config.applies_to == "misses"
+        action = ("rate-limit", RateLimit(limits, _too_many()))
+        is_for_misses = config.applies_to == "misses"
         yield Row("limits", 0, _unless_exempt(site), action, is_for_misses=is_for_misses)
 
 
@@ -354,13 +373,18 @@ def _unless_exempt(site: SiteConfig) -> RequestRule:
 def _client_rules(site: SiteConfig) -> Iterator[Row]:
     text = "Access denied: this site does not accept requests from your user agent or network"
     for index, rule in enumerate(site.client):
-        action = ("respond", _error(403, "client-denied", text)) if rule.action == "deny" else _NONE
+        action: Action = (
+            ("respond", _error(403, "client-denied", text)) if rule.action == "deny" else _NONE
+        )
         if rule.rate is not None:
             burst = _choose_burst(rule, rule.rate, THROTTLE_BURST)
             limit = _limit(rule, rule.rate, burst, is_per_client=False)
-            action = ("rate_limit", [limit], _too_many("client-throttled"))
+            action = ("rate-limit", RateLimit([limit], _too_many("client-throttled")))
         yield Row(
-            *("client", index, rule, action),
+            "client",
+            index,
+            rule,
+            action,
             path_mode=PathMode.STRICT if rule.action == "allow" else PathMode.BROAD,
             group=Group.CLIENT,
             is_for_misses=rule.applies_to == "misses",
@@ -371,7 +395,7 @@ def _client_rules(site: SiteConfig) -> Iterator[Row]:
 def _https_redirect(site: SiteConfig, *, is_enabled: bool) -> Iterator[Row]:
     """Source: RFC 9110 section 15.4.9 (308 keeps the method and the body)."""
     if is_enabled or site.serves_dashboard:
-        action = ("redirect_to_https", _bodiless(308, "https-redirect"))
+        action: Action = ("redirect-to-https", _bodiless(308, "https-redirect"))
         table = "https.redirect" if is_enabled else "hosts"
         yield Row(table, 0, RequestRule(scheme="http"), action)
 
@@ -379,38 +403,50 @@ def _https_redirect(site: SiteConfig, *, is_enabled: bool) -> Iterator[Row]:
 def _redirects(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.redirect):
         url, mark, fragment = rule.to.partition("#")
-        target = (url.removesuffix("?"), mark + fragment, not url.endswith("?"))
-        action = ("redirect", rule.path, *target, _bodiless(rule.status, "redirect"), _TRAVERSAL)
+        redirect = records.Redirect(
+            from_=rule.path,
+            to=url.removesuffix("?"),
+            fragment=mark + fragment,
+            keeps_query=not url.endswith("?"),
+            response=_bodiless(rule.status, "redirect"),
+            traversal=_TRAVERSAL,
+        )
+        action: Action = ("redirect", redirect)
         yield Row("redirect", index, rule, action, PathMode.NORMALIZED)
 
 
 def _preflight(config: CorsConfig) -> Iterator[Row]:
-    def allowed(names: tuple[str, ...]) -> tuple[str, list[str]]:
+    def allowed(names: tuple[str, ...]) -> records.Allowed:
         # Browsers expand only a lone `*`, and only in requests without credentials.
         listed = [n for n in names if "*" not in n or (n == "*" and not config.credentials)]
-        return ", ".join(listed), [name.lower() for name in names if name not in listed]
+        patterns = [name.lower() for name in names if name not in listed]
+        return records.Allowed(", ".join(listed), patterns)
 
     vary = ("Vary", "Origin, Access-Control-Request-Method, Access-Control-Request-Headers")
-    members = (allowed(config.methods), allowed(config.headers), config.max_age_ms // 1_000)
-    return _cors_rows(config, ("preflight", *members, _bodiless(204, "preflight", vary)))
+    preflight = records.Preflight(
+        methods=allowed(config.methods),
+        headers=allowed(config.headers),
+        max_age_s=config.max_age_ms // 1_000,
+        response=_bodiless(204, "preflight", vary),
+    )
+    return _cors_rows(config, ("preflight", preflight))
 
 
-def _challenge_policy(rule: ChallengeRule, burst: int) -> Action:
-    """Return the members of `Policy` in zig/src/rules/access/challenge.zig."""
-    return (
+def _challenge_policy(rule: ChallengeRule, burst: int) -> records.ChallengePolicy:
+    return records.ChallengePolicy(
         rule.difficulty,
         rule.ttl_ms // 1_000,
         _limit(rule, rule.rate, burst, is_per_client=False),
     )
 
 
-def _challenge_page(mode: Mode, wait_s: int | None) -> Action:
+def _challenge_page(mode: Mode, wait_s: int | None) -> Template:
     lines = (*_NEVER_STORED, ("Content-Security-Policy", CONTENT_SECURITY_POLICY))
-    content = ("text/html; charset=utf-8", render_page(mode, wait_s))
+    content = Content("text/html; charset=utf-8", render_page(mode, wait_s))
     return _template(403, "challenge", lines, content, accepts_page=False)
 
 
-def _subresource_limits(rule: ChallengeRule, burst: int) -> Action:
+def _subresource_limits(rule: ChallengeRule, burst: int) -> tuple[Limit, Limit]:
     shared_rate = Rate(SUBRESOURCE_PASSES * rule.rate.events, rule.rate.period_ms)
     name = (rule, "subresources")
     return (
@@ -428,13 +464,27 @@ def _challenges(site: SiteConfig) -> Iterator[Row]:
         own = _limit(
             (rule, "client"), FALLBACK_CLIENT_RATE, FALLBACK_CLIENT_BURST, is_per_client=True
         )
-        fallback = [(FALLBACK_WAIT_S, own, limit)] if rule.fallback else []
+        fallback = (
+            records.ChallengeFallback(FALLBACK_WAIT_S, (own, limit)) if rule.fallback else None
+        )
         is_for_misses = rule.applies_to == "misses"
-        subresources = (is_for_misses, _subresource_limits(rule, burst))
-        pages = (_challenge_page(mode, FALLBACK_WAIT_S if fallback else None) for mode in Mode)
-        action = ("challenge", policy, fallback, *subresources, *pages, _too_many())
+        first, second, third = (
+            _challenge_page(mode, FALLBACK_WAIT_S if fallback else None) for mode in Mode
+        )
+        challenge = records.Challenge(
+            policy=policy,
+            fallback=fallback,
+            admits_subresources=is_for_misses,
+            subresource_limits=_subresource_limits(rule, burst),
+            pages=(first, second, third),
+            too_many=_too_many(),
+        )
+        action: Action = ("challenge", challenge)
         yield Row(
-            *("challenge", index, rule, action),
+            "challenge",
+            index,
+            rule,
+            action,
             group=Group.CHALLENGE,
             is_for_misses=is_for_misses,
             exempts_robots_txt=True,
@@ -446,14 +496,15 @@ def _identity_removal(site: SiteConfig) -> Iterator[Row]:
     names = {name.lower() for rule in site.forward_auth for name in rule.copy_headers}
     # The server needs the client's credentials. The engine replaces them afterward.
     if removed := sorted(names - {"authorization"}):
-        yield Row("forward_auth", 0, _ALL, ("remove_identity", removed))
+        yield Row("forward_auth", 0, _ALL, ("remove-identity", records.RemoveIdentity(removed)))
 
 
 def _forward_auth(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.forward_auth):
         origin_set = 1 + len(site.route) + index  # See `SiteConfig.origin_sets`.
         copied = sorted({name.lower() for name in rule.copy_headers})
-        action = ("forward_auth", origin_set, rule.url.target, copied, _TRAVERSAL)
+        auth = records.ForwardAuth(origin_set, rule.url.target, records.NameSet(copied), _TRAVERSAL)
+        action: Action = ("forward-auth", auth)
         row = Row("forward_auth", index, rule, action, group=Group.FORWARD_AUTH)
         yield replace(row, bypasses_cache=not rule.cache)
 
@@ -466,16 +517,24 @@ def _passwords(site: SiteConfig) -> Iterator[Row]:
         if rule.password_file is not None:
             secret = read_secret(rule.password_file, bytes_min=PASSWORD_BYTES_MIN).reveal()
             digest = hashlib.sha256(base64.b64encode(secret.encode("ascii"))).digest()
-            action = ("password", digest, challenge, [guesses], _too_many())
+            action: Action = (
+                "password",
+                records.Password(digest, challenge, RateLimit([guesses], _too_many())),
+            )
             yield Row("access", index, rule, action, group=Group.PASSWORD)
 
 
 def _signed_urls(site: SiteConfig) -> Iterator[Row]:
     config = site.signed
     text = "Access denied: the URL signature is missing, invalid or expired"
-    failures = [f"signature-{name}" for name in ("missing", "malformed", "wrong", "expired")]
-    keys = [(key.id, read_secret(key.file).reveal()) for key in config.key]
-    action = ("signature", keys, *(_error(403, reason, text) for reason in failures))
+    failures = (
+        _error(403, "signature-missing", text),
+        _error(403, "signature-malformed", text),
+        _error(403, "signature-wrong", text),
+        _error(403, "signature-expired", text),
+    )
+    keys = [records.SigningKey(key.id, read_secret(key.file).reveal()) for key in config.key]
+    action: Action = ("signature", records.Signature(keys, failures))
     for when in (config.when or (Conditions(),)) if config.paths else ():
         rule = RequestRule(path=config.paths, unless=config.unless)
         yield Row("signed", 0, rule, action, extra=(when,))
@@ -484,7 +543,8 @@ def _signed_urls(site: SiteConfig) -> Iterator[Row]:
 def _body_limits(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.body_limit):
         text = f"The request body is larger than {rule.bytes_max} bytes"
-        action = ("body_limit", rule.bytes_max, _error(413, "body-too-large", text))
+        response = _error(413, "body-too-large", text)
+        action: Action = ("body-limit", records.BodyLimit(rule.bytes_max, response))
         yield Row("body_limit", index, rule, action, group=Group.BODY_LIMIT)
 
 
@@ -494,10 +554,10 @@ def _fixed_responses(site: SiteConfig) -> Iterator[Row]:
         yield Row("respond", index, rule, ("respond", _fixed_response(rule)), mode)
 
 
-def _fixed_response(rule: RespondRule) -> Action:
+def _fixed_response(rule: RespondRule) -> Template:
     lines = [line for line in rule.set if line[0].lower() != "content-type"]
     named = next((line[1] for line in rule.set if line not in lines), rule.content_type)
-    content = (named if rule.body else "", rule.body)
+    content = Content(named if rule.body else "", rule.body)
     return _template(
         rule.status, "fixed-response", (_NO_STORE, *lines), content, accepts_page=not rule.body
     )
@@ -508,7 +568,8 @@ def _fixed_response(rule: RespondRule) -> Action:
 
 def _request_buffering(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.request_buffering):
-        action = ("request_buffering", rule.mode)
+        buffering = records.ActionRequestBuffering(records.BufferingMode(rule.mode))
+        action: Action = ("request-buffering", buffering)
         # An unusual spelling of a path must not turn buffering off.
         mode = PathMode.BROAD if rule.mode == "always" else PathMode.STRICT
         yield Row("request_buffering", index, rule, action, mode, Group.BUFFERING)
@@ -530,51 +591,56 @@ def _for_origin(row: Row, rule: OriginRequestRule, site: SiteConfig) -> Row:
 
 def _rewrites(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.rewrite):
-        action = ("rewrite", rule.path, rule.to, _reversed_prefixes(rule), _TRAVERSAL)
+        rewrite = records.Rewrite(rule.path, rule.to, _reversed_prefixes(rule), _TRAVERSAL)
+        action: Action = ("rewrite", rewrite)
         row = Row("rewrite", index, rule, action, PathMode.NORMALIZED, Group.REWRITE)
         yield _for_origin(row, rule, site)
 
 
-def _reversed_prefixes(rule: RewriteRule) -> list[tuple[str, str]]:
+def _reversed_prefixes(rule: RewriteRule) -> records.Prefixes | None:
     """Return the origin's and the public directory if the rule maps all of one to the other."""
     origin, public = rule.to.removesuffix("/$1"), rule.path.removesuffix("/*")
     is_prefix = origin != rule.to and not any(char in origin + public for char in "*$?")
     is_reversible = is_prefix and replace(rule, path="/*").is_unconditional
-    return [(origin, public)] if is_reversible and rule.reverse else []
+    return records.Prefixes(origin, public) if is_reversible and rule.reverse else None
 
 
 def _routes(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.route):
-        action = ("route", list(rule.path), rule.base_path, _TRAVERSAL)
+        action: Action = ("route", records.RouteAction(rule.path, rule.base_path, _TRAVERSAL))
         row = Row("route", index, rule, action, PathMode.NORMALIZED, Group.ROUTE)
         # No spelling of an excepted path may reach the origins of the route.
         yield _for_origin(replace(row, exception_mode=PathMode.NORMALIZED), rule, site)
     if not site.origins:
-        not_found = ("respond", _error(404, "no-route", "Not found"))
+        not_found: Action = ("respond", _error(404, "no-route", "Not found"))
         yield Row("origins", 0, _ALL, not_found, group=Group.ROUTE)
 
 
 def _origin_rules(site: SiteConfig) -> Iterator[Row]:
     if (count_max := site.limits.client_in_flight_max) is not None:
-        yield Row("limits", 0, _unless_exempt(site), ("in_flight_limit", count_max))
+        action: Action = ("in-flight-limit", records.ActionInFlightLimit(count_max))
+        yield Row("limits", 0, _unless_exempt(site), action)
     for index, rule in enumerate(site.request_headers):
-        action = ("request_headers", _header_edit(rule, rule.remove_cookies))
+        action = ("request-headers", _header_edit(rule, rule.remove_cookies))
         row = Row("request_headers", index, rule, action, _header_path_mode(rule))
         yield _for_origin(row, rule, site)
     for index, whole in enumerate(site.response_headers):
         if not (edit := whole.split()[0]).is_empty:
-            action, mode = ("storage_headers", _header_edit(edit)), _header_path_mode(edit)
+            action = ("storage-headers", _header_edit(edit))
+            mode = _header_path_mode(edit)
             yield Row("response_headers", index, edit, action, mode, is_shared=True)
 
 
 def _header_edit(
     rule: RequestHeaderRule | ResponseHeaderRule, removed_cookies: Iterable[str] = ()
-) -> Action:
-    """Return the members of `Edit` in zig/src/rules/origin/header_edit.zig."""
+) -> records.Edit:
     removed = [name.lower() for name in rule.remove]
     protected = RESERVED_HEADERS | _REMOVED_ONLY_BY_NAME.difference(removed)
-    lines = [(name, value, value == CLIENT_ADDRESS_VARIABLE) for name, value in rule.set]
-    return (removed, sorted(protected) if removed else [], list(removed_cookies), lines)
+    return records.Edit(
+        removed=records.Removed(removed, records.NameSet(sorted(protected) if removed else [])),
+        removed_cookies=list(removed_cookies),
+        lines=[records.EditLine(line, line[1] == CLIENT_ADDRESS_VARIABLE) for line in rule.set],
+    )
 
 
 def _header_path_mode(rule: RequestHeaderRule | ResponseHeaderRule) -> PathMode:
@@ -590,7 +656,8 @@ def _ttl(rule: TtlRule) -> Action:
     grace = ", ".join(f"{name}={ms // 1_000}" for name, ms in windows_ms.items() if ms is not None)
     headers = [sorted(set(each.lower().replace(",", " ").split())) for each in rule.cache_control]
     ttl_s = rule.ttl_ms // 1_000
-    return ("ttl", rule.mode, ttl_s, rule.check_content_type, grace, headers)
+    mode = records.TtlActionMode(rule.mode)
+    return ("ttl", records.TtlAction(mode, ttl_s, rule.check_content_type, grace, headers))
 
 
 def _ttl_rules(site: SiteConfig) -> Iterator[Row]:

@@ -2,8 +2,26 @@
 
 from __future__ import annotations
 
-import enum
 from typing import TYPE_CHECKING, Any, Final
+
+from neuro.abi.records import (
+    Clause,
+    CookieCondition,
+    CookiePair,
+    GeoKind,
+    HeaderPattern,
+    MethodCondition,
+    MethodConditionMode,
+    ParameterMode,
+    PathCondition,
+    PathMode,
+    QueryCondition,
+    QueryPair,
+    RequestCondition,
+    RequestConditionLocation,
+    Scheme,
+    StatusSpan,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -11,26 +29,15 @@ if TYPE_CHECKING:
     from neuro.config.sites.conditions import Conditions
     from neuro.config.sites.site_value_types import Network
 
-_Encodable = tuple[Any, ...]
 ANY_PATH: Final = frozenset(("*", "/*"))
-_ROBOTS_TXT: Final[_Encodable] = (
-    [("target", "/robots.txt"), ("methods", ["GET", "HEAD"], "all")],
-    [],
-    [],
+_ROBOTS_TXT: Final = Clause(
+    request=[
+        ("target", "/robots.txt"),
+        ("methods", MethodCondition(["GET", "HEAD"], MethodConditionMode.ALL)),
+    ],
+    statuses=[],
+    content_types=[],
 )
-
-
-class PathMode(enum.StrEnum):
-    """How a rule treats a path that servers interpret differently.
-
-    See `Mode` in zig/src/rules/path_pattern.zig.
-    """
-
-    BROAD = "broad"
-    DECODED = "decoded"
-    NORMALIZED = "normalized"
-    LITERAL = "literal"
-    STRICT = "strict"
 
 
 _MODE_OF_EXCEPTIONS: Final = {
@@ -40,9 +47,15 @@ _MODE_OF_EXCEPTIONS: Final = {
     PathMode.STRICT: PathMode.BROAD,
 }
 """An exception errs on the opposite side of its rule, so that together they err on the rule's."""
-_METHOD_MODES: Final = {PathMode.BROAD: ("any", "all"), PathMode.STRICT: ("all", "any")}
+_METHOD_MODES: Final = {
+    PathMode.BROAD: (MethodConditionMode.ANY, MethodConditionMode.ALL),
+    PathMode.STRICT: (MethodConditionMode.ALL, MethodConditionMode.ANY),
+}
 """How a rule and its exceptions treat method overrides; see method_condition.zig."""
-_PARAMETER_MODES: Final = {PathMode.BROAD: "broad", PathMode.STRICT: "strict"}
+_PARAMETER_MODES: Final = {
+    PathMode.BROAD: ParameterMode.BROAD,
+    PathMode.STRICT: ParameterMode.STRICT,
+}
 """How queries and cookies are read; see zig/src/rules/conditions/parameters.zig."""
 
 
@@ -53,7 +66,7 @@ def encode_clauses(
     exception_mode: PathMode | None,
     is_shared: bool,
     exempts_robots_txt: bool,
-) -> _Encodable:
+) -> tuple[Clause, list[Clause]]:
     """Return `Rule.when` and `Rule.unless` for a rule that applies if all `parts` match.
 
     Args:
@@ -63,7 +76,11 @@ def encode_clauses(
     """
     # An override is not in the cache key, so it must not select the rules for a shared response.
     sees_overrides = mode in _METHOD_MODES and not is_shared
-    methods, excepted_methods = _METHOD_MODES[mode] if sees_overrides else ("real", "real")
+    methods, excepted_methods = (
+        _METHOD_MODES[mode]
+        if sees_overrides
+        else (MethodConditionMode.REAL, MethodConditionMode.REAL)
+    )
     exception_mode = exception_mode or _MODE_OF_EXCEPTIONS[mode]
     exceptions = [
         _encode_clause([exception], exception_mode, excepted_methods, is_shared)
@@ -85,49 +102,56 @@ def encode_networks(networks: Iterable[Network]) -> list[bytes]:
 
 
 def _encode_clause(
-    parts: Sequence[Conditions], mode: PathMode, method_mode: str, is_shared: bool
-) -> _Encodable:
+    parts: Sequence[Conditions], mode: PathMode, method_mode: MethodConditionMode, is_shared: bool
+) -> Clause:
     request = [
         item for part in parts for item in _encode_request(part, mode, method_mode, is_shared)
     ]
     # `status` is not a condition of redirects and fixed responses.
     responses: list[Any] = [part for part in parts if hasattr(part, "content_types")]
-    statuses = [tuple(item) for part in responses for item in part.status]
-    return request, statuses, [name for part in responses for name in part.content_types]
+    statuses = [StatusSpan(*item) for part in responses for item in part.status]
+    return Clause(request, statuses, [name for part in responses for name in part.content_types])
 
 
 def _encode_request(
-    rule: Conditions, mode: PathMode, method_mode: str, is_shared: bool
-) -> Iterator[_Encodable]:
+    rule: Conditions, mode: PathMode, method_mode: MethodConditionMode, is_shared: bool
+) -> Iterator[RequestCondition]:
     """Yield the conditions on the request, the cheapest first."""
     if rule.scheme is not None:
-        yield "scheme", rule.scheme
+        yield "scheme", Scheme(rule.scheme)
     if rule.signed_in:
-        yield ("signed_in",)
+        yield "signed-in", None
     if rule.methods:
         names = [*rule.methods, *(["HEAD"] if "GET" in rule.methods else [])]
-        yield "methods", names, method_mode
+        yield "methods", MethodCondition(names, method_mode)
     paths = list(rule.path_patterns)
     if paths and ANY_PATH.isdisjoint(paths):
-        yield "path", mode, paths
+        yield "path", PathCondition(mode, paths)
     if rule.networks:
         yield "networks", encode_networks(rule.networks)
     if rule.countries:
-        yield "location", "country", [int.from_bytes(code.encode()) for code in rule.countries]
+        codes = [int.from_bytes(code.encode()) for code in rule.countries]
+        yield "location", RequestConditionLocation(GeoKind.COUNTRY, codes)
     if rule.asns:
-        yield "location", "asn", list(rule.asns)
+        yield "location", RequestConditionLocation(GeoKind.ASN, rule.asns)
     if rule.user_agents:
-        yield "user_agents", [f"*{text.lower()}*" for text in rule.user_agents]
-    pair_mode = _PARAMETER_MODES.get(mode, "decoded")
+        yield "user-agents", [f"*{text.lower()}*" for text in rule.user_agents]
+    pair_mode = _PARAMETER_MODES.get(mode, ParameterMode.DECODED)
     if rule.query:
         pairs = _split_pairs(expand_plus(rule.query), "=")
-        yield "key_query" if is_shared else "query", pair_mode, pairs
+        query = QueryCondition(pair_mode, [QueryPair(*pair) for pair in pairs])
+        if is_shared:
+            yield "key-query", query
+        else:
+            yield "query", query
     if rule.headers:
-        yield "headers", _split_pairs((item.lower() for item in rule.headers), ":")
+        pairs = _split_pairs((item.lower() for item in rule.headers), ":")
+        yield "headers", [HeaderPattern(*pair) for pair in pairs]
     if rule.cookies:
         # The engine decodes patterns, but a cookie must also match as it is sent.
         spellings = {*rule.cookies, *(item.replace("%", "%25") for item in rule.cookies)}
-        yield "cookies", pair_mode, _split_pairs(sorted(spellings), "=")
+        pairs = _split_pairs(sorted(spellings), "=")
+        yield "cookies", CookieCondition(pair_mode, [CookiePair(*pair) for pair in pairs])
 
 
 def _split_pairs(items: Iterable[str], separator: str) -> list[tuple[str, str]]:

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi.constants import SITE_ROW_COUNT
+from neuro.abi.encoding import Encoded, encode
+from neuro.abi.records import HostEntry, SiteEntry, SiteTable
 from neuro.edge.sites.condition_encoding import encode_networks
-from neuro.engine.abi_constants import Encoded, encode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -18,8 +20,7 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site_rules import SiteRules
 
 
-_FORMAT_VERSION: Final = 7
-ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_response_counters.zig
+ENGINE_ROWS_MAX: Final = SITE_ROW_COUNT
 
 
 def host_of(authority: bytes) -> bytes:
@@ -73,8 +74,8 @@ def encode_sites(
     object_hosts: Iterable[str] = (),
     rows: Mapping[str, int] | None = None,
     site_ids: Mapping[str, int] | None = None,
-) -> bytes:
-    """Serialize the site table as `Encoded` in zig/src/rules/site_table.zig.
+) -> Encoded[SiteTable]:
+    """Encode the site table for the engine.
 
     Args:
         groups: More rules, each with the hosts of the sites that share them.
@@ -89,12 +90,19 @@ def encode_sites(
     rows, site_ids = rows or {}, site_ids or {}
     cookie_lists: dict[tuple[bytes, ...], int] = {}
     entries = [
-        (
-            Encoded(rules.table.encoded_for_engine),
+        SiteEntry(
+            rules.table.encoded_for_engine,
             cookie_lists.setdefault(rules.table.ignored_cookies, len(cookie_lists)),
-            [(host, rows.get(host, 0), site_ids.get(host, 0)) for host in hosts],
+            [HostEntry(host, rows.get(host, 0), site_ids.get(host, 0)) for host in hosts],
         )
         for rules, hosts in (*((site, site.hosts) for site in sites), *groups)
     ]
-    options = (text_every, encode_networks(trusted), trusts_forwarded_host, list(object_hosts))
-    return encode((_FORMAT_VERSION, options, [list(names) for names in cookie_lists], entries))
+    table = SiteTable(
+        text_every=text_every,
+        trusted=encode_networks(trusted),
+        trusts_forwarded_host=trusts_forwarded_host,
+        object_hosts=list(object_hosts),
+        cookie_lists=list(cookie_lists),
+        sites=entries,
+    )
+    return encode(table)

@@ -8,15 +8,30 @@ peer requests, `ctl explain` and dry runs.
 from __future__ import annotations
 
 import functools
-import struct
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro import native
+from neuro.abi import calls
+from neuro.abi.encoding import encode
+from neuro.abi.records import (
+    Evaluated,
+    EvaluationOptions,
+    ImageFormat,
+    ImageRules,
+    KeyedCookie,
+    KeyRules,
+    Match,
+    OriginRuleSettings,
+    RuleResponse,
+    Scheme,
+    Site,
+    SiteDescription,
+    SiteRequest,
+)
 from neuro.edge.sites.compiler import Row, Tag
 from neuro.edge.sites.condition_encoding import expand_plus
 from neuro.edge.sites.signed_urls import PARAMETERS as SIGNATURE_PARAMETERS
-from neuro.engine.abi_constants import Encoded, encode
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import NO_LOCATION
 from neuro.errors import InvalidArgument
@@ -25,37 +40,15 @@ from neuro.telemetry.access_records import SYNTHETIC_REASONS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from neuro.abi.records import PathMode
     from neuro.config.sites.conditions import Conditions
     from neuro.config.sites.schema import SiteConfig
-    from neuro.edge.sites.condition_encoding import PathMode
     from neuro.engine.http.headers import Header
     from neuro.engine.internal_request_info import AnyRequest
 
 COOKIE_HEADER_PREFIX: Final = b"x-neurocache-cookie-"
 DEVICE_HEADER: Final = b"x-device-class"
 """Headers that the engine derives for the cache key; see zig/src/rules/cache_key.zig."""
-
-_INDEX_MASK: Final = 0xFFFF  # The layout of `Match` in zig/src/rules/rule_table.zig.
-_IS_CERTAIN: Final = 1 << 31
-_PLAIN_KEY: Final[tuple[object, ...]] = (True, True, [], [], False, [], False, [], ([], [], []))
-
-
-class OriginRuleSettings(NamedTuple):
-    """The members of `Settings` in zig/src/rules/origin/settings.zig, which documents them."""
-
-    ignored_headers: Sequence[str] = []
-    shares_apps: bool = False
-    has_signed_urls: bool = False
-    bucket_routes: Sequence[int] = []
-    file_routes: Sequence[int] = []
-    has_default_ttl: bool = False
-    set_cookie: str = "no_store"
-    required_cookies: Sequence[str] = []
-    owns_cors: bool = False
-    added_vary: Sequence[str] = []
-    compressed_types: Sequence[str] = []
-    compressed_bytes_min: int = 0
-    tags: tuple[str, bytes, bytes] = ("", b"", b"")
 
 
 class SyntheticResponse(NamedTuple):
@@ -68,12 +61,10 @@ class SyntheticResponse(NamedTuple):
     body: bytes
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> SyntheticResponse:
-        """Read what `describe` in zig/src/proxy/synthetic.zig writes."""
-        head, _, body = data.partition(b"\r\n\r\n")
-        status, reason, *lines = head.split(b"\r\n")
-        headers = Headers([line.partition(b": ")[::2] for line in lines])
-        return cls(int(status), SYNTHETIC_REASONS[int(reason)], headers, body)
+    def from_native(cls, response: RuleResponse) -> SyntheticResponse:
+        """Convert the engine's form of the response."""
+        headers = Headers(line.partition(b": ")[::2] for line in response.header_lines.splitlines())
+        return cls(response.status, SYNTHETIC_REASONS[response.reason], headers, response.body)
 
 
 _TOO_LONG: Final = SyntheticResponse(414, "bad-request", Headers(), b"URI Too Long\n")
@@ -85,7 +76,7 @@ class Decision:
 
     table: RuleTable
     key: bytes = b""
-    matches: tuple[int, ...] = ()
+    matches: tuple[Match, ...] = ()
     """The rules whose request conditions matched, as `find` reads them."""
     response: SyntheticResponse | None = None
     """The response of a rule; see `find_responder`."""
@@ -103,9 +94,10 @@ class Decision:
             status, content_type: The response. Without a status, only the request is tested.
         """
         for match in self.matches:
-            row = self.table.rows[match & _INDEX_MASK]
+            row = self.table.rows[match.index_]
             if table in (None, row.table) and (
-                not status or self.table.site.applies(match, status, content_type or b"")
+                not status
+                or calls.rule_applies(self.table.site.address, match, status, content_type or b"")
             ):
                 yield row
 
@@ -114,10 +106,10 @@ class Decision:
         """Whether an authentication server must allow the request."""
         return any(self.find("forward_auth"))
 
-    def call(self, name: str, *arguments: object) -> Any:
-        """Call a function of zig/src/engine/origin_rules_abi.zig with this decision."""
-        evaluated = (self.table.site.address, self.matches, self.base_path, self.rewritten)
-        return native.call_caching_rule(name, evaluated, *arguments)
+    @property
+    def rules(self) -> Evaluated:
+        """The decision as the functions of `neuro.abi.calls` take it. Keep `table` alive."""
+        return Evaluated(self.table.site.address, self.matches, self.base_path, self.rewritten)
 
     def find_responder(self) -> Row | None:
         """Return the row that sends `response`, or None."""
@@ -129,7 +121,7 @@ class Decision:
         if self.response.reason == "client-denied":
             denying = [row for row in self.find("client") if row.action[0] == "respond"]
             return min(denying, key=lambda row: row.is_for_misses)
-        return self.table.rows[self.matches[-1] & _INDEX_MASK]
+        return self.table.rows[self.matches[-1].index_]
 
 
 class RuleTable:
@@ -139,7 +131,7 @@ class RuleTable:
         self,
         rows: Sequence[Row],
         *,
-        key: tuple[object, ...] = _PLAIN_KEY,
+        key: KeyRules = KeyRules(),  # noqa: B008 (immutable)
         flags: int = 0,
         codings: Sequence[bytes] = (),
         origin: OriginRuleSettings = OriginRuleSettings(),  # noqa: B008 (immutable)
@@ -148,20 +140,16 @@ class RuleTable:
         """The arguments are the members of `Site` in zig/src/rules/site_table.zig."""
         self.rows = rows
         self.ignored_cookies = tuple(ignored_cookies)
-        self._head = encode((flags, key, list(codings), origin))
-        self._encoded_rows = [Encoded(row.to_bytes()) for row in rows]
-
-    @functools.cached_property
-    def encoded_for_engine(self) -> bytes:
+        self._without_rules = Site(flags, key, codings, origin, rules=())
+        rules = [row.to_rule() for row in rows if row.is_for_engine]
+        self.encoded_for_engine = encode(self._without_rules._replace(rules=rules))
         """The site without its ignored cookies, and without the rows that only Python reads."""
-        pairs = zip(self.rows, self._encoded_rows, strict=True)
-        return self._head + encode([encoded for row, encoded in pairs if row.is_for_engine])
 
     @functools.cached_property
     def site(self) -> native.CompiledSite:
         """The native table, which is loaded on first use because most sites are idle."""
-        rest = (self._encoded_rows, list(self.ignored_cookies))
-        return native.CompiledSite(self._head + encode(rest))
+        site = self._without_rules._replace(rules=[row.to_rule() for row in self.rows])
+        return native.CompiledSite(encode(SiteDescription(site, self.ignored_cookies)))
 
     def evaluate(
         self,
@@ -183,19 +171,28 @@ class RuleTable:
             is_miss: Also apply the rules with `applies_to = "misses"`.
             has_pass: Whether the client has passed the proof-of-work challenge.
         """
-        line = (request.method, request.scheme, request.authority, request.target)
         place = getattr(request, "location", NO_LOCATION)
-        location = [(int.from_bytes(place.country.encode("latin-1")), place.asn)] if place else []
-        options = ("decision", request.client_address, location, skip, now_s, is_miss, has_pass)
-        try:
-            key, matches, response, bypasses, *origin = self._query(line, headers, options)
-        except InvalidArgument:
+        options = EvaluationOptions(
+            address=request.client_address,
+            location=(int.from_bytes(place.country.encode("latin-1")), place.asn)
+            if place
+            else None,
+            skipped_tags=skip,
+            now_s=now_s,
+            is_miss=is_miss,
+            has_pass=has_pass,
+        )
+        found = calls.evaluate_rules(self.site.address, _describe(request, headers), options)
+        if found is None:
             return Decision(self, response=_TOO_LONG)
         return Decision(
-            *(self, key, struct.unpack(f"<{len(matches) // 4}I", matches)),
-            SyntheticResponse.from_bytes(response) if response else None,
-            bool(bypasses),
-            *origin,
+            table=self,
+            key=found.key,
+            matches=found.rules.matches,
+            response=SyntheticResponse.from_native(found.response) if found.response else None,
+            bypasses_cache=found.bypasses_cache,
+            base_path=found.rules.base_path,
+            rewritten=found.rules.rewritten,
         )
 
     def make_key(self, scheme: bytes, authority: bytes, target: bytes) -> bytes:
@@ -204,17 +201,19 @@ class RuleTable:
         Raises:
             InvalidArgument: The authority is too long.
         """
-        return self._query((b"GET", scheme, authority, target), (), ("key",))[0]
+        request = SiteRequest(b"GET", Scheme(scheme.decode()), authority, target)
+        if (key := calls.make_key(self.site.address, request)) is None:
+            raise InvalidArgument("cannot build a cache key: the host name is too long")
+        return key
 
     def find_image_accept(self, request: AnyRequest, headers: Iterable[Header]) -> bytes:
         """Return the Accept value that selects an optimized image; empty for other requests."""
-        line = (request.method, request.scheme, request.authority, request.target)
-        return self._query(line, headers, ("image_accept",))[0]
+        return calls.find_image_accept(self.site.address, _describe(request, headers))
 
-    def _query(
-        self, line: tuple[bytes, ...], headers: Iterable[Header], query: tuple[object, ...]
-    ) -> list[bytes]:
-        return self.site.query(encode((line, list(headers), query)))
+
+def _describe(request: AnyRequest, headers: Iterable[Header]) -> SiteRequest:
+    scheme = Scheme(request.scheme.decode())
+    return SiteRequest(request.method, scheme, request.authority, request.target, list(headers))
 
 
 class ConditionList:
@@ -230,7 +229,7 @@ class ConditionList:
         The second value is False if an origin may interpret the path so that they do not match.
         """
         matches = self._table.evaluate(request, headers).matches if self._table.rows else ()
-        return (matches[0] & _INDEX_MASK, bool(matches[0] & _IS_CERTAIN)) if matches else None
+        return (matches[0].index_, matches[0].is_certain) if matches else None
 
 
 def name_cookie_header(pattern: str) -> bytes:
@@ -246,17 +245,22 @@ def list_selecting_names(site: SiteConfig) -> tuple[bytes, ...]:
     return tuple(sorted(names))
 
 
-def encode_key_rules(site: SiteConfig) -> tuple[object, ...]:
-    """Return the members of `KeyRules` in zig/src/rules/cache_key.zig."""
+def make_key_rules(site: SiteConfig) -> KeyRules:
+    """Return the settings of a site's cache key as the engine takes them."""
     key = site.key
     denied = [
         *expand_plus(key.ignored_parameters),
         *(SIGNATURE_PARAMETERS if site.signed.paths else ()),
     ]
-    return (
-        *(key.scheme, key.query == "all", expand_plus(key.query_allow), denied, key.query_sort),
-        [(pattern, name_cookie_header(pattern)) for pattern in key.cookies],
-        key.device,
-        list(list_selecting_names(site)),
-        (list(site.images.path), sorted(site.images.widths), list(site.images.formats)),
+    formats = [ImageFormat(name) for name in site.images.formats]
+    return KeyRules(
+        includes_scheme=key.scheme,
+        includes_query=key.query == "all",
+        allowed_parameters=expand_plus(key.query_allow),
+        denied_parameters=denied,
+        sorts_query=key.query_sort,
+        cookies=[KeyedCookie(pattern, name_cookie_header(pattern)) for pattern in key.cookies],
+        includes_device=key.device,
+        selecting_names=list_selecting_names(site),
+        images=ImageRules(site.images.path, sorted(site.images.widths), formats),
     )

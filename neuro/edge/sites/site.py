@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from neuro.abi.records import CachePolicy
     from neuro.edge.sites.cache_decision_log import DecisionLog
     from neuro.edge.sites.site_origins import SiteOrigins
     from neuro.edge.sites.site_rules import SiteRules
     from neuro.edge.sites.stale_rules import StaleRules
-    from neuro.engine.cache import SharedCachePolicy
 
 
 @dataclass(frozen=True, slots=True, weakref_slot=True, eq=False, kw_only=True)
@@ -18,10 +18,14 @@ class Site:
     """A site's compiled rules, cache policy and origins."""
 
     rules: SiteRules
-    policy: SharedCachePolicy
+    policy: CachePolicy
+    rules_digest: bytes
+    """Hash of the rules that affect stored responses, which nodes compare; empty for defaults."""
     origins: SiteOrigins
     decisions: DecisionLog
     stale_rules: StaleRules
+    has_adaptive_ttl: bool = False
+    """Whether heuristic TTLs depend on the request rate of each object."""
     has_staleness_budget: bool = False
     has_checks: bool = False
     cdn_id: bytes

@@ -6,38 +6,34 @@ for `ctl explain`, rollouts and prefetching.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls
+from neuro.abi.constants import ImplicitVaryFlag, SiteFlag
+from neuro.abi.records import ApplicationTags, OriginRuleSettings, SetCookieMode
 from neuro.config.sites.conditions import find_geo_conditions
-from neuro.config.sites.origins import OriginsConfig
 from neuro.config.value_types import directory_of
 from neuro.edge.sites.application_tags import make_all_tag, make_overflow_tag
 from neuro.edge.sites.compiler import Tag, compile_rules
 from neuro.edge.sites.rule_table import (
     Decision,
-    OriginRuleSettings,
     RuleTable,
-    encode_key_rules,
     list_selecting_names,
+    make_key_rules,
 )
 from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS, IgnoredCookies, NamePatterns
 from neuro.engine.internal_request_info import RequestInfo
 
 if TYPE_CHECKING:
+    from neuro.config.sites.origins import OriginsConfig
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.internal_request_info import AnyRequest
 
-# The bits of `Flag` in zig/src/rules/site_table.zig.
-_REDIRECTS_DOWNLOADS: Final = 32
-_X_CACHE: Final = 64
-_RESPECTS_DIRECTIVES: Final = 128
-_PRERENDERS: Final = 256
-_SPECULATION_RULES: Final = 512
 _NO_IMPLICIT_VARY: Final = {
-    b"accept": 1_024,
-    b"content-type": 2_048,
-    b"x-requested-with": 4_096,
-    b"sec-purpose": 8_192,
+    b"accept": ImplicitVaryFlag.ANY_ACCEPT,
+    b"content-type": ImplicitVaryFlag.ANY_TYPE,
+    b"x-requested-with": ImplicitVaryFlag.ANY_SCRIPT,
+    b"sec-purpose": ImplicitVaryFlag.ANY_PURPOSE,
 }
 _LOGIN_TEST_COOKIE: Final = "wordpress_test_cookie"
 """It is ignored, but WordPress rejects a login unless the form's page has set it."""
@@ -79,18 +75,18 @@ class SiteRules:
         self.handled_vary = frozenset(name for name, is_so in handled.items() if is_so)
         """Names in an origin's `Vary` that the key settings or the CORS rules stand in for."""
         self._classify_request_headers()
-        flags = (_X_CACHE * self.x_cache) | (_RESPECTS_DIRECTIVES * obeys_directives)
-        flags |= _REDIRECTS_DOWNLOADS * config.redirect_downloads
-        flags |= _SPECULATION_RULES * config.sends_speculation_rules
-        if config.predictive_delivery == "prerender":
-            flags |= _PRERENDERS
-        flags |= sum(
-            flag for name, flag in _NO_IMPLICIT_VARY.items() if name not in self.vary_names
-        )
+        flags = {
+            SiteFlag.X_CACHE: self.x_cache,
+            SiteFlag.RESPECTS_DIRECTIVES: obeys_directives,
+            SiteFlag.REDIRECTS_DOWNLOADS: config.redirect_downloads,
+            SiteFlag.SPECULATION_RULES: config.sends_speculation_rules,
+            SiteFlag.PRERENDERS: config.predictive_delivery == "prerender",
+            **{flag: name not in self.vary_names for name, flag in _NO_IMPLICIT_VARY.items()},
+        }
         self.table = RuleTable(
             compile_rules(config, redirects_to_https=redirects_to_https, hsts_s=hsts_s),
-            key=encode_key_rules(config),
-            flags=flags,
+            key=make_key_rules(config),
+            flags=sum(flag for flag, is_set in flags.items() if is_set),
             codings=[coding.encode("ascii") for coding in config.compression.effective_encodings],
             origin=self._make_origin_settings(has_default_ttl=has_default_ttl),
             ignored_cookies=self.ignored_cookies.patterns,
@@ -133,7 +129,7 @@ class SiteRules:
             bucket_routes=[index for index, each in routes if each.bucket.is_enabled],
             file_routes=[index for index, each in routes if _serves_files(each)],
             has_default_ttl=has_default_ttl,
-            set_cookie=(config.cache.set_cookie or "no-store").replace("-", "_"),
+            set_cookie=SetCookieMode(config.cache.set_cookie or "no-store"),
             required_cookies=[*self._required_cookies, _LOGIN_TEST_COOKIE],
             owns_cors=self._owns_cors,
             added_vary=[
@@ -143,7 +139,7 @@ class SiteRules:
             ],
             compressed_types=list(config.compression.types),
             compressed_bytes_min=config.compression.bytes_min,
-            tags=(
+            tags=ApplicationTags(
                 (purge.tag_header or "").lower(),
                 make_all_tag(purge.request_header_name),
                 make_overflow_tag(purge.request_header_name),
@@ -163,12 +159,12 @@ class SiteRules:
 
     def find_route(self, info: AnyRequest) -> int:
         """Return which origins serve a request, as an index into the site's `origin_sets`."""
-        return self.decide(info).call("route_index") if self.config.route else 0
+        return calls.route_index(self.decide(info).rules) if self.config.route else 0
 
     def origin_target(self, info: AnyRequest, *, is_cached: bool) -> bytes:
         """Return the target of the origin request. If it is cached, its query is the key's."""
-        url = (info.target, info.key, info.authority)
-        return cast("bytes", self.decide(info).call("origin_target", *url, is_cached))
+        rules = self.decide(info).rules
+        return calls.origin_target(rules, info.target, info.key, info.authority, is_cached)
 
 
 def _serves_files(route: OriginsConfig) -> bool:

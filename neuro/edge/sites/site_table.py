@@ -33,6 +33,8 @@ from neuro.util.key_parts import split_key
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    from neuro.abi import records
+    from neuro.abi.encoding import Encoded
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_identity import SiteIds
     from neuro.edge.sites.site_rules import SiteRules
@@ -158,7 +160,7 @@ class SiteTable:
             self.lost_hosts = [host for host in hosts if find_old(host) not in (0, find_new(host))]
         self._groups = _group_by_rules(self._sites)
         self.geo_conditions = {key for rules, _ in self._groups for key in rules.geo_conditions}
-        self._encoded: tuple[int, bytes] | None = None
+        self._encoded: tuple[int, Encoded[records.SiteTable]] | None = None
 
     def find(self, authority: bytes) -> Site | None:
         """Return the handler of the site for a normalized authority, opening it if necessary; or
@@ -273,7 +275,7 @@ class SiteTable:
         """Return the request handlers that have been created so far."""
         return [site.handler for site in self._sites if site.handler]
 
-    def encode(self, text_every: int) -> bytes:
+    def encode(self, text_every: int) -> Encoded[records.SiteTable]:
         """Serialize the site table in the engine's binary format.
 
         The engine then records one in `text_every` requests for the access log, or none if it is 0.
@@ -283,7 +285,7 @@ class SiteTable:
             self._encoded = text_every, self._encode(text_every)
         return self._encoded[1]
 
-    def _encode(self, text_every: int) -> bytes:
+    def _encode(self, text_every: int) -> Encoded[records.SiteTable]:
         return encode_sites(
             groups=self._groups,
             text_every=text_every,
@@ -325,7 +327,7 @@ class SiteTable:
                 rules,
                 SiteIdentity.of(settings.down_site or rules.config),
             )
-        inherited = (settings.ignore_request_cache_control, settings.redirects_to_https)
+        inherited = (settings.options.cache.request_directives, settings.redirects_to_https)
         origin_kind = (bool(config.origins), config.serves_dashboard)
         seen = (inherited, settings.hsts_s, origin_kind, _get_shared_settings(config))
         if (shared_rules := self._shared_rules_cache.get(seen)) is None:

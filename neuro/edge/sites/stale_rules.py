@@ -6,9 +6,9 @@ import json
 from typing import TYPE_CHECKING
 from zlib import crc32
 
+from neuro.abi.records import PathMode
 from neuro.config.sites.rules import StaleRule
 from neuro.edge.sites.cache_rules_hash import list_non_default_settings
-from neuro.edge.sites.condition_encoding import PathMode
 from neuro.edge.sites.rule_table import ConditionList
 from neuro.engine.cache.key import primary_of
 from neuro.engine.internal_request_info import make_anonymous_request

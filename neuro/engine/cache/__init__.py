@@ -1,8 +1,8 @@
 """Python's view of the cache, without I/O. The engine makes all caching decisions.
 
-`key` builds and parses cache keys, `site_cache_settings` holds a site's settings, and `purge_rule`
-describes purges. `http_messages` and `entry_meta` read stored responses. `reply` applies
-ranges and preconditions, for `ctl explain` and the object API.
+`key` builds and parses cache keys, and `purge_rule` describes purges. `http_messages` and
+`entry_meta` read stored responses. `reply` applies ranges and preconditions, for `ctl explain` and
+the object API.
 """
 
 from neuro.engine.cache.entry_meta import EntryMalformed, EntryMeta
@@ -15,7 +15,6 @@ from neuro.engine.cache.http_messages import (
 )
 from neuro.engine.cache.key import object_key, site_key, variant_key
 from neuro.engine.cache.outcome import WORDS, Outcome
-from neuro.engine.cache.site_cache_settings import SharedCachePolicy
 
 __all__ = [
     "AUTHORIZED_OK",
@@ -26,7 +25,6 @@ __all__ = [
     "EntryMalformed",
     "EntryMeta",
     "Outcome",
-    "SharedCachePolicy",
     "StoredResponse",
     "object_key",
     "site_key",

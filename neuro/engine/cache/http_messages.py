@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls, records
 from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.key import has_implicit_vary
 from neuro.engine.http.headers import Headers
-from neuro.native import Object, call_caching_rule
+
+if TYPE_CHECKING:
+    from neuro.native import Object
 
 # Object flags of the native library; tests/engine/cache compares them with neuro._core.slab.
 NO_DIRECT_HIT: Final = 1
@@ -51,26 +54,32 @@ class CacheRequest:
         return self.unkeyed - {b"accept"} if self.is_image else self.unkeyed
 
     @property
-    def native(self) -> tuple[object, ...]:
-        """The members of `CacheRequest` in zig/src/rules/origin/request_rules.zig."""
-        return (self.method, self.message, sorted(self.unkeyed), False, False, b"")
-
-    @property
-    def message(self) -> tuple[object, ...]:
-        """The members of `Request` in zig/src/http/caching/types.zig."""
-        is_implicit = has_implicit_vary(self.key)
-        return (self.key, self.fields, self.has_own_cookie, is_implicit, 0.0, b"none")
+    def native(self) -> records.CacheRequest:
+        """The request as the engine's functions take it."""
+        message = records.Request(
+            uri=self.key,
+            headers=self.fields,
+            has_session_cookie=self.has_own_cookie,
+            has_implicit_vary=has_implicit_vary(self.key),
+        )
+        return records.CacheRequest(self.method, message, tuple(sorted(self.unkeyed)))
 
     @classmethod
-    def from_native(cls, members: Any, *, is_image: bool = False) -> CacheRequest:
+    def from_native(cls, request: records.CacheRequest, *, is_image: bool = False) -> CacheRequest:
         """Build a request from the form that `native` has."""
-        method, (key, headers, has_session_cookie, *_), unkeyed, *_ = members
-        return cls(method, key, headers, False, frozenset(unkeyed), has_session_cookie, is_image)
+        return cls(
+            method=request.method,
+            key=request.message.uri,
+            fields=Headers(request.message.headers),
+            unkeyed=frozenset(request.unkeyed),
+            has_own_cookie=request.message.has_session_cookie,
+            is_image=is_image,
+        )
 
     @property
     def collapse_key(self) -> bytes:
         """The key that requests share if they may wait for the same response."""
-        return cast("bytes", call_caching_rule("collapse_key", self.native))
+        return calls.collapse_key(self.native)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +108,7 @@ class StoredResponse:
             InvalidHeaderError: The header lines are corrupt.
         """
         # The stored dates may predate a revalidation (zig/src/http/proxying/date_rebase.zig).
-        head = call_caching_rule("rebase_dates", view.headers, view.body_length or 0, view.born)
+        head = calls.rebase_dates(view.headers, view.body_length or 0, view.born)
         fields, meta = Headers.from_bytes(head), EntryMeta.from_bytes(view.meta)
         return cls(
             key=view.key,
@@ -119,13 +128,6 @@ class StoredResponse:
     def whole_length(self) -> int | None:
         """The length of the representation, even if only a range or slices are stored."""
         return self.meta.complete_length or self.body_length
-
-    @property
-    def freshness(self) -> tuple[object, ...]:
-        """The members of `Stored` in zig/src/http/caching/reuse.zig."""
-        meta = self.meta
-        times = (self.born_s, self.expires_s, self.stale_while_revalidate_s, self.stale_if_error_s)
-        return (*times, meta.must_validate, meta.may_serve_stale, meta.freshness_source.encode())
 
     def age_s(self, now_s: int) -> int:
         """The current age, 0 or more. Source: RFC 9111 section 4.2.3."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from neuro import native
+from neuro.abi import calls
 from neuro.util.key_parts import split_key
 
 SITE_PREFIX: Final = b"http://"
@@ -40,7 +40,7 @@ def site_key(
         has_implicit_vary: Whether this is an XHR, JSON or prefetch request, which gets a separate
             key (`neuro.engine.http.proxying`).
     """
-    url = scheme + b"://" + authority + native.remove_dot_segments(target)
+    url = scheme + b"://" + authority + calls.remove_dot_segments(target)
     return with_implicit_vary(url) if has_implicit_vary else url
 
 
@@ -54,7 +54,7 @@ def normalize_prefix(prefix: bytes) -> bytes:
     target = target_of(prefix)
     directory = target[: target.partition(b"?")[0].rfind(b"/") + 1]
     rest = target[len(directory) :]
-    return prefix.removesuffix(target) + native.remove_dot_segments(directory) + rest
+    return prefix.removesuffix(target) + calls.remove_dot_segments(directory) + rest
 
 
 def has_implicit_vary(key: bytes) -> bool:

@@ -6,7 +6,6 @@ compared byte for byte; there is no pattern language. This module does no I/O.
 
 from __future__ import annotations
 
-import struct
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -14,6 +13,7 @@ from urllib.parse import urlsplit
 
 import msgpack
 
+from neuro.abi.constants import PURGE_RULE
 from neuro.engine.cache.key import KEY_BYTES_MAX, SITE_PREFIX, SITE_PREFIXES, all_keys, both_schemes
 from neuro.engine.http.caching import TAG_BYTES_MAX, is_tag
 from neuro.errors import NeuroCacheError
@@ -30,7 +30,7 @@ ANNOUNCEMENT_ACTOR: Final = "X-Cache-Invalidate"
 """The requester of the purges that an origin has named in this response header."""
 _REPLACEMENT_ACTOR: Final = "page replaced on node "
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_RULE: Final = struct.Struct("=5I")
+_RULE: Final = PURGE_RULE.select("offset", "length", "parent", "hard", "soft")
 _GENERATION_HALF: Final = 1 << 31
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.native import call_caching_rule
+from neuro.abi import calls
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,4 +20,4 @@ if TYPE_CHECKING:
 
 def rank_nodes(key: bytes, nodes: Iterable[int]) -> list[int]:
     """Sort node IDs by their rendezvous hash score for `key`. The first node owns the key."""
-    return sorted(nodes, key=lambda node: (-call_caching_rule("rendezvous_score", node, key), node))
+    return sorted(nodes, key=lambda node: (-calls.rendezvous_score(node, key), node))

@@ -5,11 +5,12 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.native import call_caching_rule
+from neuro.abi import calls
+from neuro.abi.records import ReplyPart, ReplySource
+from neuro.engine.http.headers import Headers
 
 if TYPE_CHECKING:
     from neuro.engine.cache.http_messages import CacheRequest, StoredResponse
-    from neuro.engine.http.headers import Headers
 
 _BOUNDARY_BYTES: Final = 16
 
@@ -26,16 +27,15 @@ class Reply(NamedTuple):
     fields: Headers
     offset: int
     length: int | None
-    parts: tuple[tuple[bytes, tuple[int, int]], ...]
+    parts: tuple[ReplyPart, ...]
 
 
 def build_reply(
     request: CacheRequest, stored: StoredResponse, now_s: int, cache_status: bytes = b"hit"
 ) -> Reply:
     """Apply the request's preconditions and ranges, and add Age and Cache-Status."""
-    source = (stored.status, stored.fields, stored.born_s, stored.whole_length)
+    source = ReplySource(stored.status, stored.fields, stored.born_s, stored.whole_length)
     boundary = secrets.token_hex(_BOUNDARY_BYTES).encode("ascii")
-    status, headers, *body = call_caching_rule(
-        "build_reply", request.method, request.fields, source, now_s, boundary
-    )
-    return Reply(status, headers.append(b"Cache-Status", b"NeuroCache; " + cache_status), *body)
+    reply = calls.build_reply(request.method, request.fields, source, now_s, boundary)
+    headers = Headers((*reply.headers, (b"Cache-Status", b"NeuroCache; " + cache_status)))
+    return Reply(reply.status, headers, reply.offset, reply.length, reply.parts)

@@ -10,8 +10,8 @@ from __future__ import annotations
 import fnmatch
 from typing import Final
 
+from neuro.abi import calls
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary
-from neuro.native import call_caching_rule
 from neuro.util.key_parts import split_key
 
 REDACTED: Final = b"REDACTED"
@@ -31,7 +31,7 @@ def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
         return "object"
     if has_implicit_vary(url):
         return "implicit_vary"  # Data or a page fragment, not a navigation.
-    if finding := call_caching_rule("find_url_secret", url):
+    if finding := calls.find_url_secret(url):
         return str(finding)
     return "excluded" if is_excluded(url, excluded) else ""
 
@@ -49,6 +49,6 @@ def redact_query(query: bytes) -> bytes:
 
 
 def _redact_parameter(part: bytes) -> bytes:
-    if call_caching_rule("find_parameter_secret", part):
+    if calls.find_parameter_secret(part):
         return part.partition(b"=")[0] + b"=" + REDACTED
     return part

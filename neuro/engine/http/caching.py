@@ -7,11 +7,11 @@ Each section below names its file there. Only `CacheStatus` is implemented here.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
+from neuro.abi import calls, constants
 from neuro.engine.http.dates import parse_date_s
 from neuro.engine.http.headers import Headers
-from neuro.native import call_caching_rule
 
 # -- Cache directives (cache_control.zig).
 
@@ -44,31 +44,21 @@ def response_directives(
     fields: Headers, targets: tuple[bytes, ...] = DEFAULT_TARGETS
 ) -> Directives:
     """Return the directives of the first valid header in `targets`, or else of Cache-Control."""
-    source, is_empty, members = call_caching_rule("response_directives", fields, targets)
-    named = tuple((name.encode("ascii"), seconds) for name, seconds in members)
-    return Directives(source, is_empty, named)
+    found = calls.response_directives(fields, targets)
+    named = tuple((each.name.encode("ascii"), each.seconds) for each in found.members)
+    return Directives(found.source, found.is_empty, named)
 
 
 # -- Age and freshness lifetime (freshness.zig).
 
 BY_REQUESTS: Final = "heuristic by requests"
-CLOCKS_APART_S: Final[int] = call_caching_rule("clock_skew_s_max")
+CLOCKS_APART_S: Final = constants.CLOCK_SKEW_S_MAX
 """Clocks that differ by more than this are considered unsynchronized."""
-
-
-class HeuristicRule(NamedTuple):
-    """A heuristic lifetime: `percent` of the time since Last-Modified, up to a limit."""
-
-    percent: int = 10
-    lifetime_s_max: int = 3_600
-
-
-DEFAULT_HEURISTIC: Final = HeuristicRule()
 
 
 def parse_age_s(fields: Headers) -> int:
     """Return the Age of a response, or 0 if it is absent or invalid."""
-    return cast("int", call_caching_rule("parse_age", fields))
+    return calls.parse_age(fields)
 
 
 def single_date_s(fields: Headers, name: bytes, now_s: int) -> int | None:
@@ -80,7 +70,7 @@ def single_date_s(fields: Headers, name: bytes, now_s: int) -> int | None:
 def explicit_lifetime_s(fields: Headers, directives: Directives, now_s: int) -> int | None:
     """Return the lifetime that a response states, if any. `directives` must be its own."""
     targets = () if directives.source in (b"", b"cache-control") else (directives.source,)
-    return cast("int | None", call_caching_rule("explicit_lifetime", fields, targets, now_s))
+    return calls.explicit_lifetime(fields, targets, now_s)
 
 
 # -- Entity tags and validation (entity_tag.zig, validation.zig).
@@ -88,12 +78,12 @@ def explicit_lifetime_s(fields: Headers, directives: Directives, now_s: int) -> 
 
 def stored_etag(fields: Headers) -> bytes | None:
     """Return the entity tag of a response that has exactly one valid ETag."""
-    return cast("bytes | None", call_caching_rule("entity_tag_of", fields))
+    return calls.entity_tag_of(fields)
 
 
 def not_modified_fields(stored: Headers) -> Headers:
     """Return the headers of a 304 for a stored response."""
-    return cast("Headers", call_caching_rule("not_modified_headers", stored))
+    return Headers(calls.not_modified_headers(stored))
 
 
 # -- Variant selection (vary.zig). Header names must be lowercase.
@@ -107,22 +97,22 @@ SelectingValues = tuple[bytes | None, ...]
 
 def selecting_values(names: tuple[bytes, ...], request: Headers) -> SelectingValues:
     """Return the request's normalized value for each name, or None if that header is absent."""
-    return cast("SelectingValues", call_caching_rule("selecting_values", names, request))
+    return calls.selecting_values(names, request)
 
 
 # -- Surrogate keys (tags.zig).
 
-TAG_BYTES_MAX: Final[int] = call_caching_rule("tag_bytes_max")
+TAG_BYTES_MAX: Final = constants.TAG_BYTES_MAX
 
 
 def is_tag(text: bytes) -> bool:
     """Whether `text` is a valid surrogate key: visible ASCII without commas, and not too long."""
-    return cast("bool", call_caching_rule("is_tag", text))
+    return calls.is_tag(text)
 
 
 def parse_tags(fields: Headers) -> tuple[bytes, ...]:
     """Return the distinct tags in Surrogate-Key and Cache-Tag, in order."""
-    return cast("tuple[bytes, ...]", call_caching_rule("parse_tags", fields))
+    return calls.parse_tags(fields)
 
 
 # -- Cache-Status (RFC 9211), for the responses that Python generates.

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import functools
-from typing import cast
 
-from neuro.native import call_caching_rule
+from neuro.abi import calls
 
 
 def parse_date_s(value: bytes, now_s: int) -> int | None:
     """Parse a date to Unix seconds, or return None. `now_s` resolves a two-digit year."""
-    return cast("int | None", call_caching_rule("parse_date", value, now_s))
+    return calls.parse_date(value, now_s)
 
 
 @functools.lru_cache(maxsize=1)  # Most calls pass the current second.
 def format_date(time_s: int) -> bytes:
     """Format Unix seconds as an IMF-fixdate, up to year 9999."""
-    return cast("bytes", call_caching_rule("format_date", time_s))
+    return calls.format_date(time_s)

@@ -6,9 +6,9 @@ The engine applies these rules. Each section below names its source in zig/src.
 from __future__ import annotations
 
 from itertools import chain
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
-from neuro.native import call_caching_rule
+from neuro.abi import calls, constants
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 
 def is_client_claim(name: bytes) -> bool:
     """Whether a client must not send this header, at least in a request that uses the cache."""
-    return cast("bool", call_caching_rule("is_client_claim", name))
+    return calls.is_client_claim(name)
 
 
 def is_proxy_header(name: bytes) -> bool:
     """Whether a request header may only be set by a trusted proxy, such as `X-Forwarded-For`."""
-    return cast("bool", call_caching_rule("is_proxy_header", name))
+    return calls.is_proxy_header(name)
 
 
 def identifies_client(name: bytes) -> bool:
     """Whether a request header identifies the client by address, user name or credentials."""
-    return cast("bool", call_caching_rule("identifies_client", name))
+    return calls.identifies_client(name)
 
 
 # -- The headers of XHR, JSON and prefetch requests (rules/implicit_vary.zig).
@@ -58,8 +58,8 @@ class NamePatterns:
     def __init__(self, patterns: Iterable[str]) -> None:
         self._patterns = [pattern.encode("ascii") for pattern in patterns]
 
-    def __contains__(self, name: object) -> bool:
-        return bool(self._patterns and call_caching_rule("matches_wildcard", name, self._patterns))
+    def __contains__(self, name: bytes) -> bool:
+        return bool(self._patterns and calls.matches_wildcard(name, self._patterns))
 
 
 # -- Cookies that are known not to affect a response (rules/ignored_cookies.zig).
@@ -111,7 +111,7 @@ _INFRASTRUCTURE: Final = (
     b"bm_sv bm_sz incap_ses_* nlbi_* visid_incap_* datadome aws-waf-token "
 ).split()
 
-OWN_COOKIE_PREFIX: Final[bytes] = call_caching_rule("own_cookie_prefix")
+OWN_COOKIE_PREFIX: Final = constants.OWN_COOKIE_PREFIX
 """Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
 port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 """

@@ -10,6 +10,7 @@ import asyncio
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, Protocol
 
+from neuro.abi import constants
 from neuro.errors import ObjectCorrupt
 
 if TYPE_CHECKING:
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
 THREADS_MAX: Final = 8
 """Maximum threads in each of the two pools, started on demand."""
 
-EARLY_BYTES: Final = 256 << 10
-"""Writes within this start of a body do not queue behind downloads. Mirrored in slab/fill.zig."""
+EARLY_BYTES: Final = constants.EARLY_BYTES
+"""Writes within this start of a body do not queue behind downloads."""
 
 CHUNK_BYTES: Final = 1 << 20
 """Bytes copied per event loop iteration, which takes about 0.1 ms."""

@@ -10,18 +10,18 @@ from collections import Counter, deque
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.abi_constants import PackedReader
+from neuro.abi import calls, topics
 from neuro.features.advice.evidence import Evidence
 from neuro.features.advice.findings import describe_removed_cookie
 from neuro.features.advice.fixes import find_configured_cookies, find_site_veto
 from neuro.features.advice.recipe_trial import try_recipes
 from neuro.features.advice.samples import Sample, compare_samples, decode_sample
-from neuro.native import call_caching_rule
 from neuro.telemetry.site_metrics import HITS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
+    from neuro.abi.records import AdviceSample, OriginCookie
     from neuro.edge.sites.site import Site
     from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.queries import Queries, Query
@@ -86,8 +86,8 @@ class AdviceCollector:
         self._windows: dict[str, _Window] = {}
         self._origin_cookies: dict[str, dict[str, int]] = {}
         """By site, when the origin last set each cookie. This outlives changes of the site."""
-        queries.register("advice-sample", self._add_sample)
-        queries.register("origin-cookie", self._add_origin_cookie)
+        queries.register(topics.ADVICE_SAMPLE, self._add_sample)
+        queries.register(topics.ORIGIN_COOKIE, self._add_origin_cookie)
 
     def list_warnings(self) -> Iterator[str]:
         """Yield the text of each of this node's alerts."""
@@ -135,7 +135,7 @@ class AdviceCollector:
         self._windows[site.rules.title] = window
         return window
 
-    def _add_sample(self, query: Query) -> None:
+    def _add_sample(self, query: Query[AdviceSample]) -> None:
         event, now_s = query.request, self._now_s()
         if (site := self._get_sites().find(event.authority)) is None:
             return
@@ -148,11 +148,11 @@ class AdviceCollector:
         if sum(len(kept.entries) for kept in self._windows.values()) > SAMPLES_MAX:
             del self._windows[next(title for title, kept in self._windows.items() if kept.entries)]
 
-    def _add_origin_cookie(self, query: Query) -> None:
-        reader, authority = PackedReader(query.payload), query.request.authority
+    def _add_origin_cookie(self, query: Query[OriginCookie]) -> None:
+        authority = query.request.authority
         if (site := self._get_sites().find(authority)) is None:
             return
-        (is_http_only,), encoded = reader.read_integers(1), reader.read_bytes()
+        encoded, is_http_only = query.payload.name, query.payload.is_http_only
         name, rules = encoded.strip()[:_NAME_BYTES_MAX].decode("latin-1"), site.rules
         if is_http_only and any(
             name in rule.remove_cookies and rule.covers_cacheable_requests
@@ -160,7 +160,7 @@ class AdviceCollector:
         ):
             self._open_window(site, authority).removed_cookies.add(name)
         # Such a name is never offered for removal, and often has a random suffix.
-        if not call_caching_rule("may_be_credential", encoded):
+        if not calls.may_be_credential(encoded):
             known = self._origin_cookies[rules.title] = self._expire_origin_cookies(rules.title)
             if name in known or len(known) < ORIGIN_COOKIES_MAX:
                 known[name] = self._now_s()

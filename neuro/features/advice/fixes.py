@@ -15,19 +15,19 @@ import re
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.abi import calls
 from neuro.config.option_declaration import subtables_of
 from neuro.edge.sites.condition_encoding import ANY_PATH
 from neuro.engine.http.proxying import NamePatterns
 from neuro.features.advice.evidence import EQUAL, UNEQUAL, select_compared, sum_origin_s
 from neuro.features.advice.samples import VALUE_BYTES_MAX
-from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from neuro.abi.records import CachePolicy
     from neuro.config.sites.schema import SiteConfig
     from neuro.edge.sites.site_rules import SiteRules
-    from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.http.headers import Headers
     from neuro.features.advice.evidence import Evidence, Observation
     from neuro.features.advice.status import AdviceFix, AdviceRule
@@ -73,7 +73,7 @@ def _list_cookie_patterns(table: object) -> Iterator[str]:
             yield from _list_cookie_patterns(subtable)
 
 
-def find_site_veto(config: SiteConfig, policy: SharedCachePolicy) -> str:
+def find_site_veto(config: SiteConfig, policy: CachePolicy) -> str:
     """Return why a site gets no rule at all, or an empty string."""
     if config.forward_auth or policy.stores_set_cookie:
         return "the site has forward authentication or stores `Set-Cookie`"
@@ -81,7 +81,7 @@ def find_site_veto(config: SiteConfig, policy: SharedCachePolicy) -> str:
 
 
 def _find_session_sign(name: str, *, has_long_value: bool) -> str:
-    if call_caching_rule("may_be_credential", name.encode()) or _HASHED_NAME.search(name):
+    if calls.may_be_credential(name.encode()) or _HASHED_NAME.search(name):
         return f"the name `{name}` may be that of a session"
     if has_long_value:
         return f"`{name}` has values that are long enough for a session ID"

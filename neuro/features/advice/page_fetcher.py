@@ -21,6 +21,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import neuro
+from neuro.abi import calls
+from neuro.abi.records import FetchOutcome, HeaderOptions
 from neuro.config.sites.recipe_detection import suggest_recipe
 from neuro.edge.browser_headers import NAVIGATION_HEADERS
 from neuro.edge.origins.client import serialize_request
@@ -29,7 +31,7 @@ from neuro.edge.parsing.page_regions import NAME_LENGTH_MAX
 from neuro.edge.parsing.page_tokens import PAGE_BYTES_MAX, PageTokens, keep_addresses
 from neuro.edge.parsing.sitemap_listing import BLOCK_BYTES_MAX, FileEntries, Url, split_url
 from neuro.edge.sitemap_files import REDIRECTS, REDIRECTS_MAX, Content, FileLoader, FileUnusable
-from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
+from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchResult
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import CHECK_ADDRESS, make_anonymous_request
 from neuro.errors import UpstreamError
@@ -456,8 +458,8 @@ class PageFetcher:
             (b"X-Forwarded-Host", info.authority),
             (b"X-Forwarded-Proto", info.scheme),
         ]
-        options = (info.key, address.encode(), True, False)
-        sent = decision.call("origin_headers", Headers(forwarded).extend(headers), options)
+        options = HeaderOptions(info.key, address, is_cached=True, lacks_proxy_headers=False)
+        sent = Headers(calls.origin_headers(decision.rules, [*forwarded, *headers], options))
         target = self._rules.origin_target(info, is_cached=True)
         async with self._turn:
             await asyncio.sleep(INTERVAL_S / self._rules.config.checks.requests_per_s_max)

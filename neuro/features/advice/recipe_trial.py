@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from neuro.abi import calls
+from neuro.abi.records import Response
 from neuro.config.sites.recipe_detection import GENERAL_RECIPE
 from neuro.config.sites.recipe_merge import expand_site
 from neuro.config.sites.recipes import RECIPES
@@ -18,9 +20,9 @@ from neuro.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from neuro.abi.records import CachePolicy
     from neuro.config.sites.schema import SiteConfig
     from neuro.edge.sites.site import Site
-    from neuro.engine.cache import SharedCachePolicy
     from neuro.features.advice.samples import Sample
 
 
@@ -31,12 +33,12 @@ class Trial:
         ConfigError, OSError: A file that the rules refer to is gone.
     """
 
-    def __init__(self, config: SiteConfig, policy: SharedCachePolicy, now_s: int) -> None:
+    def __init__(self, config: SiteConfig, policy: CachePolicy, now_s: int) -> None:
         self.config = config
         self._now_s = now_s
         self._rules = rules = SiteRules(config)
-        self.policy = replace(
-            policy, selecting_names=rules.selecting_names, handled_vary=rules.handled_vary
+        self.policy = policy._replace(
+            selecting_names=rules.selecting_names, handled_vary=rules.handled_vary
         )
 
     def with_recipe(self, recipe: str) -> Trial:
@@ -63,9 +65,9 @@ class Trial:
         info = make_anonymous_request(url)
         decision = self._rules.table.evaluate(info, ())
         request = CacheRequest(b"GET", info.key, Headers()).native
-        response = (200, headers, None, self._now_s, self._now_s)
+        response = Response(200, headers, None, self._now_s, self._now_s)
         path = info.target.partition(b"?")[0]
-        return bool(decision.call("would_cache", request, path, response, self.policy.native))
+        return calls.would_cache(decision.rules, request, path, response, self.policy)
 
 
 def may_add_recipe(config: SiteConfig) -> bool:

@@ -14,20 +14,20 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.abi import calls
 from neuro.config.sites.recipe_detection import GENERAL_RECIPE, suggest_recipe
-from neuro.engine.abi_constants import PackedReader
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.http.caching import response_directives
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import parse_cookies
 from neuro.features.advice.evidence import Cause, Comparison, Kind, Observation
-from neuro.native import call_caching_rule
 from neuro.telemetry.miss_causes import list_causes
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from neuro.abi.records import AdviceSample
     from neuro.config.sites.schema import SiteConfig
     from neuro.native import RequestEvent
 
@@ -82,7 +82,7 @@ def classify_type(response: Headers) -> Kind:
     media_type = response.get(b"content-type") or b""
     if media_type.lower().startswith(b"text/html"):
         return "pages"
-    return "assets" if call_caching_rule("is_static_type", media_type) else ""
+    return "assets" if calls.is_static_type(media_type) else ""
 
 
 def is_private(response: Headers) -> bool:
@@ -92,15 +92,12 @@ def is_private(response: Headers) -> bool:
 
 
 def decode_sample(
-    event: RequestEvent, payload: bytes, site: SiteConfig, excluded_urls: tuple[str, ...]
+    event: RequestEvent, sampled: AdviceSample, site: SiteConfig, excluded_urls: tuple[str, ...]
 ) -> Sample:
-    """Decode a message of zig/src/fetch/learning/response_sample.zig."""
-    reader = PackedReader(payload)
-    weight, origin_us, status, body_hash, baseline_hash, baseline_born_s = reader.read_integers(6)
-    reason, encoded_credentials, lines = (reader.read_bytes() for _ in range(3))
-    request, response = Headers(event.headers), Headers.from_bytes(lines)
+    """Interpret a message of zig/src/fetch/learning/response_sample.zig."""
+    request, response = Headers(event.headers), Headers.from_bytes(sampled.header_lines)
 
-    credentials = [cause.partition(":") for cause in list_causes("", encoded_credentials)]
+    credentials = [cause.partition(":") for cause in list_causes("", sampled.credentials)]
     names = sorted(name for source, _, name in credentials if source != "header")
     cookies = [(name.decode("latin-1"), value) for name, value in parse_cookies(request)]
     session = sorted((name, value) for name, value in cookies if name in names)
@@ -108,13 +105,18 @@ def decode_sample(
     vary = {name.lower() for name in response.list_members(b"vary")}
     selecting = [request.get_all(name) for name in sorted(vary - {b"cookie", b"accept-encoding"})]
 
-    kind, content = classify_type(response), Content(status, body_hash) if body_hash else None
-    cause, details = _find_cause(reason.decode(), lines, response, has_cookies=bool(names))
-    if status == 304:
+    kind, content = (
+        classify_type(response),
+        Content(sampled.status, sampled.body_hash) if sampled.body_hash else None,
+    )
+    cause, details = _find_cause(
+        sampled.reason.decode(), sampled.header_lines, response, has_cookies=bool(names)
+    )
+    if sampled.status == 304:
         kind = _classify_request(request) if cause in ("cookie", "private") else ""
-    elif status != 200:
-        kind, content = "", Content(status, 0)
-        cause = "missing" if status == 404 else "denied"
+    elif sampled.status != 200:
+        kind, content = "", Content(sampled.status, 0)
+        cause = "missing" if sampled.status == 404 else "denied"
     if len(names) < len(credentials):  # The response may depend on a header instead of cookies.
         cause, details, content = "other", ("authorization",), None
 
@@ -130,8 +132,8 @@ def decode_sample(
         cookies=tuple(names),
         long_cookies=tuple({name for name, value in session if len(value) > VALUE_BYTES_MAX}),
         client=zlib.crc32(event.client_networks[0]) % 256,
-        weight=weight,
-        origin_us=origin_us,
+        weight=sampled.weight,
+        origin_us=sampled.first_byte_us,
         has_ttl=_has_ttl(response, site, path or directory),
         has_file_etag=b"cookie" not in vary and bool(_FILE_ETAG.fullmatch(etag)),
         # Some applications send `Vary: Cookie` with everything, including public stylesheets.
@@ -139,11 +141,18 @@ def decode_sample(
         is_code=is_code,
     )
     variant = _hash((event.key, selecting, keyed))
-    baseline = Content(200, baseline_hash) if baseline_hash else None
+    baseline = Content(200, sampled.baseline_hash) if sampled.baseline_hash else None
     trial = _prepare_trial(response) if kind and cause == "no-ttl" else ("", b"")
     url = event.key if path and split_key(event.key).target == path.encode() else b""
     return Sample(
-        observation, variant, _hash(session), content, baseline, baseline_born_s, url, *trial
+        observation,
+        variant,
+        _hash(session),
+        content,
+        baseline,
+        sampled.baseline_born_s,
+        url,
+        *trial,
     )
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls
+from neuro.abi.records import Span
 from neuro.engine.cache import EntryMalformed, StoredResponse, variant_key
 from neuro.errors import InvalidHeaderError
 from neuro.native import slice_key
@@ -20,7 +21,6 @@ VARIANT_SAMPLE_HALF: Final = 16
 """This many of a URL's oldest variants, and of its newest, are read to represent all of them."""
 SLICES_MAX: Final = 4_096
 """The number of slices of one response that are looked up."""
-_NOT_FOUND: Final = -1
 
 
 class LookupResult(NamedTuple):
@@ -36,7 +36,7 @@ class CacheInspector:
 
     def __init__(self, slab: Slab, engine: Engine) -> None:
         self._slab = slab
-        self._control = engine.control
+        self._engine = engine
 
     def read_lookup(self, lookup: Lookup) -> LookupResult | None:
         """Return the response that the engine has selected, or else the URL's Vary marker."""
@@ -75,7 +75,7 @@ class CacheInspector:
     def check_slices(self, manifest: StoredResponse, reply: Reply) -> list[bool]:
         """Return whether each slice in the body of `reply` is cached, up to `SLICES_MAX`."""
         size = manifest.meta.slice_bytes
-        spans = [span for _, span in reply.parts] or [(reply.offset, reply.length or 0)]
+        spans = [span for _, span in reply.parts] or [Span(reply.offset, reply.length or 0)]
         keys = (
             slice_key(manifest.key, manifest.meta.slice_nonce, number)
             for offset, length in spans
@@ -86,11 +86,11 @@ class CacheInspector:
 
     def count_fills(self, primary_key: bytes) -> int:
         """Return the number of fills in progress for a URL and its variants."""
-        return max(0, self._control(Control.COUNT_FILLS, primary_key))
+        return calls.count_fills(self._engine, primary_key) or 0
 
     def _exists(self, key: bytes) -> bool:
         if (pinned := self._slab.acquire(key, touch=False)) is None:
-            return self._control(Control.FIND_FILL, key) != _NOT_FOUND
+            return bool(calls.has_fill(self._engine, key))
         pinned.release()
         return True
 

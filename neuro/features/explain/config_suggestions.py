@@ -70,7 +70,7 @@ def suggest_for_stored(path: str, stored: StoredResponse) -> Suggestion | None:
 
     Returns None if no rule would help.
     """
-    if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
+    if RULE_FIELD in stored.meta.freshness_source:
         return None  # A second rule would never match.
     lifetime_s = stored.expires_s - stored.born_s
     if lifetime_s <= 0:

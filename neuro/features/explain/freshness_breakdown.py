@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.engine.http.caching import BY_REQUESTS, RULE_FIELD, single_date_s
 
 if TYPE_CHECKING:
+    from neuro.abi.records import CachePolicy
     from neuro.engine.cache.http_messages import StoredResponse
-    from neuro.engine.cache.site_cache_settings import SharedCachePolicy
 
 _APPARENT: Final = "max(0, response_time - date)"
 _CLOCK_SKEW: Final = "ignored as clock skew: the origin's clock is this far behind this node's"
@@ -79,11 +79,11 @@ def explain_age(stored: StoredResponse, now_s: int) -> list[Step]:
     ]
 
 
-def explain_lifetime(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -> list[Step]:
+def explain_lifetime(stored: StoredResponse, now_s: int, policy: CachePolicy) -> list[Step]:
     """Return the steps that give a cached response's TTL and the ends of its stale windows."""
     meta = stored.meta
-    is_ruled = RULE_FIELD.decode("ascii") in meta.freshness_source
-    source = "a TTL rule of the site" if is_ruled else meta.freshness_source
+    is_ruled = RULE_FIELD in meta.freshness_source
+    source = "a TTL rule of the site" if is_ruled else meta.freshness_source.decode("latin-1")
     if source == BY_REQUESTS:  # This stored value is reworded only for display.
         source = "heuristic, adapted to the request rate"
     steps = [
@@ -102,7 +102,7 @@ def explain_lifetime(stored: StoredResponse, now_s: int, policy: SharedCachePoli
         ("stale_if_error_until", stored.stale_if_error_s, "RFC 5861 section 4"),
         (
             "stale_when_disconnected_until",
-            policy.stale_when_disconnected_s,
+            policy.options.cache.stale_when_disconnected_s,
             "RFC 9111 section 4.2.4",
         ),
     )

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from neuro.abi import calls
+from neuro.abi.records import PathMode
 from neuro.config.option_declaration import HIDDEN, keys_of, subtables_of
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS, find_geo_conditions
 from neuro.config.sites.recipe_merge import is_recipe_rule
 from neuro.edge.sites.compiler import Row
-from neuro.edge.sites.condition_encoding import PathMode
 from neuro.edge.sites.rule_table import ConditionList
 from neuro.engine.cache.image_variant import RESULT_HEADER, parse_variant
 from neuro.engine.http.caching import RULE_FIELD
 from neuro.engine.internal_request_info import make_anonymous_request
-from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
@@ -163,25 +163,26 @@ def _describe_effect(
 
 def _describe_ttl_rule(decision: Decision, path: bytes, index: int, stored: StoredResponse) -> str:
     """Say whether the TTL rule at `index`, which matches the request, set the TTL of `stored`."""
-    position = decision.call("find_ttl_row", path, stored.status, stored.fields, stored.born_s)
+    position = calls.find_ttl_row(decision.rules, path, stored.status, stored.fields, stored.born_s)
     applied = None if position is None else decision.table.rows[position]
     if applied is None or applied.index != index:
-        if call_caching_rule("has_csp_nonce", stored.fields):
+        if calls.has_csp_nonce(stored.fields):
             return "not applied: the page has a CSP nonce, so only the origin can set its TTL"
         rows = decision.find("ttl", stored.status, stored.fields.get(b"content-type"))
         is_later = applied and applied.index < index and any(row.index == index for row in rows)
         other = "an earlier rule matches" if is_later else "the rule does not match"
         return f"not applied: {other} this response"
-    if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
+    if RULE_FIELD in stored.meta.freshness_source:
         return "applies to the stored response"
-    *_, stale_windows, _, _ = applied.action
-    if stale_windows and stored.meta.may_serve_stale:
+    action = applied.action
+    if action[0] == "ttl" and action[1].grace and stored.meta.may_serve_stale:
         return "only its stale windows apply"
     return "not applied: the origin's caching headers take precedence"
 
 
 def _applies_to_own(decision: Decision, row: Row, response: SyntheticResponse) -> bool:
-    if row.table == "error_page" and response.body != row.action[-1]:
+    action = row.action
+    if action[0] == "error-page" and response.body != action[1].content.body:
         return False
     applied = decision.find(row.table, response.status, response.headers.get(b"content-type"))
     return row.is_for_delivery and any(each is row for each in applied)

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
+from neuro.abi import calls
+from neuro.abi.records import Handler, Plan, PlanAction, Reason
 from neuro.config.option_declaration import HIDDEN
 from neuro.edge.sites.compiler import Tag
 from neuro.engine.cache import CacheRequest
@@ -22,8 +24,7 @@ from neuro.engine.cache.key import (
 )
 from neuro.engine.cache.reply import build_reply
 from neuro.engine.cache_locks import CacheLocks
-from neuro.engine.dry_run import Action, DryRun, Lookup, Plan, dry_run
-from neuro.engine.explain_query import ExplainQuery
+from neuro.engine.dry_run import SERVING_ACTIONS, DryRun, Lookup, dry_run
 from neuro.engine.http.caching import selecting_values
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import parse_cookies
@@ -41,7 +42,6 @@ from neuro.features.explain.matched_rules import (
     is_origin_target_public,
 )
 from neuro.features.explain.reason_codes import get_rule
-from neuro.native import call_caching_rule
 from neuro.telemetry.miss_causes import list_causes, suggest_for_causes
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site import Site
     from neuro.engine.cache import StoredResponse
     from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.explain_query import ExplainQuery
     from neuro.features.explain.status import (
         Advice,
         CacheEvent,
@@ -166,7 +167,7 @@ class Explainer:
                 "decision": self._describe_handler(result),
             }
         request, found = lookup.request, self._cache.read_lookup(lookup)
-        if result.handler == "cache":
+        if result.handler is Handler.CACHE:
             decision = self._describe_plan(lookup, found, now_s)
         else:
             decision = self._describe_handler(result)
@@ -179,7 +180,7 @@ class Explainer:
             is_miss=result.is_miss,
             has_pass=result.reason != "challenge",
         )
-        if access.needs_authorization and result.handler == "cache":
+        if access.needs_authorization and result.handler is Handler.CACHE:
             steps = ("the authentication server must allow the request first", decision.get("then"))
             decision["then"] = "; ".join(filter(None, steps))
         # The origin is reported even if a rule responds.
@@ -202,7 +203,7 @@ class Explainer:
 
     def _describe_handler(self, result: DryRun) -> DecisionDocument:
         """Describe a response that comes from neither the cache nor an origin."""
-        if result.handler in ("rejection", "rule"):
+        if result.handler in (Handler.REJECTION, Handler.RULE):
             return _describe_response(result.status, result.reason)
         endpoint = self._edge.router.find_endpoint(result.request)
         is_error = endpoint == "failure"
@@ -215,15 +216,17 @@ class Explainer:
         request, plan, validators = lookup.request, lookup.plan, lookup.validators
         if lookup.bypasses_cache:
             return _describe_decision("BYPASS", plan.reason)
-        if plan.action is Action.REJECT:
+        if plan.action is PlanAction.REJECT:
             return _describe_response(lookup.status, plan.reason)
         if (
             found is not None
             and lookup.may_use_budget
             and self._staleness.covers_now(found.stored.key)
         ):
-            plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
-        if found is not None and plan.action.serves:
+            plan = plan._replace(
+                action=PlanAction.SERVE_AND_REVALIDATE, reason=Reason.STALE_BY_BUDGET
+            )
+        if found is not None and plan.action in SERVING_ACTIONS:
             return self._describe_hit(request, found.stored, plan, now_s)
         is_joined = plan.may_collapse and self._collapser.waiting(request.collapse_key) is not None
         cache_status = "COLLAPSED" if is_joined else "REVALIDATE" if validators else "MISS"
@@ -236,11 +239,11 @@ class Explainer:
     def _describe_hit(
         self, request: CacheRequest, stored: StoredResponse, plan: Plan, now_s: int
     ) -> DecisionDocument:
-        is_fresh, reply = plan.action is Action.SERVE_FRESH, build_reply(request, stored, now_s)
+        is_fresh, reply = plan.action is PlanAction.SERVE_FRESH, build_reply(request, stored, now_s)
         decision = _describe_decision("HIT" if is_fresh else "STALE", plan.reason)
         decision["status"] = reply.status
         steps = []
-        if plan.action is Action.SERVE_AND_REVALIDATE:
+        if plan.action is PlanAction.SERVE_AND_REVALIDATE:
             steps.append("a request triggers a background revalidation")
         if stored.meta.slice_bytes and request.method == b"GET" and reply.status in (200, 206):
             cached = self._cache.check_slices(stored, reply)
@@ -271,7 +274,7 @@ class Explainer:
         """Return a reason and its causes: those of this request, or else of the last fetch."""
         reason, last = decision["reason"], self._find_last_fetch(request.key)
         if causes := list_causes(
-            reason, rules.call("miss_causes", request.fields, reason.encode())
+            reason, calls.miss_causes(rules.rules, request.fields, reason.encode())
         ):
             return reason, causes
         if last is not None:
@@ -422,7 +425,7 @@ def _describe_site(
 def _describe_bucket(bucket: BucketConfig, target: bytes) -> str | None:
     if not bucket.is_enabled:
         return None
-    key = call_caching_rule("find_s3_key", bucket.prefix.encode(), bucket.index.encode(), target)
+    key = calls.find_s3_key(bucket.prefix.encode(), bucket.index.encode(), target)
     if key is None:
         return "no request, because the path is not a valid object key"
     return f"signed request for the object {key.decode()}" + (bucket.name and f" in {bucket.name}")

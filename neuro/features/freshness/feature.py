@@ -4,17 +4,16 @@ It also provides the queues through which other features send background request
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol
 
+from neuro.abi.records import ExpiryDecision, Finding
 from neuro.cluster.coordination.member_calls import Procedure
 from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.edge.feature import Feature
 from neuro.edge.parsing.parser import Parser
 from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
-from neuro.engine.checked_pages import CheckedPages, Decision
-from neuro.engine.fetch_report import Finding
+from neuro.engine.checked_pages import CheckedPages
 from neuro.engine.internal_request_info import CHECK_ADDRESS
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import BackgroundLimits
@@ -32,6 +31,7 @@ from neuro.telemetry.alerts import make_alerts
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import (
         AsyncIterator,
         Container,
@@ -39,12 +39,12 @@ if TYPE_CHECKING:
         Sequence,
     )
 
+    from neuro.abi.records import FetchReport
     from neuro.cluster.coordination.member_calls import Calls
     from neuro.config import Config
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.engine.background_fetches import FetchResult
-    from neuro.engine.fetch_report import FetchReport
     from neuro.engine.settings import SiteSettings
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SitePageViews
@@ -200,9 +200,9 @@ class FreshnessFeature(Feature):
         that a client would not wait for its revalidation.
         """
         decision = self._checked.decide(key, at_s)
-        if decision == Decision.BUDGET:
+        if decision == ExpiryDecision.BUDGET:
             return self._budget is not None and self._budget.covers(key, at_s)
-        return decision == Decision.SERVE
+        return decision == ExpiryDecision.SERVE
 
     def covers_now(self, key: bytes) -> bool:
         """Whether the expired object with this key would be served stale now, so that a client

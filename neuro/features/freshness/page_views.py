@@ -21,15 +21,15 @@ from dataclasses import dataclass, field
 from sys import byteorder
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from neuro.abi.constants import AccessFlag
+from neuro.abi.records import Finding
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.change_rates import PAGE, classify, read_content_type
 from neuro.engine.cache.key import primary_of
-from neuro.engine.fetch_report import Finding
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.comparison.fetch_results import US_PER_S
 from neuro.features.freshness.comparison.page_comparer import PAGES_MAX
-from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -209,7 +209,7 @@ class PageViewCounter:
         for index in sample:
             record = RECORD.unpack_from(block, index * RECORD_BYTES)
             *_, flags, _ = record
-            if flags & PAGE_VIEW_FLAG and flags & OPEN_FLAG:
+            if flags & AccessFlag.PAGE_VIEW and flags & AccessFlag.OPEN:
                 with isolate_failure:
                     self._record_view(record, sample.step)
         return b""

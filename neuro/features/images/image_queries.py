@@ -12,7 +12,8 @@ import functools
 import hashlib
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.abi_constants import Control, encode
+from neuro.abi import calls, topics
+from neuro.abi.records import ImageQuery, ImageResult, ImageResultConverted
 from neuro.engine.cache.image_variant import parse_variant
 from neuro.features.images.conversion_queue import (
     JOBS_MAX,
@@ -35,6 +36,14 @@ if TYPE_CHECKING:
 RECENT_COUNT_MAX: Final = 1024
 RECENT_BYTES_MAX: Final = IMAGE_BYTES_MAX
 """Any single result fits, or several hundred resized photos."""
+_REPLIES: Final[dict[Result, ImageResult]] = {
+    Result.NOT_SMALLER: ("not-smaller", None),
+    Result.REJECTED: ("rejected", None),
+    Result.BUSY: ("busy", None),
+    Result.FAILED: ("failed", None),
+    Result.PENDING: ("pending", None),
+}
+"""The engine's reply for each result that has no converted image."""
 
 
 class RecentResults:
@@ -72,15 +81,15 @@ class ImageQueries(Service):
         self._recent = RecentResults()
         self._results = dict.fromkeys(Result, 0)
         self._saved_bytes = 0
-        queries.register("image", self._start)
-        queries.register("image-skipped", self._record_skipped)
+        queries.register(topics.IMAGE, self._start)
+        queries.register(topics.IMAGE_SKIPPED, self._record_skipped)
 
     def stats(self) -> ImageStats:
         """Return the values that `neuro.telemetry.metrics` exports."""
         return {
             "image_results": dict(self._results.items()),
             "image_saved_bytes": self._saved_bytes,
-            "image_queue_bytes": max(0, self._engine.control(Control.RELEASE_IMAGE_BYTES)),
+            "image_queue_bytes": calls.release_image_bytes(self._engine, 0) or 0,
             "image_worker_starts": self._converter.worker_starts,
         }
 
@@ -89,30 +98,31 @@ class ImageQueries(Service):
             yield
             await cancel_tasks(*self._tasks, *self._jobs.values())
 
-    def _start(self, query: Query) -> None:
+    def _start(self, query: Query[ImageQuery, ImageResult]) -> None:
         task = asyncio.create_task(self._respond(query))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _record_skipped(self, query: Query) -> None:
-        self._results[Result(query.payload.decode("ascii"))] += 1
+    def _record_skipped(self, query: Query[ImageResult]) -> None:
+        self._results[Result(query.payload[0])] += 1
 
-    async def _respond(self, query: Query) -> None:
-        accept, wait_ms, timeout_ms, capacity_bytes, site, original = query.payload.split(b" ", 5)
-        wait_s, timeout_s = int(wait_ms) / 1_000, int(timeout_ms) / 1_000
+    async def _respond(self, query: Query[ImageQuery, ImageResult]) -> None:
+        accept, original = query.payload.variant, query.payload.original
+        wait_s, timeout_s = query.payload.wait_ms / 1_000, query.payload.timeout_ms / 1_000
+        site, capacity_bytes = b"%d" % query.payload.site, query.payload.queue_bytes_max
         queue = self._queue.select(site, identify_client(query.request.client_address).encode())
         # The query is left out, because clients can vary it freely.
         digest = hashlib.sha256(b"%b %b\n" % (accept, query.request.key.partition(b"?")[0]))
-        del query.payload, query.request  # Each has another copy of the image.
+        del query.payload, query.request  # Both would keep the image in memory.
         await asyncio.to_thread(digest.update, original)
         key, original_bytes = digest.digest(), len(original)
         result = self._recent.get(key)
         if result is None and key not in self._jobs and len(self._jobs) < JOBS_MAX:
             self._jobs[key] = asyncio.create_task(
-                self._convert(key, original, accept, queue, int(capacity_bytes), wait_s, timeout_s)
+                self._convert(key, original, accept, queue, capacity_bytes, wait_s, timeout_s)
             )
         else:
-            self._engine.control(Control.RELEASE_IMAGE_BYTES, number=original_bytes)
+            calls.release_image_bytes(self._engine, original_bytes)
         del original
         if job := self._jobs.get(key):
             await asyncio.wait([job], timeout=wait_s)
@@ -140,16 +150,23 @@ class ImageQueries(Service):
             )
         finally:
             del self._jobs[key]
-            self._engine.control(Control.RELEASE_IMAGE_BYTES, number=len(original))
+            calls.release_image_bytes(self._engine, len(original))
         if result is not Result.BUSY:
             self._recent.add(key, result)
         return result
 
-    def _reply(self, query: Query, result: bytes | Result, original_bytes: int) -> None:
+    def _reply(
+        self, query: Query[ImageQuery, ImageResult], result: bytes | Result, original_bytes: int
+    ) -> None:
         if isinstance(result, bytes):
             self._results[Result.CONVERTED] += 1
             self._saved_bytes += original_bytes - len(result)
-            query.reply(encode((Result.CONVERTED, f"image/{detect_format(result)}", result)))
+            query.reply(
+                (
+                    "converted",
+                    ImageResultConverted(f"image/{detect_format(result)}".encode(), result),
+                )
+            )
         else:
             self._results[result] += 1
-            query.reply(encode(result))
+            query.reply(_REPLIES[result])

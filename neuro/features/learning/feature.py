@@ -9,8 +9,8 @@ import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from neuro.abi import topics
 from neuro.edge.feature import Feature
-from neuro.features.learning.actions import speculation_rules
 from neuro.features.learning.pipeline import Pipeline
 from neuro.features.learning.ppo.agent import OnlineAgent
 from neuro.features.learning.stale.serve_stale import SiteStaleness, StaleRegistry
@@ -55,7 +55,7 @@ class PredictionFeature(Feature):
             edge.peers,
         )
         freshness.use_staleness_budget(self.stale_budget)
-        edge.queries.register("serve-stale", self.stale_budget.decide)
+        edge.queries.register(topics.SERVE_STALE, self.stale_budget.decide)
         purges.add_listener(self)
         self.pipeline: Pipeline | None = None
         """The service that predicts requests and prefetches them, or None if prediction is
@@ -64,7 +64,7 @@ class PredictionFeature(Feature):
         if (settings := edge.settings.prediction) is None:
             return
         self.pipeline = Pipeline(edge, settings, freshness, self.agent)
-        edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
+        edge.queries.register(topics.SPECULATION_RULES, self.pipeline.speculation.serve)
         self.pipeline.visitors.view_listeners.append(freshness.record_accesses)
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -91,18 +91,19 @@ class PredictionFeature(Feature):
 
     def open_site(self, settings: SiteSettings, site: Site, /) -> Site:
         is_predicting = self.pipeline is not None
-        policy = site.policy
-        if settings.adaptive_ttl and is_predicting:
-            policy = replace(policy, has_adaptive_ttl=True)
         staleness = SiteStaleness(
             self.stale_budget,
             site.rules.title,
             site.stale_rules,
-            policy,
+            site.rules_digest,
             should_project=is_predicting,
         )
         self.stale_budget.sites[site.rules] = staleness
-        return replace(site, policy=policy, has_staleness_budget=staleness.is_active)
+        return replace(
+            site,
+            has_adaptive_ttl=settings.adaptive_ttl and is_predicting,
+            has_staleness_budget=staleness.is_active,
+        )
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         self.stale_budget.retain({site.rules.title for site in sites})

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Annotated, Final, TypedDict
 
+from neuro.abi import calls
 from neuro.cluster.coordination.upload_moves import move_uploads
 from neuro.edge.feature import Feature
-from neuro.engine.abi_constants import Control
 from neuro.engine.cache import Outcome
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.synthetic_responses import text_headers
@@ -69,7 +69,7 @@ class ObjectFeature(Feature):
 
     async def _lifespan(self) -> AsyncIterator[None]:
         if (cluster := self._api.cluster) is None:
-            self._edge.engine.control(Control.SET_STANDALONE, number=1)
+            calls.set_standalone(self._edge.engine, is_standalone=True)
             yield
             return
         replica = cluster.replica

@@ -16,6 +16,7 @@ import mimetypes
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls, constants
 from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions, WriteOutcome
 from neuro.edge.peers.node_requests import parse_position
 from neuro.engine.cache import Outcome
@@ -39,7 +40,6 @@ from neuro.features.objects.stored_objects import (
     make_head,
     make_version,
 )
-from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -63,7 +63,7 @@ _FORWARDED_HEADERS: Final = (
     b"if-modified-since",
 )
 _PEER_HOP_HEADERS: Final = (b"connection", b"content-length", b"cache-status", b"neurocache-peer")
-_REDIRECT_MARKER: Final = b"neurocache-redirected"
+_REDIRECT_MARKER: Final = constants.REDIRECT_MARKER
 """The query parameter that prevents a second redirect; see zig/src/rules/peer_redirect.zig."""
 
 ALLOW: Final = b"GET, HEAD, PUT, DELETE, OPTIONS"
@@ -534,8 +534,8 @@ def _read_digests(headers: Headers) -> set[tuple[str, bytes]]:
     for name in (b"Content-Digest", b"Repr-Digest"):
         if (value := headers.combined(name)) is None:
             continue
-        if (found := call_caching_rule("find_digest", 200, [(name, value)])) is not None:
-            digests.add((found[0].replace("-", ""), found[1]))
+        if (found := calls.find_digest(200, [(name, value)])) is not None:
+            digests.add((found.algorithm.replace("-", ""), found.value))
         elif b"sha-256" in value.lower() or b"sha-512" in value.lower():
             raise _DigestError(f"Invalid {name.decode()}: expected `sha-256=:BASE64:`")
     return digests

@@ -23,10 +23,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.abi import calls
 from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord
-from neuro.engine.abi_constants import Control
 from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_rules
 from neuro.engine.storage import StoredObject
@@ -93,7 +93,7 @@ class ObjectReplica(Service):
         copies: int,
     ) -> None:
         self._store = store
-        self._control = engine.control
+        self._engine = engine
         self._log = log
         self._alert = alert
         self._is_alone = is_alone
@@ -365,11 +365,11 @@ class ObjectReplica(Service):
             self._track(key, version, pinned)
 
     def _publish_position(self) -> None:
-        self._control(Control.SET_OBJECTS_END, number=self.position + 1 if self.is_checked else 0)
+        calls.set_objects_end(self._engine, self.position + 1 if self.is_checked else 0)
 
     def _publish_standalone(self) -> None:
         """Let the engine respond to reads of missing objects while no peer can have them."""
-        self._control(Control.SET_STANDALONE, number=self.is_current and self.is_standalone)
+        calls.set_standalone(self._engine, self.is_current and self.is_standalone)
 
     def _notify(self) -> None:
         self._changed.set()

@@ -55,7 +55,7 @@ def make_head(headers: Headers, born: int, expires: int) -> ObjectHead:
     meta = EntryMeta(
         request_time_s=born,
         response_time_s=born,
-        freshness_source="object-api",
+        freshness_source=b"object-api",
         is_explicit=True,
         content_hash=base64.urlsafe_b64decode(digest + b"=="),
     )

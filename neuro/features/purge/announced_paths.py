@@ -10,6 +10,7 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import topics
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.purge_rule import (
     ANNOUNCEMENT_ACTOR,
@@ -49,7 +50,7 @@ class AnnouncedPaths(Service):
         self._tasks = BackgroundTasks()
         self._is_running = False
         self.request_services = (self._outbox, self._tasks)
-        queries.register("announced-paths", self._handle_announcement)
+        queries.register(topics.ANNOUNCED_PATHS, self._handle_announcement)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with run_tasks(partial(self._outbox.send, self._commit, pause_s=0)):
@@ -57,7 +58,7 @@ class AnnouncedPaths(Service):
             yield
             self._is_running = False
 
-    def _handle_announcement(self, query: Query) -> None:
+    def _handle_announcement(self, query: Query[bytes]) -> None:
         selectors = parse_announced_paths(query.request.authority, query.payload)
         is_queued = [self._outbox.add(each, ANNOUNCEMENT_ACTOR) for each in selectors]
         task = self._tasks.spawn(self._wait_for_effect(selectors, is_queued=all(is_queued)))

@@ -16,7 +16,7 @@ import logging
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls, topics
 from neuro.engine.cache.key import url_of
 from neuro.engine.cache.purge_rule import (
     INVALIDATION_ACTOR,
@@ -54,15 +54,15 @@ class ClusterInvalidation(Service):
         has_peers: Callable[[], bool],
         data_dir: Path,
     ) -> None:
-        self._control = engine.control
+        self._engine = engine
         self._purger = purger
         self._has_peers = has_peers
         self._invalidated = Outbox(data_dir, "invalidated", PENDING_MAX)
         self._replaced = Outbox(data_dir, "replaced")
         self._batch_numbers = count(1)
         self.request_services = (self._invalidated, self._replaced)
-        queries.register("invalidate", self._add_invalidated)
-        queries.register("invalidation-skipped", _log_skipped)
+        queries.register(topics.INVALIDATE, self._add_invalidated)
+        queries.register(topics.INVALIDATION_SKIPPED, _log_skipped)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with run_tasks(self._send_invalidated, self._send_replaced):
@@ -73,7 +73,7 @@ class ClusterInvalidation(Service):
         if self._has_peers():
             _add_url(self._replaced, key, make_replacement_actor(exempt_node))
 
-    def _add_invalidated(self, query: Query) -> None:
+    def _add_invalidated(self, query: Query[bytes]) -> None:
         _add_url(self._invalidated, query.payload, INVALIDATION_ACTOR)
 
     async def _send_invalidated(self) -> None:
@@ -98,7 +98,7 @@ class ClusterInvalidation(Service):
 
     def _begin_batch(self) -> None:
         """Make the engine report the URLs again that it has reported so far."""
-        self._control(Control.SET_INVALIDATION_BATCH, number=next(self._batch_numbers))
+        calls.set_invalidation_batch(self._engine, next(self._batch_numbers))
 
 
 def _add_url(outbox: Outbox, key: bytes, actor: str) -> None:
@@ -109,7 +109,7 @@ def _add_url(outbox: Outbox, key: bytes, actor: str) -> None:
     outbox.add(selector, actor)
 
 
-def _log_skipped(query: Query) -> None:
+def _log_skipped(query: Query[None]) -> None:
     _log.warning(
         "too many unsafe requests to invalidate on other nodes",
         extra={

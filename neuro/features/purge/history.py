@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.engine.abi_constants import Control, encode
+from neuro.abi import calls
+from neuro.abi.records import Selectors
 from neuro.engine.cache.purge_rule import SelectorKind
 
 if TYPE_CHECKING:
@@ -14,7 +15,6 @@ if TYPE_CHECKING:
 
 RECENT_MAX: Final = 32
 """Purges that are kept for `ctl explain`. Each can have up to 1 MB."""
-_NONE_PENDING: Final = 2**64 - 1
 
 
 class PurgeListener(Protocol):
@@ -28,7 +28,7 @@ class PurgeHistory:
     """The recent purges of a node, and those that the slab does not enforce yet."""
 
     def __init__(self, engine: Engine) -> None:
-        self._control = engine.control
+        self._engine = engine
         # Each purge, with the engine's sequence number before it.
         self._pending: deque[tuple[int, Purge]] = deque()
         self.recent: deque[Purge] = deque(maxlen=RECENT_MAX)
@@ -43,8 +43,8 @@ class PurgeHistory:
         keys = [key for selector in selectors for key in selector.urls()]
         prefixes = [prefix for selector in selectors for prefix in selector.prefixes()]
         tags = [selector.text for selector in selectors if selector.kind is SelectorKind.TAG]
-        previous = self._control(Control.BEGIN_PURGE, encode((keys, prefixes, tags, [])))
-        self._pending.append((max(0, previous), purge))  # Negative if the engine has stopped.
+        previous = calls.begin_purge(self._engine, Selectors(keys, prefixes, tags))
+        self._pending.append((previous or 0, purge))  # None if the engine has stopped.
         self.recent.append(purge)
         for listener in self.listeners:
             listener.on_purge_begun(purge)
@@ -55,9 +55,9 @@ class PurgeHistory:
             _, purge = self._pending.popleft()
             for listener in self.listeners:
                 listener.on_purge_ended(purge)
-        oldest = self._pending[0][0] if self._pending else _NONE_PENDING
-        self._control(Control.SET_PENDING_PURGES, number=oldest)
+        oldest = self._pending[0][0] if self._pending else None
+        calls.set_pending_purges(self._engine, oldest)
 
     def block_rules(self, digest: bytes) -> None:
         """Keep fetches under the rules with this digest from storing their responses."""
-        self._control(Control.BLOCK_RULES, digest)
+        calls.block_rules(self._engine, digest)

@@ -12,11 +12,11 @@ them. A dry run therefore shows what a revision would newly reject, but not what
 from __future__ import annotations
 
 import functools
-import struct
 from collections import Counter, deque
 from itertools import compress, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.abi.constants import ACCESS, AccessFlag
 from neuro.config.rule_sources import RuleLocator
 from neuro.edge.sites.host_routing import HostTable
 from neuro.edge.sites.site_policy_builder import make_rules
@@ -27,7 +27,6 @@ from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import parse_cookies
 from neuro.engine.http.semantics import CACHEABLE_METHODS
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.telemetry.access_records import ABORTED_FLAG, COOKIE_FLAG, SYNTHETIC_FLAG
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -42,8 +41,10 @@ if TYPE_CHECKING:
 REQUESTS_MAX: Final = 1_000
 CHANGES_MAX: Final = 12
 _EXAMPLE_LENGTH_MAX: Final = 120
-_RECORD: Final = struct.Struct("=40xQ6xBB8x")  # Object, outcome and flags of nc_access.
-_IS_REPLAYED: Final = bytes(not flags & (SYNTHETIC_FLAG | ABORTED_FLAG) for flags in range(256))
+_RECORD: Final = ACCESS.select("object", "outcome", "flags")
+_IS_REPLAYED: Final = bytes(
+    not flags & (AccessFlag.SYNTHETIC | AccessFlag.ABORTED) for flags in range(256)
+)
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}
 
@@ -146,7 +147,7 @@ class RecentRequests:
             elif handle and (key := self._find_key(handle)):
                 _, scheme, authority, target = split_key(url_of(primary_of(key)))
                 if scheme:
-                    cookies = (b"hidden",) if flags & COOKIE_FLAG else ()
+                    cookies = (b"hidden",) if flags & AccessFlag.COOKIE else ()
                     hits.append(
                         RequestSummary("hits", b"GET", scheme, authority, target, (), cookies)
                     )

@@ -25,11 +25,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import AuthorityInformationAccessOID, SignatureAlgorithmOID
 
+from neuro.abi import calls
 from neuro.config.file_snapshot import BundledFiles, config_files
 from neuro.engine.settings import Certificate
 from neuro.errors import ConfigError
 from neuro.features.tls.pem_index import Rows, read_index, write_index
-from neuro.native import call_caching_rule
 from neuro.util import file_status
 
 if TYPE_CHECKING:
@@ -538,7 +538,7 @@ def _join(found: _Found) -> list[ServerCertificate]:
 
 def _try_handshake(one: ServerCertificate) -> Iterator[str]:
     """Yield an error if the engine cannot complete a handshake with the certificate."""
-    failure = call_caching_rule("find_handshake_failure", one.served.chain_pem, one.served.key_pem)
+    failure = calls.find_handshake_failure(one.served.chain_pem, one.served.key_pem)
     if failure is not None:
         yield (
             f"`{one.location}`: a TLS handshake with this certificate ({one.title}) fails: "

@@ -7,17 +7,16 @@ counters and access records, so it adds nothing to the request path.
 from __future__ import annotations
 
 import asyncio
-import struct
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi.constants import ACCESS, AccessFlag
 from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import primary_of, url_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.server.reports.origin_health import OriginHealth
 from neuro.server.reports.recent_rates import RateHistory, read_counters
-from neuro.telemetry.access_records import SPECULATIVE_FLAG
 from neuro.telemetry.schemas.counters import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.top_k import (
     NAMES_MAX,
@@ -50,7 +49,7 @@ NAMES_KEPT: Final = 200
 URL_LENGTH_MAX: Final = 2_048
 OBJECTS_HOST: Final = "object API"
 """Host label for objects of the object API, which have no host."""
-_RECORD: Final = struct.Struct("=QQQQQQIHBBQ")  # nc_access in zig/include/neurocache.h.
+_RECORD: Final = ACCESS.select("hash", "body_bytes", "object", "outcome", "flags")
 _HITS: Final = frozenset(OUTCOMES.index(name) for name in HIT_OUTCOMES)
 
 
@@ -167,8 +166,8 @@ class TopTraffic:
         window = self._windows[-1]
         for index in sample:
             row = _RECORD.unpack_from(block, index * _RECORD.size)
-            _, high, low, _, size, handle, _, _, outcome, flags, _ = row
-            if flags & SPECULATIVE_FLAG:
+            high, low, size, handle, outcome, flags = row
+            if flags & AccessFlag.SPECULATIVE:
                 continue
             with isolate_failure:
                 name = self._find_name((high, low), handle)

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterator
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi import calls, records
 from neuro.cli.local.doctor_checks import check_buckets
 from neuro.config import Config, load_config
 from neuro.config.revision import find_referenced_files
 from neuro.config.sites.bucket import read_credentials
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.errors import ConfigError
-from neuro.native import call_caching_rule
 from neuro.server.edge_settings import make_edge_settings
 from tests.applications.buckets.checks import (
     BucketChecks,
@@ -26,6 +25,10 @@ from tests.applications.buckets.checks import (
 from tests.applications.buckets.stand_in import SECRET, StandIn, run_stand_in
 from tests.support.node_process import running_origin, served, wait_until
 from tests.support.program import SOURCES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
 
 URL = "http://s3.test"
 
@@ -187,8 +190,8 @@ def test_doctor_names_the_cause(
 
 
 def test_signature_equals_one_from_botocore() -> None:
-    bucket = (b"s3.test", b"site", b"", b"auto", b"", b"", b"id", b"secret", b"token")
-    head = call_caching_rule("sign_s3_request", bucket, b"GET", b"a b+c", b"", 1_700_000_000)
+    bucket = records.Bucket(b"s3.test", b"site", b"", b"auto", b"", b"", b"id", b"secret", b"token")
+    head = calls.sign_s3_request(bucket, b"GET", b"a b+c", b"", 1_700_000_000)
     assert b"Signature=c12e24cc6f929401bc9915cdf575fb15e5d9007039700e2b906285c904d39171\r\n" in head
 
 

@@ -6,9 +6,8 @@ import contextlib
 import random
 import socket
 import subprocess
-from collections.abc import Iterator
 from datetime import UTC, datetime
-from pathlib import Path
+from typing import TYPE_CHECKING
 from unittest import mock
 
 import botocore.auth
@@ -19,7 +18,8 @@ import botocore.session
 import botocore.utils
 import pytest
 
-from neuro.native import call_caching_rule
+from neuro.abi import calls
+from neuro.abi.records import Bucket
 from tests.applications.buckets.checks import (
     BucketChecks,
     BucketSite,
@@ -33,6 +33,10 @@ from tests.support.node_process import clean_environment, served, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.program import find_single_binary
 from tests.support.repository import ROOT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
 
 pytestmark = pytest.mark.slow
 
@@ -177,12 +181,8 @@ def test_signatures_of_random_keys_equal_those_of_botocore() -> None:
             rng.choice(each) for each in (("GET", "HEAD"), ("", "site"), ("", "to/ken="))
         )
         secret, now_s = rng.randbytes(rng.randint(1, 50)).hex(), rng.randrange(1 << 32)
-        bucket = tuple(
-            map(str.encode, ("s3.test:3900", name, "", "auto", "", "", KEY_ID, secret, token))
-        )
-        head = call_caching_rule(
-            "sign_s3_request", bucket, method.encode(), key.encode(), b"", now_s
-        )
+        bucket = Bucket("s3.test:3900", name, "", "auto", "", "", KEY_ID, secret, token)
+        head = calls.sign_s3_request(bucket, method.encode(), key.encode(), b"", now_s)
 
         path = botocore.utils.percent_encode(f"/{name}/{key}" if name else f"/{key}", safe="/~")
         expected = botocore.awsrequest.AWSRequest(method, f"http://s3.test:3900{path}")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi.records import BackgroundKind
 from neuro.config import load_config
 from neuro.edge.origins.fair_queue import FairQueue, SlotHolder
 from neuro.engine.internal_request_info import make_anonymous_request
@@ -19,6 +19,10 @@ from tests.edge.access.configured_edge import open_edge, write_config
 from tests.support.crowded_site import CrowdedSite
 from tests.support.edge import Client, poll_until
 from tests.support.scripted_origin import ScriptedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
 
 REVALIDATED_IN_BACKGROUND = b"Cache-Control: max-age=1, stale-while-revalidate=600"
 
@@ -159,7 +163,7 @@ async def test_background_request_that_a_client_waits_for_is_not_last(
         await site.hold(1)
         request = make_anonymous_request(b"http://site.test/cached")
         background = site.edge.service.fetches.background
-        background.start("prefetch", request, (), key=request.key, skipped_tags=0)
+        background.start(BackgroundKind("prefetch"), request, (), key=request.key, skipped_tags=0)
         await wait_until_queued(site, 1)
         (pool,) = site.edge.service._pools.values()
         assert not pool.slots.queue.is_scarce

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import json
 from dataclasses import replace
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -15,6 +15,10 @@ from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings,
 from tests.engine.proxy_driver import SWITCHING
 from tests.support.edge import CALM, Edge, poll_until, run_edge, site_rules
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.site_settings import make_site_settings
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 HOUR_MS = 3_600_000
 DEAD = "http://127.0.0.1:1"
@@ -58,14 +62,14 @@ async def test_failed_origin_stays_out(state: str, tmp_path: Path) -> None:
             (replace(later, health=replace(RARE_CHECKS, path="/other")), RULES),
             (later, site_rules("renamed.test", "site.test")),
         ):
-            await reload(edge, SiteSettings(origins, rules=rules))
+            await reload(edge, make_site_settings(origins, rules=rules))
             assert state_of(edge) == state
     async with run_edge(DEAD, origins=later, rules=RULES, data_dir=tmp_path) as edge:
         assert state_of(edge) == state
-        other = SiteSettings(replace(later, probe_failures=99), hosts=("other.test",))
-        await reload(edge, SiteSettings(later, rules=RULES), other)
+        other = make_site_settings(replace(later, probe_failures=99), hosts=("other.test",))
+        await reload(edge, make_site_settings(later, rules=RULES), other)
         assert (state_of(edge), state_of(edge, b"other.test")) == (state, "up")
-        await reload(edge, SiteSettings(OriginsSettings(members(DEAD)), rules=RULES))
+        await reload(edge, make_site_settings(OriginsSettings(members(DEAD)), rules=RULES))
         assert state_of(edge) == "up"
 
 
@@ -113,7 +117,9 @@ async def test_least_connections_counts_long_requests_from_before_a_reload(
     origin.default = added.default = hold
     await added.start()
     both = members(origin.url, added.url, connect_ms=19_000)
-    site = SiteSettings(OriginsSettings(both, balance=BalanceConfig(method="least-connections")))
+    site = make_site_settings(
+        OriginsSettings(both, balance=BalanceConfig(method="least-connections"))
+    )
     async with run_edge(origin.url) as edge, asyncio.timeout(60):
         with contextlib.ExitStack() as stack:
             for number in range(8):

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import pytest_asyncio
 
+from neuro.abi.constants import Health
 from neuro.config.sites.origins import BreakerConfig, HealthConfig, RetryConfig
 from neuro.config.sites.site_value_types import StatusRange
 from neuro.edge.origins.health_check import HealthState
-from neuro.engine.abi_constants import Health
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.edge.origins.upstream_fixtures import OK
 from tests.support.edge import CALM, Edge, poll_until, run_edge

@@ -6,24 +6,28 @@ import asyncio
 import contextlib
 import dataclasses
 import socket
-from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi.records import PeerRoute
 from neuro.config.load import load_config
 from neuro.config.sites.rules import RequestHeaderRule, ResponseHeaderRule, RewriteRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
-from neuro.edge.peers.settings import SharingRules
-from neuro.edge.peers.topology import PeerRoute
+from neuro.edge.peers.settings import SHARING_RULES
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.engine.cache.rendezvous_hash import rank_nodes
-from neuro.engine.settings import OriginSettings, SiteSettings
+from neuro.engine.settings import OriginSettings
 from neuro.server.edge_settings import make_edge_settings
 from tests.support.edge import CALM, StartEdge
 from tests.support.peer_cluster import PATIENT, SITE_KEY, PeerCluster, make_site, run_cluster
-from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.site_settings import make_site_settings
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from tests.support.scripted_origin import ScriptedOrigin
 
 REWRITE = RewriteRule(path="/page", to="/draft")
 FRESH = b"Cache-Control: max-age=600"
@@ -50,7 +54,7 @@ async def test_unreachable_origin_costs_a_cluster_little_more_than_one_node(
 ) -> None:
     timeouts = replace(CALM, connect_ms=1_000 * CONNECT_S)
     with black_hole() as url:
-        async with run_cluster(start_edge, url, timeouts=timeouts, rules=SharingRules()) as cluster:
+        async with run_cluster(start_edge, url, timeouts=timeouts, rules=SHARING_RULES) as cluster:
             _, other, _ = cluster.ranked(b"/a")
             async with asyncio.timeout(2.5 * CONNECT_S):
                 reply = await other.edge.get(b"/a")
@@ -93,7 +97,7 @@ async def test_owner_that_cannot_connect_releases_the_peer_early(
     origin.gives(b"/a", b"hello", FRESH)
     owner, other = rank_nodes(SITE_KEY + b"/a", (1, 2))
     options: dict[str, Any] = {
-        "rules": replace(PATIENT, connect_timeout_ms=0),
+        "rules": PATIENT._replace(connect_timeout_ms=0),
         "timeouts": replace(CALM, connect_ms=600_000),
     }
     with black_hole() as url:
@@ -130,7 +134,9 @@ async def test_stale_copy_is_served_if_the_owners_fetch_times_out(
 
 
 def digest(config: SiteConfig, **settings: Any) -> bytes:
-    return digest_rules(SiteSettings(OriginSettings("http://origin.test"), **settings), config)
+    return digest_rules(
+        make_site_settings(OriginSettings("http://origin.test"), **settings), config
+    )
 
 
 @pytest.fixture

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.edge.peers.topology import PeerRoute
-from tests.support.edge import StartEdge
+from neuro.abi.records import PeerRoute
 from tests.support.peer_cluster import Member, PeerCluster, run_cluster
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"

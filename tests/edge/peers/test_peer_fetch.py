@@ -8,15 +8,17 @@ import asyncio
 import contextlib
 import hashlib
 import time
-from collections.abc import AsyncIterator
-from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.edge import StartEdge
 from tests.support.peer_cluster import PATIENT, run_cluster
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 MIB = 1 << 20
 FRESH = b"Cache-Control: max-age=600"
@@ -332,7 +334,7 @@ async def test_a_dead_or_silent_peer_only_costs_time(
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     origin.gives(b"/b", b"world", FRESH)
-    options: dict[str, Any] = {"rules": replace(PATIENT, silent_timeout_ms=200)}
+    options: dict[str, Any] = {"rules": PATIENT._replace(silent_timeout_ms=200)}
     async with (
         silent_server() as address,
         run_cluster(start_edge, origin.url, **options) as cluster,
@@ -369,7 +371,7 @@ async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_i
         await request.respond(b"late", FRESH)
 
     origin.gives(b"/quick", b"soon", FRESH)
-    options: dict[str, Any] = {"rules": replace(PATIENT, silent_timeout_ms=2_000)}
+    options: dict[str, Any] = {"rules": PATIENT._replace(silent_timeout_ms=2_000)}
     async with (
         silent_server() as address,
         run_cluster(start_edge, origin.url, **options) as cluster,

@@ -6,21 +6,24 @@ import asyncio
 import contextlib
 import random
 from functools import partial
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi.records import PeerRoute
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_list import revoke_file
 from neuro.edge.peers.listener import identify_node
-from neuro.edge.peers.topology import PeerRoute
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
 from neuro.kvstore.mtls.trust_store import TrustStore
 from tests.engine.engine_driver import listen_settings
-from tests.support.edge import StartEdge
 from tests.support.peer_cluster import COPIES_ONLY_POPULAR, exchange_bytes, run_cluster
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.cluster.metadata.control_plane_interfaces import KEY_HASH_BYTES, hash_key
-from neuro.edge.peers.settings import SharingRules
+from neuro.edge.peers.settings import SHARING_RULES
 from neuro.engine.cache.key import variant_key
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 
@@ -38,7 +38,7 @@ def test_keys_are_spread_evenly() -> None:
 
 def test_default_size_thresholds_for_copies() -> None:
     """zig/src/shared/cluster.zig tests the decision."""
-    assert (SharingRules().copy_bytes_max, SharingRules().proxy_bytes_max) == (
+    assert (SHARING_RULES.copy_bytes_max, SHARING_RULES.proxy_bytes_max) == (
         50 << 20,
         100 << 20,
     )

@@ -7,24 +7,27 @@ import base64
 import contextlib
 import itertools
 import re
-from collections.abc import AsyncIterator
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.edge.peers.topology import PeerRoute
+from neuro.abi.records import PeerRoute
 from neuro.edge.sites.signed_urls import sign
-from tests.support.edge import Reply, StartEdge
 from tests.support.peer_cluster import PATIENT, Member, PeerCluster, run_cluster
-from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
 from tests.support.video import MIB, SLICE, Video
-from tests.support.waiting import Until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from tests.support.edge import Reply, StartEdge
+    from tests.support.scripted_origin import ScriptedOrigin
+    from tests.support.waiting import Until
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
-RULES = replace(PATIENT, copy_bytes_max=1_000, proxy_bytes_max=2 * SLICE)
+RULES = PATIENT._replace(copy_bytes_max=1_000, proxy_bytes_max=2 * SLICE)
 BODY = bytes(3 * SLICE)
 MARKER = rb"neurocache-redirected=[0-9a-f]{42}\.site\.test"
 BROWSER = b"User-Agent: Mozilla/5.0"

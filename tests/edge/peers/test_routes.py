@@ -5,18 +5,15 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-from collections.abc import AsyncIterator
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from unittest import mock
 
 import pytest
 
+from neuro.abi.records import PeerRoute
 from neuro.config.sites.rules import ResponseHeaderRule
 from neuro.edge.peers.connections import FAILURES_MAX
-from neuro.edge.peers.topology import PeerRoute
 from neuro.edge.sites.signed_urls import sign
-from tests.support.edge import StartEdge
 from tests.support.peer_cluster import (
     COPIES_ONLY_POPULAR,
     SITE_KEY,
@@ -24,9 +21,15 @@ from tests.support.peer_cluster import (
     make_site,
     run_cluster,
 )
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import reload_site
 from tests.support.video import MIB, SLICE, Video
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
@@ -238,7 +241,7 @@ async def test_stalled_upload_loses_a_scarce_peer_connection(
                 replies.append(asyncio.create_task(client.read()))
                 stack.callback(replies[-1].cancel)
             done, _ = await asyncio.wait(replies, return_when=asyncio.FIRST_COMPLETED)
-            assert done.pop().result().cache_status.endswith(b"upload_broken")
+            assert done.pop().result().cache_status.endswith(b"request_body_broken")
 
 
 async def test_requests_that_a_peer_cannot_parse_do_not_open_its_breaker(

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.edge.peers.topology import PeerRoute
-from tests.support.edge import StartEdge
+from neuro.abi.records import PeerRoute
 from tests.support.peer_cluster import (
     COPIES_ONLY_POPULAR,
     SITE_KEY,
@@ -18,8 +16,13 @@ from tests.support.peer_cluster import (
     PeerCluster,
     run_cluster,
 )
-from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.video import MIB, SLICE, Video
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 KEY = SITE_KEY + b"/clip"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncIterator
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -15,6 +15,9 @@ from neuro.engine.cache.rendezvous_hash import rank_nodes
 from tests.support.edge import CALM, poll_until, run_edge
 from tests.support.peer_cluster import PATIENT, SITE_KEY, run_cluster
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 
@@ -75,7 +78,7 @@ async def test_number_of_heartbeats_is_not_limited(origin: ScriptedOrigin) -> No
 
 async def test_peer_that_freezes_after_a_heartbeat_is_abandoned(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"hello")
-    rules = replace(PATIENT, silent_timeout_ms=200)
+    rules = PATIENT._replace(silent_timeout_ms=200)
     async with (
         fake_peer(HEARTBEAT) as address,
         run_cluster(run_edge, origin.url, count=2, rules=rules) as cluster,
@@ -123,7 +126,7 @@ async def test_origin_timeout_at_the_owner_is_not_repeated(
 async def test_owner_does_not_send_a_request_that_it_has_declined(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"hello")
     owner, other = rank_nodes(SITE_KEY + b"/a", (1, 2))
-    rules, timeouts = replace(PATIENT, connect_timeout_ms=0), replace(CALM, connect_ms=600_000)
+    rules, timeouts = PATIENT._replace(connect_timeout_ms=0), replace(CALM, connect_ms=600_000)
     late = ScriptedOrigin()
     late.gives(b"/a", b"hello")
     # The owner cannot connect while another connection fills the backlog.

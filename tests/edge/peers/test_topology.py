@@ -6,16 +6,12 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+from neuro.abi.records import PeerRoute
 from neuro.cluster.coordination.responsiveness import Responsiveness
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.edge.peers.sharing_group import GROUP_SIZE_MAX, choose_group
-from neuro.edge.peers.topology import (
-    NetworkView,
-    PeerRoute,
-    Topology,
-    choose_route,
-)
+from neuro.edge.peers.topology import NetworkView, Topology, choose_route
 from neuro.util.tasks import Changes
 
 ORIGIN, BACKUP = "http://origin", "http://backup"
@@ -28,7 +24,7 @@ def route(*, is_cluster_wide: bool = False, **changes: Any) -> PeerRoute:
 
 
 def test_only_near_nodes_own_keys() -> None:
-    assert route() == PeerRoute((1, 2), (2, 3, 4), far=frozenset({3, 4}), slow=frozenset({4}))
+    assert route() == PeerRoute((1, 2), (2, 3, 4), far=(3, 4), slow=(4,))
 
 
 def test_a_peer_within_5_ms_is_near_however_near_the_origin_is() -> None:
@@ -40,7 +36,7 @@ def test_a_peer_is_near_if_the_detour_is_small_compared_with_a_distant_origin() 
 
 
 def test_all_nodes_own_keys_on_request() -> None:
-    expected = PeerRoute((1, 2, 3, 4), (2, 3, 4), far=frozenset({3, 4}))
+    expected = PeerRoute((1, 2, 3, 4), (2, 3, 4), far=(3, 4))
     assert route(is_cluster_wide=True) == expected
 
 
@@ -61,7 +57,7 @@ def test_a_node_without_the_origin_uses_the_nearest_peer_that_reaches_it() -> No
 
 def test_keys_keep_their_owners_if_the_origin_is_down_for_all() -> None:
     found = route(origins_down={node: [ORIGIN] for node in (1, 2, 3, 4)})
-    assert found == PeerRoute((1, 2), far=frozenset({3, 4}))
+    assert found == PeerRoute((1, 2), far=(3, 4))
 
 
 def test_a_silent_peer_owns_no_keys() -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import AsyncIterator, Iterator
-from dataclasses import replace
+from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi.records import FetchOutcome
 from neuro.edge.peers.object_announcement_policy import (
     ADMITTED_MAX,
     BATCHES_PER_S_MAX,
@@ -17,10 +17,13 @@ from neuro.edge.peers.object_announcement_policy import (
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.engine.background_fetches import FetchOutcome
-from tests.support.edge import StartEdge
 from tests.support.peer_cluster import PATIENT, PeerCluster, run_cluster
-from tests.support.scripted_origin import ScriptedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FALLBACK_MISSES_MAX = 256  # `PreviousOwners` in zig/src/shared/cluster.zig.
@@ -104,7 +107,7 @@ async def test_object_stale_at_the_previous_owner_comes_from_the_origin(
 async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
     start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
-    rules = replace(PATIENT, lookup_timeout_ms=0)
+    rules = PATIENT._replace(lookup_timeout_ms=0)
     origin.gives(b"/a", b"page", FRESH)
     async with run_cluster(start_edge, origin.url, count=2, rules=rules) as cluster:
         owner, other = cluster.ranked(b"/a")

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi.records import FetchOutcome
 from neuro.edge.browser_headers import BROWSER_HEADERS
-from neuro.engine.background_fetches import FetchOutcome
 from tests.support.checked_lists import publish_list
 from tests.support.edge import poll_until, run_edge
 from tests.support.peer_cluster import SITE_KEY

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi import topics
+from neuro.abi.records import StalePermission
 from neuro.config.sites.recipe_detection import suggest_recipe
 from neuro.config.sites.recipes import RECIPES
 from neuro.edge.files.responses import TTL_S
@@ -208,7 +210,7 @@ async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrig
         await edge.get(b"/wiki/A")
         await edge.get(b"/wiki/A")  # This waits until the copy is stored.
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
-        edge.service.queries.register("serve-stale", lambda query: query.reply())
+        edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
         reply = await edge.get(b"/wiki/A")
         assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
 
@@ -225,7 +227,7 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
     async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
         await edge.get(target)
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
-        edge.service.queries.register("serve-stale", lambda query: query.reply())
+        edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
         reply = await edge.get(target)
         assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
 
@@ -233,7 +235,9 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
 async def test_website_recipe_leaves_the_ttl_of_a_directory_final(origin: ScriptedOrigin) -> None:
     lines = TEXT, b"Cache-Control: max-age=0, s-maxage=%d, must-revalidate" % TTL_S
     async with run_edge(origin.url, rules=read_site('recipe = "website"')) as edge:
-        edge.service.queries.register("serve-stale", lambda query: query.reply(b"spare"))
+        edge.service.queries.register(
+            topics.SERVE_STALE, lambda query: query.reply(StalePermission.SPARE)
+        )
         for body in (b"old", b"new"):
             origin.gives(b"/", body, *lines, b"Age: %d" % TTL_S)
             assert (await edge.get(b"/")).body == body

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import pytest
 
-from tests.support.edge import Edge, StartEdge
-from tests.support.scripted_origin import ScriptedOrigin
+if TYPE_CHECKING:
+    from tests.support.edge import Edge, StartEdge
+    from tests.support.scripted_origin import ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=600"
 TAG = b'ETag: "1"'
@@ -98,7 +101,7 @@ async def test_response_for_one_client_keeps_the_stale_fallback(
 async def test_request_directives_do_not_remove_a_fresh_response(
     start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
-    async with start_edge(origin.url, ignore_request_cache_control=False) as edge:
+    async with start_edge(origin.url, request_directives=True) as edge:
         origin.gives(b"/", b"stored", FRESH)
         await edge.get(b"/")
         await edge.get(b"/", b"Cache-Control: no-cache, no-store")

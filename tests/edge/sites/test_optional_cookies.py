@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi import topics
 from neuro.engine.cache.purge_rule import parse_selector
 from tests.support.edge import poll_until, run_edge
 from tests.support.site_toml import TEXT, read_site
@@ -28,7 +29,7 @@ def list_cookies(*replies: Reply) -> list[bytes]:
 
 async def expire(edge: Edge) -> None:
     await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
-    edge.service.queries.register("serve-stale", lambda query: query.reply())
+    edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
 
 
 @pytest.mark.parametrize(

@@ -29,9 +29,9 @@ from zlib import crc32
 
 import pytest
 
+from neuro.abi import calls
 from neuro.config.sites.recipes import RECIPES
 from neuro.edge.browser_headers import BROWSER_HEADERS
-from neuro.engine.abi_constants import Control
 from neuro.engine.cache.key import primary_of
 from tests.support.checked_lists import publish_list
 from tests.support.edge import poll_until, run_edge
@@ -388,7 +388,7 @@ async def execute(step: Step, edges: list[Edge]) -> Reply | None:
 
 
 def is_idle(edge: Edge) -> bool:
-    return not edge.begun_count and not edge.service.engine.control(Control.COUNT_BACKGROUND)
+    return not edge.begun_count and not calls.count_background(edge.service.engine)
 
 
 async def play(

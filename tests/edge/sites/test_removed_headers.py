@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.native import call_caching_rule
+from tests.support import abi
 from tests.support.edge import run_edge
 from tests.support.repository import ROOT
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import read_site
+
+if TYPE_CHECKING:
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=600"
 OVERRIDE = b"X-HTTP-Method-Override: DELETE"
@@ -51,7 +54,7 @@ def make_lines(heading: str) -> list[bytes]:
 
 def test_reference_page_lists_the_removed_headers() -> None:
     headings = ("Kept if the cache is not used", "Always removed", "Only from a trusted proxy")
-    for heading, names in zip(headings, call_caching_rule("removed_headers"), strict=True):
+    for heading, names in zip(headings, abi.removed_headers(), strict=True):
         assert list_documented(heading) == set(names), heading
 
 

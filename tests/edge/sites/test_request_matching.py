@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi import calls
 from neuro.edge.sites.signed_urls import sign
 from neuro.engine.settings import ObjectApiSettings
-from neuro.native import remove_dot_segments
 from tests.support.attack_target import Target, is_hit
-from tests.support.edge import StartEdge
 from tests.support.node_process import DEADLINE_S, request, served
 from tests.support.peer_cluster import run_cluster
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
-from tests.support.scripted_origin import ScriptedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from tests.engine.engine_driver import Response
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import ScriptedOrigin
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 # A pattern, and a path that it must match.
@@ -117,7 +117,7 @@ def test_paths_that_differ_in_dot_segments_share_one_object(node: Target) -> Non
 def test_the_engine_and_python_remove_the_same_dot_segments(node: Target) -> None:
     for segments in itertools.product((b"a", b"", b".", b"%2E.", b"..."), repeat=3):
         target = b"/" + b"/".join(segments) + b"?/.."
-        assert get(node, "plain", target).body == remove_dot_segments(target), target
+        assert get(node, "plain", target).body == calls.remove_dot_segments(target), target
 
 
 @pytest.mark.parametrize("kind", ["urls", "prefixes"])

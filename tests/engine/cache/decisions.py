@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from typing import cast
-
-from neuro.engine.cache import CacheRequest, EntryMeta, SharedCachePolicy, StoredResponse
+from neuro.abi.records import CachePolicy, PlanAction, Response
+from neuro.engine.cache import CacheRequest, EntryMeta, StoredResponse
 from neuro.engine.cache.http_messages import ANY_COOKIE, AUTHORIZED_OK
-from neuro.engine.dry_run import Action
 from neuro.engine.http.headers import Headers
-from neuro.native import call_caching_rule
-from tests.engine.cache.request_plan import plan_request
+from tests.engine.cache.request_plan import describe_freshness, plan_request
 from tests.engine.http.caching_rules import Freshness
+from tests.support import abi
+from tests.support.site_settings import make_cache_policy
 
 NOW_S = 1_700_000_000
 KEY = b"http://h/x"
-POLICY = SharedCachePolicy()
+POLICY = make_cache_policy()
 Line = tuple[str, str] | tuple[bytes, bytes]
 
 
@@ -37,28 +36,30 @@ def evaluate(
     length: int = 10,
     delay_s: int = 0,
     rate: float = 0,
-    policy: SharedCachePolicy = POLICY,
+    policy: CachePolicy = POLICY,
 ) -> StoredResponse | str:
     """Return what is stored for a response that arrives at `NOW_S`, or why nothing is."""
-    *known, _, exemption = (request or get()).message
-    message = (*known, float(rate), exemption)
-    response = (status, make(*lines), length, NOW_S - delay_s, NOW_S)
-    kind, result = call_caching_rule("evaluate", message, response, policy.native)
-    if kind == "pass":
-        return str(result)
-    headers, computed, audience, provenance, vary_names, *_ = result[1]
-    freshness = Freshness(*computed)
+    message = (request or get()).native.message._replace(requests_per_s=rate)
+    response = Response(status, make(*lines), length, NOW_S - delay_s, NOW_S)
+    result = abi.evaluate(message, response, policy)
+    if result[0] == "pass":
+        return result[1].value
+    entry = result[1].entry
+    freshness, headers = Freshness(*entry.freshness), Headers(entry.headers)
     meta = EntryMeta(
         request_time_s=NOW_S - delay_s,
         response_time_s=NOW_S,
-        freshness_source=provenance.decode(),
+        freshness_source=entry.provenance,
         may_serve_stale=freshness.may_serve_stale,
         must_validate=freshness.source == "no-cache",
-        vary_names=vary_names,
+        vary_names=entry.vary_names,
     )
     times = (freshness.born_s, freshness.expires_s)
     windows = (freshness.stale_while_revalidate_s, freshness.stale_if_error_s)
-    flags = AUTHORIZED_OK * audience[0] | ANY_COOKIE * audience[1]
+    flags = (
+        AUTHORIZED_OK * entry.audience.allows_authorized
+        | ANY_COOKIE * entry.audience.allows_any_cookie
+    )
     return StoredResponse(KEY, status, headers, length, *times, *windows, flags, meta)
 
 
@@ -67,7 +68,7 @@ def store(
     request: CacheRequest | None = None,
     status: int = 200,
     delay_s: int = 0,
-    policy: SharedCachePolicy = POLICY,
+    policy: CachePolicy = POLICY,
 ) -> StoredResponse:
     stored = evaluate(*lines, request=request, status=status, delay_s=delay_s, policy=policy)
     assert isinstance(stored, StoredResponse), stored
@@ -78,19 +79,18 @@ def decide(
     request: CacheRequest,
     stored: StoredResponse | None,
     after_s: int = 0,
-    policy: SharedCachePolicy = POLICY,
-) -> Action:
+    policy: CachePolicy = POLICY,
+) -> PlanAction:
     return plan_request(request, stored, NOW_S + after_s, policy).action
 
 
 def decide_on_failure(
-    stored: StoredResponse, after_s: int, policy: SharedCachePolicy
+    stored: StoredResponse, after_s: int, policy: CachePolicy
 ) -> tuple[bool, str]:
     """Return whether the response is served if the origin is unreachable, and the reason code."""
-    arguments = (stored.freshness, None, NOW_S + after_s, policy.native)
-    return cast("tuple[bool, str]", call_caching_rule("decide_on_failure", *arguments))
+    return abi.decide_on_failure(describe_freshness(stored), None, NOW_S + after_s, policy)
 
 
 def variant_suffix(names: tuple[bytes, ...], values: tuple[bytes | None, ...]) -> bytes:
     """Encode the header names and values that select a variant, as part of its cache key."""
-    return bytes(call_caching_rule("variant_suffix", names, values))
+    return bytes(abi.variant_suffix(names, values))

@@ -29,5 +29,5 @@ def test_every_literal_detail_is_documented() -> None:
 
 
 def test_every_origin_error_is_documented() -> None:
-    codes = find_in_sources("zig/src", "*.zig", r"reason = \.(upstream_[a-z]+|upload_broken)")
+    codes = find_in_sources("zig/src", "*.zig", r"reason = \.(upstream_[a-z]+|request_body_broken)")
     assert codes == set(ORIGIN_ERRORS)

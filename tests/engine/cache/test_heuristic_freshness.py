@@ -17,7 +17,7 @@ def guess(
     )
     if isinstance(found, str):
         return 0, found
-    return found.expires_s - found.born_s, found.meta.freshness_source
+    return found.expires_s - found.born_s, found.meta.freshness_source.decode()
 
 
 @pytest.mark.parametrize(

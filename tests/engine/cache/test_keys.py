@@ -15,7 +15,6 @@ from neuro.engine.cache import (
     EntryMalformed,
     EntryMeta,
     Outcome,
-    SharedCachePolicy,
     object_key,
     site_key,
     variant_key,
@@ -23,6 +22,7 @@ from neuro.engine.cache import (
 from neuro.engine.cache.http_messages import PREFETCHED, TIME_MAX_S
 from neuro.engine.cache.key import KEY_BYTES_MAX, all_keys
 from tests.engine.cache.decisions import variant_suffix
+from tests.support import abi
 
 KEY = b"http://h/x"
 
@@ -49,14 +49,27 @@ def place(
     *,
     names: tuple[bytes, ...] = (b"a",),
     nonce: int = 1,
-    policy: SharedCachePolicy | None = None,
+    variants_max: int = 1_024,
 ) -> Any:
     """Return the `Placement` of a variant, or the reason code for not storing it."""
-    policy = policy or SharedCachePolicy()
-    limits = (policy.vary_names_max, policy.variants_max, KEY_BYTES_MAX)
-    arguments: tuple[object, ...] = (KEY, [(b"A", value)], [], names, marker, nonce, *limits)
-    kind, result = native.call_caching_rule("place_variant", arguments)
-    return result if kind == "rejected" else Placement(result[0], Marker(*result[2]), *result[3:])
+    given = abi.PlacementInput(
+        primary_key=KEY,
+        request=[(b"A", value)],
+        response=[],
+        names=names,
+        marker=None if marker is None else abi.Marker(*marker),
+        new_nonce=nonce,
+        names_max=8,
+        variants_max=variants_max,
+        key_bytes_max=KEY_BYTES_MAX,
+    )
+    outcome = abi.place_variant(given)
+    if outcome[0] == "rejected":
+        return outcome[1]
+    placed = outcome[1]
+    return Placement(
+        placed.key, Marker(*placed.marker), placed.is_marker_changed, placed.obsolete_keys
+    )
 
 
 def test_keys_have_the_forms_that_the_engine_makes() -> None:
@@ -93,11 +106,10 @@ def test_a_key_that_would_be_too_long_does_not_exist() -> None:
 def test_variants_beyond_the_cap_push_out_the_oldest_but_the_first_half(
     variants_max: int, stay: int
 ) -> None:
-    policy = SharedCachePolicy(variants_max=variants_max)
     marker = None
     keys: list[bytes] = []
     for number in range(10):
-        placed = place(b"%d" % number, marker, policy=policy)
+        placed = place(b"%d" % number, marker, variants_max=variants_max)
         keys.append(placed.key)
         marker = placed.marker
         assert len(marker.variants) == min(number + 1, variants_max)
@@ -106,11 +118,11 @@ def test_variants_beyond_the_cap_push_out_the_oldest_but_the_first_half(
 
 
 def test_ten_thousand_values_leave_a_bounded_marker() -> None:
-    marker, policy = None, SharedCachePolicy(variants_max=16)
+    marker, variants_max = None, 16
     for number in range(10_000):
-        marker = place(b"%d" % number, marker, policy=policy).marker
+        marker = place(b"%d" % number, marker, variants_max=variants_max).marker
     assert marker is not None
-    assert len(marker.variants) == policy.variants_max
+    assert len(marker.variants) == variants_max
     assert len(marker.to_meta()) < 1024
 
 
@@ -158,7 +170,7 @@ def test_meta_survives_a_round_trip() -> None:
     meta = EntryMeta(
         1,
         2,
-        "max-age",
+        b"max-age",
         True,
         False,
         True,

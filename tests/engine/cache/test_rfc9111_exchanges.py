@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import pytest
 
 from tests.support.edge import Edge, poll_until, run_edge
-from tests.support.scripted_origin import ScriptedOrigin
+
+if TYPE_CHECKING:
+    from tests.support.scripted_origin import ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=600"
 EXPIRED = b"Cache-Control: max-age=0"
@@ -121,7 +125,7 @@ async def test_4_3_3_a_server_error_on_validation_is_forwarded_or_hidden_by_stal
 async def test_4_3_5_a_head_response_freshens_or_drops_the_stored_get(
     origin: ScriptedOrigin, etag: bytes, then: bytes
 ) -> None:
-    async with run_edge(origin.url, ignore_request_cache_control=False) as edge:
+    async with run_edge(origin.url, request_directives=True) as edge:
         await store(edge, origin, EXPIRED + b", public", ETAG)
         origin.gives(b"/x", b"stored", FRESH + b", public", etag)
         # Either header prevents request collapsing, so the HEAD does not become a GET.
@@ -171,7 +175,7 @@ async def test_1_2_2_a_huge_lifetime_does_not_overflow(edge: Edge, origin: Scrip
 async def test_5_2_1_only_if_cached_and_max_stale_never_reach_the_origin(
     origin: ScriptedOrigin,
 ) -> None:
-    async with run_edge(origin.url, ignore_request_cache_control=False) as edge:
+    async with run_edge(origin.url, request_directives=True) as edge:
         assert (await edge.get(b"/x", b"Cache-Control: only-if-cached")).status == 504
         await store(edge, origin, EXPIRED, ETAG)
         assert (await edge.get(b"/x", b"Cache-Control: only-if-cached")).status == 504
@@ -184,7 +188,7 @@ async def test_5_2_1_only_if_cached_and_max_stale_never_reach_the_origin(
 async def test_5861_3_the_background_revalidation_of_a_head_is_a_get(
     origin: ScriptedOrigin, lines: list[bytes]
 ) -> None:
-    async with run_edge(origin.url, ignore_request_cache_control=False) as edge:
+    async with run_edge(origin.url, request_directives=True) as edge:
         await store(edge, origin, EXPIRED + b", stale-while-revalidate=600", ETAG)
         reply = await edge.request(b"HEAD", b"/x", *lines)
         assert reply.cache_status.endswith(b"; detail=stale-while-revalidate")

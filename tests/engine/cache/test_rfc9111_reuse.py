@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
-from neuro.engine.cache import AUTHORIZED_OK, SharedCachePolicy
+from neuro.abi.records import Forward, Plan, PlanAction, Reason
+from neuro.engine.cache import AUTHORIZED_OK
 from neuro.engine.cache.reply import build_reply
-from neuro.engine.dry_run import Action, Plan
 from neuro.engine.http.dates import format_date
 from tests.engine.cache.decisions import (
     NOW_S,
@@ -24,15 +24,16 @@ from tests.engine.cache.decisions import (
     store,
 )
 from tests.engine.cache.request_plan import list_validators, plan_request
+from tests.support.site_settings import make_cache_policy
 
 FRESH = ("Cache-Control", "max-age=60")
 ETAG = ("ETag", '"a"')
-WITH_DIRECTIVES = SharedCachePolicy(respects_request_directives=True)
+WITH_DIRECTIVES = make_cache_policy(request_directives=True)
 
 
 def test_4_a_fresh_response_is_reused_with_its_age() -> None:
     stored = store(FRESH, ("Age", "5"), ("A", "1"))
-    assert decide(get(), stored, 7) is Action.SERVE_FRESH
+    assert decide(get(), stored, 7) is PlanAction.SERVE_FRESH
     reply = build_reply(get(), stored, NOW_S + 7)
     assert (reply.fields.get_all(b"age"), reply.fields.get(b"a")) == ([b"12"], b"1")
 
@@ -49,25 +50,25 @@ def test_9110_6_6_1_a_missing_date_is_appended_before_storing() -> None:
 def test_4_a_stale_response_is_validated_before_reuse() -> None:
     stored = store(FRESH, ETAG)
     plan = plan_request(get(), stored, NOW_S + 60, POLICY)
-    assert plan == Plan(Action.REVALIDATE, "stale", "stale", may_collapse=True)
-    assert list_validators(stored, NOW_S, POLICY) == make(("If-None-Match", '"a"'))
+    assert plan == Plan(PlanAction.REVALIDATE, Forward.STALE, Reason.STALE, may_collapse=True)
+    assert list_validators(stored, NOW_S) == make(("If-None-Match", '"a"'))
 
 
 def test_4_a_stale_response_without_validator_is_fetched_again() -> None:
-    assert decide(get(), store(FRESH), 60) is Action.REVALIDATE
-    assert list_validators(store(FRESH), NOW_S, POLICY) == make()
+    assert decide(get(), store(FRESH), 60) is PlanAction.REVALIDATE
+    assert list_validators(store(FRESH), NOW_S) == make()
 
 
 def test_5_2_2_4_no_cache_is_stored_but_validated_before_every_reuse() -> None:
     stored = store(("Cache-Control", "no-cache, max-age=60, stale-while-revalidate=60"), ETAG)
     assert stored.expires_s <= NOW_S
-    assert decide(get(), stored) is Action.REVALIDATE
+    assert decide(get(), stored) is PlanAction.REVALIDATE
 
 
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"DELETE", b"OPTIONS", b"TRACE", b"FOO"])
 def test_4_other_methods_are_written_through(method: bytes) -> None:
     plan = plan_request(get(method=method), store(FRESH), NOW_S, POLICY)
-    assert (plan.action, plan.forward) == (Action.FETCH, "method")
+    assert (plan.action, plan.forward) == (PlanAction.FETCH, "method")
 
 
 def test_3_5_a_response_without_permission_is_not_reused_for_authorized_requests() -> None:
@@ -75,15 +76,15 @@ def test_3_5_a_response_without_permission_is_not_reused_for_authorized_requests
     stored = store(FRESH)
     assert not stored.flags & AUTHORIZED_OK
     plan = plan_request(authorized, stored, NOW_S, POLICY)
-    assert plan == Plan(Action.FETCH, "bypass", "bypass", may_collapse=False)
+    assert plan == Plan(PlanAction.FETCH, Forward.BYPASS, Reason.BYPASS, may_collapse=False)
     public = store(("Cache-Control", "max-age=60, public"), request=authorized)
-    assert decide(authorized, public) is decide(get(), public) is Action.SERVE_FRESH
+    assert decide(authorized, public) is decide(get(), public) is PlanAction.SERVE_FRESH
 
 
 def test_5861_3_stale_while_revalidate_applies_only_within_its_window() -> None:
     stored = store(("Cache-Control", "max-age=2, stale-while-revalidate=10"), ETAG)
-    assert decide(get(), stored, 11) is Action.SERVE_AND_REVALIDATE
-    assert decide(get(), stored, 12) is Action.REVALIDATE
+    assert decide(get(), stored, 11) is PlanAction.SERVE_AND_REVALIDATE
+    assert decide(get(), stored, 12) is PlanAction.REVALIDATE
 
 
 @pytest.mark.parametrize(
@@ -102,13 +103,13 @@ def test_5861_3_stale_while_revalidate_applies_only_within_its_window() -> None:
 def test_4_2_4_stale_responses_need_permission(
     value: str, after_s: int, expected: str | None
 ) -> None:
-    policy = SharedCachePolicy(stale_when_disconnected_s=0)
+    policy = make_cache_policy(stale_when_disconnected_s=0)
     is_served, reason = decide_on_failure(store(("Cache-Control", value), ETAG), after_s, policy)
     assert (reason if is_served else None) == expected
 
 
 def test_4_2_4_a_disconnected_cache_may_serve_stale_if_the_operator_allows_it() -> None:
-    policy = SharedCachePolicy(stale_when_disconnected_s=60)
+    policy = make_cache_policy(stale_when_disconnected_s=60)
     assert decide_on_failure(store(FRESH), 65, policy) == (True, "disconnected")
     strict = store(("Cache-Control", "max-age=2, must-revalidate"), ETAG)
     assert decide_on_failure(strict, 5, policy) == (False, "must-revalidate")
@@ -145,13 +146,13 @@ def test_9110_14_4_a_stray_content_range_does_not_survive_in_a_206() -> None:
 
 def test_9110_9_3_2_head_is_served_from_a_stored_get() -> None:
     request = get(("Range", "bytes=2-4"), method=b"HEAD")
-    assert decide(request, store(FRESH)) is Action.SERVE_FRESH
+    assert decide(request, store(FRESH)) is PlanAction.SERVE_FRESH
     reply = build_reply(request, store(FRESH), NOW_S)
     assert (reply.status, reply.length) == (200, 10)
 
 
 def test_a_response_without_lifetime_is_stored_only_for_validation() -> None:
-    assert decide(get(), store(ETAG)) is Action.REVALIDATE
+    assert decide(get(), store(ETAG)) is PlanAction.REVALIDATE
     assert evaluate() == "no-freshness-no-validator"
     assert evaluate(ETAG, request=get(("Cookie", "a=b"))) == "cookie-without-freshness"
 
@@ -165,28 +166,28 @@ def test_framing_age_and_cache_status_are_never_stored() -> None:
 
 
 def test_a_body_beyond_the_limit_is_not_stored() -> None:
-    assert evaluate(FRESH, length=POLICY.object_bytes_max + 1) == "too-large"
+    assert evaluate(FRESH, length=POLICY.options.cache.object_bytes_max + 1) == "too-large"
 
 
 def test_a_fresh_response_is_revalidated_if_a_purge_may_have_been_missed() -> None:
     plan = plan_request(get(), replace(store(FRESH), needs_revalidation=True), NOW_S, POLICY)
-    assert (plan.action, plan.reason) == (Action.REVALIDATE, "purge-lag")
+    assert (plan.action, plan.reason) == (PlanAction.REVALIDATE, "purge-lag")
 
 
 # -- Stored responses after a change of the site rules.
 
 
 def test_response_of_older_rules_is_served_until_stale_and_then_refetched() -> None:
-    stored, changed = store(FRESH, ETAG), replace(POLICY, rules_digest=b"changed")
-    assert decide(get(), stored, 1, changed) is Action.SERVE_FRESH
-    assert decide(get(), stored, 60, changed) is Action.REVALIDATE
+    stored, changed = store(FRESH, ETAG), b"changed"
+    assert plan_request(get(), stored, NOW_S + 1, POLICY, changed).action is PlanAction.SERVE_FRESH
+    assert plan_request(get(), stored, NOW_S + 60, POLICY, changed).action is PlanAction.REVALIDATE
     assert list_validators(stored, NOW_S, changed) == make()
 
 
 def test_response_without_a_new_selecting_header_is_a_miss() -> None:
-    changed = replace(POLICY, rules_digest=b"changed", selecting_names=(b"x-tenant",))
-    plan = plan_request(get(), store(FRESH), NOW_S, changed)
-    assert (plan.action, plan.forward) == (Action.FETCH, "vary-miss")
+    changed = POLICY._replace(selecting_names=(b"x-tenant",))
+    plan = plan_request(get(), store(FRESH), NOW_S, changed, rules_digest=b"changed")
+    assert (plan.action, plan.forward) == (PlanAction.FETCH, "vary-miss")
 
 
 # -- Section 5.2.1: request directives, if the policy honors them.
@@ -195,23 +196,23 @@ def test_response_without_a_new_selecting_header_is_a_miss() -> None:
 @pytest.mark.parametrize(
     ("value", "after_s", "expected"),
     [
-        ("no-cache", 0, Action.REVALIDATE),
-        ("max-age=5", 6, Action.REVALIDATE),
-        ("max-age=5", 5, Action.SERVE_FRESH),
-        ("max-age=x", 1, Action.REVALIDATE),
-        ("min-fresh=10", 51, Action.REVALIDATE),
-        ("min-fresh=10", 50, Action.SERVE_FRESH),
-        ("max-stale", 99_999, Action.SERVE_STALE),
-        ("max-stale=10", 70, Action.SERVE_STALE),
-        ("max-stale=10", 71, Action.REVALIDATE),
-        ("max-stale=x", 61, Action.REVALIDATE),
-        ("max-age=5, max-stale=99", 70, Action.REVALIDATE),
-        ("only-if-cached", 59, Action.SERVE_FRESH),
-        ("only-if-cached", 60, Action.REJECT),
+        ("no-cache", 0, PlanAction.REVALIDATE),
+        ("max-age=5", 6, PlanAction.REVALIDATE),
+        ("max-age=5", 5, PlanAction.SERVE_FRESH),
+        ("max-age=x", 1, PlanAction.REVALIDATE),
+        ("min-fresh=10", 51, PlanAction.REVALIDATE),
+        ("min-fresh=10", 50, PlanAction.SERVE_FRESH),
+        ("max-stale", 99_999, PlanAction.SERVE_STALE),
+        ("max-stale=10", 70, PlanAction.SERVE_STALE),
+        ("max-stale=10", 71, PlanAction.REVALIDATE),
+        ("max-stale=x", 61, PlanAction.REVALIDATE),
+        ("max-age=5, max-stale=99", 70, PlanAction.REVALIDATE),
+        ("only-if-cached", 59, PlanAction.SERVE_FRESH),
+        ("only-if-cached", 60, PlanAction.REJECT),
     ],
 )
 def test_5_2_1_request_directives_are_obeyed_if_enabled(
-    value: str, after_s: int, expected: Action
+    value: str, after_s: int, expected: PlanAction
 ) -> None:
     request = get(("Cache-Control", value))
     assert decide(request, store(FRESH, ETAG), after_s, WITH_DIRECTIVES) is expected
@@ -219,20 +220,20 @@ def test_5_2_1_request_directives_are_obeyed_if_enabled(
 
 def test_5_2_1_request_directives_are_ignored_by_default() -> None:
     request = get(("Cache-Control", "no-cache, only-if-cached"), ("Pragma", "no-cache"))
-    assert decide(request, store(FRESH)) is Action.SERVE_FRESH
-    assert decide(request, None) is Action.FETCH
+    assert decide(request, store(FRESH)) is PlanAction.SERVE_FRESH
+    assert decide(request, None) is PlanAction.FETCH
 
 
 def test_5_4_pragma_counts_only_without_cache_control() -> None:
     stored, pragma = store(FRESH, ETAG), ("Pragma", "no-cache")
-    assert decide(get(pragma), stored, 0, WITH_DIRECTIVES) is Action.REVALIDATE
-    assert decide(get(pragma, FRESH), stored, 0, WITH_DIRECTIVES) is Action.SERVE_FRESH
+    assert decide(get(pragma), stored, 0, WITH_DIRECTIVES) is PlanAction.REVALIDATE
+    assert decide(get(pragma, FRESH), stored, 0, WITH_DIRECTIVES) is PlanAction.SERVE_FRESH
 
 
 def test_5_2_1_4_max_stale_does_not_override_must_revalidate() -> None:
     stored = store(("Cache-Control", "max-age=60, must-revalidate"), ETAG)
     request = get(("Cache-Control", "max-stale"))
-    assert decide(request, stored, 61, WITH_DIRECTIVES) is Action.REVALIDATE
+    assert decide(request, stored, 61, WITH_DIRECTIVES) is PlanAction.REVALIDATE
 
 
 def test_5_2_1_5_a_no_store_request_neither_stores_nor_makes_others_wait() -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from neuro.abi import calls
+from neuro.abi.records import HeaderOptions
 from neuro.edge.sites.rule_table import Decision, RuleTable
 from neuro.engine.http.caching import response_directives
 from neuro.engine.http.headers import Headers
@@ -117,6 +119,7 @@ def test_edge_architecture_2_2_surrogate_control(
 
 def test_edge_architecture_2_2_a_capability_is_added_to_the_operators() -> None:
     request = make(("Surrogate-Capability", 'abc="Surrogate/1.0"'))
-    options = (b"http://h/", b"192.0.2.1", True, False)
-    sent = Decision(RuleTable([])).call("origin_headers", request, options)
+    options = HeaderOptions(b"http://h/", b"192.0.2.1", is_cached=True, lacks_proxy_headers=False)
+    decision = Decision(RuleTable([]))
+    sent = Headers(calls.origin_headers(decision.rules, request, options))
     assert sent.get(b"surrogate-capability") == b'abc="Surrogate/1.0", NeuroCache="Surrogate/1.0"'

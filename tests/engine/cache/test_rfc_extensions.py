@@ -7,11 +7,12 @@ import hashlib
 
 import pytest
 
-from neuro.engine.dry_run import Action
+from neuro.abi import calls
+from neuro.abi.records import PlanAction
 from neuro.engine.http.headers import Headers
-from neuro.native import call_caching_rule
 from tests.engine.cache.decisions import decide, get, make, store
-from tests.engine.http.caching_rules import Hop, is_loop, origin_request_fields
+from tests.engine.http.caching_rules import is_loop, origin_request_fields
+from tests.support.abi import Hop
 
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")
 
@@ -55,8 +56,8 @@ def test_8586_3_no_client_can_take_the_header_away_with_connection() -> None:
 def test_8246_2_immutable_does_not_prolong_freshness_and_stays_in_the_response() -> None:
     stored = store(("Cache-Control", "max-age=9, immutable"), ("ETag", '"a"'))
     assert stored.fields.get(b"cache-control") == b"max-age=9, immutable"
-    assert decide(get(), stored, 8) is Action.SERVE_FRESH
-    assert decide(get(), stored, 9) is Action.REVALIDATE
+    assert decide(get(), stored, 8) is PlanAction.SERVE_FRESH
+    assert decide(get(), stored, 9) is PlanAction.REVALIDATE
 
 
 def digest(body: bytes, algorithm: str = "sha-256") -> str:
@@ -65,7 +66,7 @@ def digest(body: bytes, algorithm: str = "sha-256") -> str:
 
 
 def holds(status: int, body: bytes, *lines: tuple[str, str]) -> bool | None:
-    found = call_caching_rule("find_digest", status, make(*lines))
+    found = calls.find_digest(status, make(*lines))
     if found is None:
         return None
     algorithm, stated = found

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.engine.cache import (
-    SharedCachePolicy,
-)
 from neuro.engine.cache.http_messages import ANY_COOKIE
 from neuro.engine.http.caching import RULE_FIELD
 from tests.engine.cache.decisions import store
+from tests.support.site_settings import make_cache_policy
 
-POLICY = SharedCachePolicy(default_ttl_s=60, targets=(RULE_FIELD, *SharedCachePolicy().targets))
+POLICY = make_cache_policy(default_ttl_s=60, targets=(RULE_FIELD, *make_cache_policy().targets))
 
 
 @pytest.mark.parametrize(

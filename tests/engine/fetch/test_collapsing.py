@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.engine.abi_constants import Control
+from neuro.abi import calls
 from neuro.engine.settings import EdgeLimits
 from tests.engine.engine_driver import listen_settings
 from tests.support.edge import Edge, poll_until, run_edge
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+if TYPE_CHECKING:
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 CLIENT_COUNT = 20
 FRESH = b"Cache-Control: max-age=600"
@@ -34,8 +37,8 @@ def hold_response(origin: ScriptedOrigin, status: bytes = b"200 OK") -> asyncio.
     return resume
 
 
-def count_waiters(edge: Edge) -> int:
-    return edge.service.engine.control(Control.COUNT_WAITERS, b"http://site.test/a")
+def count_waiters(edge: Edge) -> int | None:
+    return calls.count_waiters(edge.service.engine, b"http://site.test/a")
 
 
 @pytest.mark.parametrize(
@@ -57,7 +60,7 @@ async def test_waiters_on_all_threads_share_one_response_or_failure(
         await poll_until(lambda: count_waiters(edge) == CLIENT_COUNT - 1)
         resume.set()
         assert {(reply.status, reply.body[:3]) for reply in await replies} == {expected}
-        assert (origin.counts[b"/a"], count_waiters(edge)) == (2, -1)
+        assert (origin.counts[b"/a"], count_waiters(edge)) == (2, None)
 
 
 async def test_last_waiter_is_served_after_the_other_clients_have_left(

@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.engine import abi_constants
+from neuro.abi import constants
 from tests.engine.engine_driver import listen_settings
 from tests.support.edge import Edge, poll_until, run_edge
 from tests.support.repository import ROOT
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 
 FRESH = b"Cache-Control: max-age=600"
@@ -141,13 +142,12 @@ async def test_dialing_stops_when_the_client_leaves() -> None:
         ("Balance", "NC_BALANCE"),
         ("Breaker", "NC_BREAKER"),
         ("Health", "NC_HEALTH"),
-        ("Control", "NC_CONTROL"),
     ],
 )
 def test_python_enums_match_the_c_header(name: str, prefix: str) -> None:
     header = (ROOT / "zig/include/neurocache.h").read_text()
     code = re.sub(r"/\*.*?\*/", "", header, flags=re.DOTALL)
-    assert re.findall(rf"{prefix}_(\w+)", code) == list(getattr(abi_constants, name).__members__)
+    assert re.findall(rf"{prefix}_(\w+)", code) == list(getattr(constants, name).__members__)
 
 
 async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi import topics
 from tests.engine.fetch.invariants import Case, check_cases
 from tests.support.edge import run_edge
 from tests.support.site_toml import read_site
@@ -119,7 +120,7 @@ async def test_response_that_exhausts_the_working_memory_counts_as_an_origin_fai
     endless_list = b"CDN-Cache-Control: max-age=9, a=(%b)" % (b'"a" a a ' * 6000)
     async with run_edge(origin.url, rules=read_site(TTL_RULE)) as edge:
         has_failed = asyncio.Event()
-        edge.service.queries.register("step-failed", lambda _: has_failed.set())
+        edge.service.queries.register(topics.STEP_FAILED, lambda _: has_failed.set())
         if has_stale:
             origin.gives(b"/a", b"old", *lines)
             await edge.get(b"/a")

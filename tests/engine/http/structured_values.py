@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
 
-from neuro.native import call_caching_rule
+from neuro.abi.encoding import decode
+from tests.support import abi
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,13 +53,13 @@ class InnerList:
 
 def parse_dictionary(value: bytes) -> dict[str, Item | InnerList] | None:
     """Parse a dictionary, or return None if it is invalid."""
-    members = call_caching_rule("parse_structured_dictionary", value)
+    members = decode(abi.parse_structured_dictionary(value))
     return None if members is None else {each[0].decode(): _to_member(each) for each in members}
 
 
 def parse_list(value: bytes) -> tuple[Item | InnerList, ...] | None:
     """Parse a list, or return None if it is invalid."""
-    members = call_caching_rule("parse_structured_list", value)
+    members = decode(abi.parse_structured_list(value))
     return None if members is None else tuple(map(_to_member, members))
 
 

@@ -7,13 +7,13 @@ import pytest
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import is_client_claim
 from tests.engine.http.caching_rules import (
-    Hop,
     client_response_fields,
     is_loop,
     origin_request_fields,
     rewrite_locations,
     with_date,
 )
+from tests.support.abi import Hop
 
 HOPS_MAX = 64
 HOP = Hop(b"nc-1", b"192.0.2.7", b"https", b"example.org:8443")

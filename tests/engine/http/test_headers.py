@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from neuro.abi import calls
 from neuro.engine.http.caching import response_directives
 from neuro.engine.http.headers import Headers, is_token, split_list
 from neuro.errors import InvalidHeaderError
-from neuro.native import call_caching_rule
 from tests.engine.http.caching_rules import (
     GROUP_BYTES_MAX,
     GROUPS_MAX,
@@ -112,7 +112,7 @@ def test_cache_groups_stay_within_their_limits(values: list[bytes]) -> None:
 @pytest.mark.slow
 def test_a_digest_header_is_read_or_skipped(value: bytes, status: int) -> None:
     lines = [(b"Content-Digest", value), (b"Repr-Digest", value)]
-    found = call_caching_rule("find_digest", status, lines)
+    found = calls.find_digest(status, lines)
     assert found is None or found[0] in ("sha-256", "sha-512")
 
 

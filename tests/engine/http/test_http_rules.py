@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.engine.cache import CacheRequest, EntryMalformed, EntryMeta, SharedCachePolicy
+from neuro.abi.records import CachePolicy, PlanAction, Response
+from neuro.engine.cache import CacheRequest, EntryMalformed, EntryMeta
 from neuro.engine.cache.reply import build_reply
-from neuro.engine.dry_run import Action
-from neuro.engine.http.caching import HeuristicRule, response_directives, selecting_values
+from neuro.engine.dry_run import SERVING_ACTIONS
+from neuro.engine.http.caching import response_directives, selecting_values
 from neuro.engine.http.dates import format_date, parse_date_s
 from neuro.engine.http.headers import Headers, is_token, split_list
 from neuro.errors import InvalidHeaderError
-from neuro.native import call_caching_rule
 from tests.engine.cache.decisions import (
     KEY,
     NOW_S,
@@ -23,7 +23,6 @@ from tests.engine.cache.decisions import (
     variant_suffix,
 )
 from tests.engine.http.caching_rules import (
-    Hop,
     compute_freshness,
     is_loop,
     is_match,
@@ -33,7 +32,10 @@ from tests.engine.http.caching_rules import (
     same_origin_uri,
 )
 from tests.engine.http.structured_values import parse_dictionary, parse_list
+from tests.support import abi
+from tests.support.abi import Hop
 from tests.support.ranges import Span, parse_content_range, parse_range
+from tests.support.site_settings import make_cache_policy
 
 values = st.one_of(
     st.binary(max_size=40),
@@ -65,10 +67,10 @@ requests = st.builds(
 )
 statuses = st.sampled_from([200, 200, 200, 204, 206, 301, 304, 404, 410, 500, 503, 599])
 policies = st.builds(
-    SharedCachePolicy,
+    make_cache_policy,
     default_ttl_s=st.sampled_from([0, 60]),
-    heuristic=st.sampled_from([None, HeuristicRule()]),
-    respects_request_directives=st.booleans(),
+    heuristic_percent=st.sampled_from([0, 10]),
+    request_directives=st.booleans(),
     stale_when_disconnected_s=st.sampled_from([0, 60]),
 )
 
@@ -195,27 +197,28 @@ def test_any_sequence_of_decisions_keeps_the_absolute_rules(
     response: Headers,
     second: CacheRequest,
     update: Headers,
-    policy: SharedCachePolicy,
+    policy: CachePolicy,
     later_s: int,
 ) -> None:
-    assert not decide(first, None, 0, policy).serves
+    assert decide(first, None, 0, policy) not in SERVING_ACTIONS
     stored = evaluate(*response, request=first, status=status, policy=policy)
     if isinstance(stored, str):
         return
     assert not _must_not_be_stored(response)
     assert b"set-cookie" not in stored.fields
     now_s, action = NOW_S + later_s, decide(second, stored, later_s, policy)
-    if action.serves or decide_on_failure(stored, later_s, policy)[0]:
+    if action in SERVING_ACTIONS or decide_on_failure(stored, later_s, policy)[0]:
         assert stored.is_fresh(now_s) or stored.meta.may_serve_stale
-    if action.serves:
+    if action in SERVING_ACTIONS:
         assert second.method in (b"GET", b"HEAD")
         assert not stored.meta.must_validate
         ages = build_reply(second, stored, now_s).fields.get_all(b"age")
         assert ages == [b"%d" % stored.age_s(now_s)]
-    elif action is Action.REVALIDATE:
-        old, new = (status, stored.fields, b"", ()), (304, update, None, now_s, now_s)
-        _, entry = call_caching_rule("evaluate_update", second.message, old, new, policy.native)
-        assert entry[0].get_all(b"etag") == stored.fields.get_all(b"etag")
+    elif action is PlanAction.REVALIDATE:
+        old = abi.UpdatedResponse(status, stored.fields, b"", ())
+        new = Response(304, update, None, now_s, now_s)
+        entry = abi.evaluate_update(second.native.message, old, new, policy).entry
+        assert Headers(entry.headers).get_all(b"etag") == stored.fields.get_all(b"etag")
 
 
 def test_names_used_here_are_tokens() -> None:

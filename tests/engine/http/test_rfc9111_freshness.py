@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from neuro.engine.cache import EntryMeta, StoredResponse
-from neuro.engine.http.caching import HeuristicRule, parse_age_s
+from neuro.engine.http.caching import parse_age_s
 from neuro.engine.http.dates import format_date
 from neuro.engine.http.headers import Headers
 from tests.engine.http.caching_rules import Freshness, compute_freshness
@@ -193,21 +193,21 @@ def test_4_2_2_no_heuristic_and_no_default_unless_the_policy_says_so() -> None:
 
 def test_4_2_2_heuristics_must_not_be_used_when_an_explicit_time_is_present() -> None:
     result = freshness(
-        ("Cache-Control", "max-age=1"), ("Last-Modified", date(-100_000)), heuristic=HeuristicRule()
+        ("Cache-Control", "max-age=1"), ("Last-Modified", date(-100_000)), heuristic_percent=10
     )
     assert result.lifetime_s == 1
 
 
 def test_4_2_2_a_tenth_of_the_time_since_last_modified_is_the_heuristic() -> None:
-    result = freshness(("Last-Modified", date(-1000)), ("Date", date(0)), heuristic=HeuristicRule())
+    result = freshness(("Last-Modified", date(-1000)), ("Date", date(0)), heuristic_percent=10)
     assert (result.lifetime_s, result.source, result.is_explicit) == (100, "heuristic", False)
 
 
 def test_4_2_2_heuristics_need_a_cacheable_status_or_public() -> None:
     modified = ("Last-Modified", date(-1000))
-    assert freshness(modified, status=500, heuristic=HeuristicRule()).lifetime_s == 0
+    assert freshness(modified, status=500, heuristic_percent=10).lifetime_s == 0
     public = ("Cache-Control", "public")
-    assert freshness(modified, public, status=500, heuristic=HeuristicRule()).lifetime_s == 100
+    assert freshness(modified, public, status=500, heuristic_percent=10).lifetime_s == 100
 
 
 @pytest.mark.parametrize(

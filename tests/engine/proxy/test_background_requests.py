@@ -3,29 +3,32 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterator
 from functools import partial
 from ipaddress import ip_address, ip_network
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi.records import FetchOutcome
 from neuro.config.sites.access import AccessRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.edge import background_fetcher
 from neuro.edge.browser_headers import BROWSER_HEADERS
-from neuro.engine.background_fetches import FetchOutcome
-from tests.support.edge import Edge, StartEdge
 from tests.support.nginx import Nginx, wait_for
 from tests.support.node_process import read_nginx_log
 from tests.support.parsing import wait_for_parser
 from tests.support.peer_cluster import run_cluster
 from tests.support.prefetch import AGENT, GENEROUS, refresh
 from tests.support.programs import find_program
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.waiting import DEADLINE_S, Until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from tests.support.edge import Edge, StartEdge
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 STAFF, OUTSIDER = "127.0.0.1", "127.0.0.50"
 FRESH = b"Cache-Control: max-age=600"

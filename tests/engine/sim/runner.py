@@ -11,7 +11,7 @@ import tempfile
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from tests.engine.sim.sites import compile_sites, encode_certificate
+from tests.engine.sim.sites import encode_input
 from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def run_seed(
     count = count or COUNT_PER_SEED[workload]
     done = subprocess.run(
         [program, workload, str(seed), str(count), *(["trace"] if trace else [])],
-        input=compile_sites() + encode_certificate(),
+        input=encode_input(),
         stdout=subprocess.PIPE,
         stderr=None if trace else subprocess.PIPE,
         cwd=tempfile.gettempdir(),  # The engine creates and unlinks its spill files there.

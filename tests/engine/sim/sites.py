@@ -6,6 +6,7 @@ import datetime
 import functools
 import random
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
@@ -14,11 +15,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from neuro.abi.encoding import encode
+from neuro.abi.records import OpenedSite
 from neuro.config.load import load_config
 from neuro.edge.engine_fetches import build_fetch_settings
+from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.edge.sites.host_routing import encode_sites
 from neuro.edge.sites.site_policy_builder import make_policy, make_rules
-from neuro.engine.abi_constants import encode
 from neuro.server.edge_settings import make_edge_settings
 
 if TYPE_CHECKING:
@@ -29,7 +32,7 @@ SLICE_BYTES = (8 << 10, 8 << 10, 64 << 10)
 """Mostly below the minimum of the setting, so that small bodies have several slices."""
 NODE_NAMES = (b"node-1", b"node-2")
 SET_PLACEHOLDERS = (b"<set #0>", b"<set #1>", b"<set #2>")
-"""zig/sim/control_plane.zig replaces these with the addresses of its origin sets."""
+"""zig/sim/python.zig replaces these with the addresses of its origin sets."""
 
 TEMPLATE = """
 [cache]
@@ -77,8 +80,13 @@ CHOICES = {
 
 
 @functools.cache
-def compile_sites() -> bytes:
-    """Return the same list of `Configuration` (zig/sim/control_plane.zig) on every call."""
+def encode_input() -> bytes:
+    """Return what zig/sim.zig reads from its standard input. It is the same on every call."""
+    return encode((_compile_sites(), _make_certificate()))
+
+
+def _compile_sites() -> list[tuple[bytes, list[bytes]]]:
+    """Return a list of `Configuration` (zig/sim/python.zig)."""
     generator = random.Random(0)
     compiled = []
     with tempfile.TemporaryDirectory() as name:
@@ -89,39 +97,42 @@ def compile_sites() -> bytes:
             values = {key: generator.choice(options) for key, options in CHOICES.items()}
             (directory / "neurocache.toml").write_text(TEMPLATE.format_map(values))
             compiled.append(_compile_site(directory, generator.choice(SLICE_BYTES)))
-    return encode(compiled)
+    return compiled
 
 
-@functools.cache
-def encode_certificate() -> bytes:
-    """Return the same `Certificate` (zig/sim/fuzz/fuzzer.zig) on every call."""
+def _make_certificate() -> tuple[bytes, bytes]:
+    """Return a `Certificate` (zig/sim/fuzz/fuzzer.zig)."""
     key = Ed25519PrivateKey.from_private_bytes(bytes(32))
     name = x509.Name.from_rfc4514_string("CN=site.test")
     start = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, start, start)
     chain = builder.sign(key, None).public_bytes(Encoding.PEM)
-    return encode((chain, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())))
+    return chain, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
 def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]]:
     settings = make_edge_settings(load_config({}, {}, directory=directory).config, "node")
     (site_settings,) = settings.sites
+    cache = site_settings.options.cache._replace(slice_bytes=slice_bytes)
+    site_settings = replace(site_settings, options=site_settings.options._replace(cache=cache))
     rules = make_rules(site_settings)
-    numbers = [int.from_bytes(text, "little") for text in SET_PLACEHOLDERS]
+    numbers = [int.from_bytes(text, "big") for text in SET_PLACEHOLDERS]
     sets = [SimpleNamespace(native=SimpleNamespace(number=number)) for number in numbers]
-    fetch_settings = []
+    fetch_settings: list[bytes] = []
     for name in NODE_NAMES:
         site = SimpleNamespace(
             rules=rules,
             policy=make_policy(site_settings, rules),
             origins=SimpleNamespace(sets=sets),
+            rules_digest=digest_rules(site_settings, rules.config),
+            has_adaptive_ttl=False,
             has_staleness_budget=True,
             has_checks=False,
             cdn_id=name,
         )
-        members = build_fetch_settings(cast("Site", site), settings)
-        members["slice_bytes"] = slice_bytes
-        members["tunnels_max"] = 1000  # The default depends on the host's descriptor limit.
-        members["tunnel_idle_ms"] = 30_000  # Clients outwait a stream that has stalled.
-        fetch_settings.append(encode((list(rules.hosts), *members.values())))
+        built = build_fetch_settings(cast("Site", site), settings)._replace(
+            tunnels_max=1000,  # The default depends on the host's descriptor limit.
+            tunnel_idle_ms=30_000,  # Clients outwait a stream that has stalled.
+        )
+        fetch_settings.append(encode(OpenedSite(rules.hosts, built)))
     return encode_sites([rules], text_every=8), fetch_settings

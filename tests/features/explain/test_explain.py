@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -18,9 +18,13 @@ from neuro.edge.sites.cache_decision_log import DecisionLog
 from neuro.util.clock import SystemClock
 from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.explain import URL, explain
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.video import SLICE, Video
-from tests.support.waiting import Until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+    from tests.support.waiting import Until
 
 HOST = b"site.test"
 STEPS = 150
@@ -65,7 +69,7 @@ async def test_explained_decision_matches_the_node(
     chance = random.Random(seed)
     agreed: list[str] = []
     met: set[str] = set()
-    options = {"rules": site_config(origin), "ignore_request_cache_control": not obeys_requests}
+    options = {"rules": site_config(origin), "request_directives": obeys_requests}
     async with start_edge(origin.url, **options) as edge:
         for step in range(STEPS):
             target = b"/%d" % chance.randrange(4)

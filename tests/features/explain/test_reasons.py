@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from generators.cache_status import ORIGIN_ERRORS, OTHER_DETAILS
+from neuro.abi.records import Reason
 from neuro.engine.http.caching import CLOCKS_APART_S
 from neuro.engine.http.dates import format_date
 from neuro.features.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.features.explain.reason_codes import REASONS, get_rule
-from neuro.native import call_caching_rule
 from tests.engine.cache.decisions import NOW_S, POLICY, store
 
 
@@ -67,7 +67,7 @@ def test_every_reason_of_the_engine_is_in_the_catalog() -> None:
     documented = {code.replace("_", "-") for code in (*REASONS, *OTHER_DETAILS, *ORIGIN_ERRORS)}
     # The first is sent as `peer-N`. Only background fetches, which have no client, have the others.
     never_sent = {"peer", "origin-error", "background-fetch-rejected"}
-    assert set(call_caching_rule("reason_codes")) - documented == never_sent
+    assert {reason.replace("_", "-") for reason in Reason} - documented == never_sent
     assert get_rule("no-store").source == "RFC 9111 section 5.2.2.5"
 
 

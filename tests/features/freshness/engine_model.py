@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.abi.records import ExpiryDecision
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
-from neuro.engine.checked_pages import PAGE_RECORD, Decision, to_ms
+from neuro.engine.checked_pages import PAGE_RECORD, to_ms
 
 if TYPE_CHECKING:
     from neuro.engine.checked_pages import CheckedList
@@ -53,26 +54,30 @@ def is_outdated(checked: CheckedList, copy: Copy, now_s: float) -> bool:
     return copy.fetched_s + 1 <= now_s and to_ms(copy.fetched_s) < cutoff_ms
 
 
-def decide(checked: CheckedList, copy: Copy, now_s: float) -> Decision:
+def decide(checked: CheckedList, copy: Copy, now_s: float) -> ExpiryDecision:
     """Return the engine's decision about a copy that is expired or outdated."""
-    unchecked = Decision.WAIT if is_outdated(checked, copy, now_s) else Decision.BUDGET
+    unchecked = ExpiryDecision.WAIT if is_outdated(checked, copy, now_s) else ExpiryDecision.BUDGET
     if not copy.is_document:
         return unchecked
     is_watched = to_ms(now_s) <= checked.checked_until_ms
     if (page := _find_page(checked, copy.key)) is None:
         may_serve = checked.serves_crawlers and is_watched and not copy.has_origin_ttl
-        return Decision.SERVE if may_serve and copy.is_for_crawler else unchecked
+        return ExpiryDecision.SERVE if may_serve and copy.is_for_crawler else unchecked
     flags = page.flags
     if flags & _TTL_FINAL if flags & _TTL_KNOWN else checked.is_ttl_mostly_final:
-        return Decision.WAIT
+        return ExpiryDecision.WAIT
     is_too_old = now_s - copy.fetched_s > checked.age_s_max
     is_in_budget = not is_watched or is_too_old or (copy.has_origin_ttl and not flags & _STABLE)
-    if unchecked == Decision.BUDGET:
-        return Decision.BUDGET if is_in_budget else Decision.SERVE
+    if unchecked == ExpiryDecision.BUDGET:
+        return ExpiryDecision.BUDGET if is_in_budget else ExpiryDecision.SERVE
     if not flags & _SWEPT:
-        return Decision.SERVE if copy.is_for_crawler and not is_in_budget else Decision.WAIT
+        return (
+            ExpiryDecision.SERVE
+            if copy.is_for_crawler and not is_in_budget
+            else ExpiryDecision.WAIT
+        )
     is_queued = flags & _QUEUED and page.checks_variant(copy)
-    return Decision.WAIT_IF_FEW if is_queued and not is_too_old else Decision.WAIT
+    return ExpiryDecision.WAIT_IF_FEW if is_queued and not is_too_old else ExpiryDecision.WAIT
 
 
 class Waiters:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi.records import ExpiryDecision
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.config.sites.checks import ChecksConfig
 from neuro.config.sites.rules import TtlRule
@@ -21,7 +22,6 @@ from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.checked_pages import (
     CheckedList,
     CheckedPages,
-    Decision,
     encode_page,
     hash_variant,
     to_ms,
@@ -373,10 +373,10 @@ async def test_engine_decides_like_the_model_of_the_simulations(origin: Scripted
                 )
                 continue
             expected = decide(checked, copy, NOW_S)
-            assert (b"stale-checked" in status) == (expected == Decision.SERVE), copy
+            assert (b"stale-checked" in status) == (expected == ExpiryDecision.SERVE), copy
             await edge.next_fetched()
             decisions.add(expected)
-    assert decisions == set(Decision)
+    assert decisions == set(ExpiryDecision)
 
 
 TEXT = b"text " * 1_000

@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from neuro.abi import topics
 from neuro.config.sites.rules import BypassRule
 from neuro.config.sites.schema import KeyConfig
-from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 from tests.support.edge import run_edge
 from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
+    from neuro.abi.encoding import Topic
     from neuro.engine.queries import Query
     from tests.support.edge import Edge
     from tests.support.scripted_origin import ScriptedOrigin
@@ -22,9 +23,9 @@ SESSION, CREDENTIALS = b"Cookie: session=1", b"Authorization: Basic YTpi"
 PRIVATE = (PAGE[0], b"Cache-Control: private")
 
 
-def collect(edge: Edge, topic: str) -> list[Query]:
+def collect[Payload](edge: Edge, topic: Topic[Payload, None]) -> list[Query[Payload]]:
     """Return the list to which a topic's messages are added. None of them gets a reply."""
-    messages: list[Query] = []
+    messages: list[Query[Payload]] = []
     edge.service.queries.register(topic, messages.append)
     return messages
 
@@ -33,7 +34,7 @@ async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: Scrip
     for status in (200, 302, 304, 403):
         origin.gives(b"/%d" % status, b"", b"Location: /", status=b"%d X" % status)
     async with run_edge(origin.url) as edge:
-        hints, opened = collect(edge, "hint"), collect(edge, "opened")
+        hints, opened = collect(edge, topics.HINT), collect(edge, topics.OPENED)
         for method in (b"POST", b"GET"):
             await edge.request(method, b"/302")
             await edge.request(method, b"/403", SESSION)
@@ -45,7 +46,7 @@ async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: Scrip
         await edge.get(b"/302", SESSION)
         await wait_for(lambda: len(hints) >= 3)
     assert sorted(each.request.method for each in hints) == [b"DELETE", b"GET", b"POST"]
-    assert {(each.request.authority, each.payload) for each in hints} == {(b"site.test", b"")}
+    assert {(each.request.authority, each.payload) for each in hints} == {(b"site.test", None)}
     assert not opened
 
 
@@ -55,7 +56,7 @@ async def test_ignored_cookie_is_a_session_if_a_bypass_rule_names_it(
     origin.gives(b"/save", b"")
     key, bypass = KeyConfig(ignored_cookies=("*",)), (BypassRule(cookies=("session",)),)
     async with run_checked_edge(origin.url, key=key, bypass=bypass) as edge:
-        hints = collect(edge, "hint")
+        hints = collect(edge, topics.HINT)
         await edge.request(b"PUT", b"/save", b"Cookie: other=1")
         await edge.request(b"POST", b"/save", SESSION)
         await wait_for(lambda: hints)
@@ -66,7 +67,7 @@ async def test_response_with_announced_paths_waits_for_the_reply(origin: Scripte
     origin.gives(b"/save", b"x" * 1_000_000, b"X-Cache-Invalidate: /*")
     origin.gives(b"/other", b"")
     async with run_checked_edge(origin.url) as edge:
-        hints, announcements = collect(edge, "hint"), collect(edge, "announced-paths")
+        hints, announcements = collect(edge, topics.HINT), collect(edge, topics.ANNOUNCED_PATHS)
         saving = asyncio.create_task(edge.request(b"POST", b"/save", SESSION))
         (query,) = await wait_for(lambda: announcements)
         await edge.get(b"/other")
@@ -84,7 +85,7 @@ async def test_session_opens_pages_but_not_subresources(origin: ScriptedOrigin) 
     for path in (b"/gone", b"/gone.png"):
         origin.gives(path, b"", *PRIVATE, status=b"404 X")
     async with run_checked_edge(origin.url) as edge:
-        opened = collect(edge, "opened")
+        opened = collect(edge, topics.OPENED)
         records = edge.service.access.subscribe()
         await edge.get(b"/page")
         await edge.request(b"POST", b"/page", SESSION)
@@ -96,7 +97,7 @@ async def test_session_opens_pages_but_not_subresources(origin: ScriptedOrigin) 
         _, _, client_hash, *_ = RECORD.unpack(records.poll(1))
     keys = sorted(each.request.key for each in opened)
     assert keys == [BASE + b"/gone", BASE + b"/moved", BASE + b"/page"]
-    assert {PackedReader(each.payload).read_integers(1) for each in opened} == {(client_hash,)}
+    assert {each.payload.client_hash for each in opened} == {client_hash}
 
 
 async def test_flood_of_one_client_is_limited_and_does_not_hide_an_editor(
@@ -104,7 +105,7 @@ async def test_flood_of_one_client_is_limited_and_does_not_hide_an_editor(
 ) -> None:
     origin.gives(b"/a", b"", b"Location: /", status=b"302 X")
     async with run_checked_edge(origin.url) as edge:
-        hints, opened = collect(edge, "hint"), collect(edge, "opened")
+        hints, opened = collect(edge, topics.HINT), collect(edge, topics.OPENED)
         started_s = asyncio.get_running_loop().time()
         for _ in range(40):
             await edge.get(b"/a", SESSION)

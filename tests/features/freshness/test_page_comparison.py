@@ -12,10 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from neuro.abi.records import Finding
 from neuro.config.sites.checks import ChecksConfig
 from neuro.config.sites.rules import StaleRule
 from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX, Comparison, compare_pages
-from neuro.engine.fetch_report import Finding
 from neuro.features.freshness.comparison import page_comparer, volatile_regions
 from neuro.features.freshness.comparison.volatile_regions import SECOND_RENDERINGS_MAX
 from tests.features.freshness.checked_edge import PAGE, CheckedEdge, run_checked_edge

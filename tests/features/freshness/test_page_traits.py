@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi.records import FetchReport, Finding
 from neuro.edge.parsing.page_regions import compare_pages
 from neuro.engine.cpu_budget import Level, Load
-from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.features.freshness.comparison import page_comparer
 from neuro.features.freshness.comparison.page_comparer import Fetch, PageComparer, PageTraits
 from tests.support.manual_clock import ManualClock
@@ -46,7 +46,7 @@ class Page:
         report = FetchReport._make([0] * 15 + [b""] * 4)._replace(
             finding=finding if old else Finding.UNKNOWN,
             ended_us=self._ended_us,
-            is_check=1,
+            is_check=True,
             previous_handle=self._handle,
             handle=self._handle + 1,
             body=b"" if old == body else old,

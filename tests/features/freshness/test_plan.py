@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from math import inf
+from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi.records import ExpiryDecision
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy, ChangeRates
-from neuro.engine.checked_pages import Decision
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
 from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.rules.pages import (
@@ -35,6 +35,9 @@ from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, Reason, Request, RequestQueue
 from neuro.features.freshness.sitemaps.sitemap import Sitemap
 from tests.features.freshness import engine_model
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 BASE = b"http://site.test"
 FRONT = BASE + b"/"
@@ -82,7 +85,9 @@ def pop_checks(plan: SitePlan, now_s: float, cost_s: float = 0.1) -> list[Reques
     return requests
 
 
-def decide(plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = False) -> Decision:
+def decide(
+    plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = False
+) -> ExpiryDecision:
     checked = plan.list_checked(plan.pages.by_key.values(), allows_all_stale=True)
     copy = engine_model.Copy(key, NOW_S, has_origin_ttl)
     return engine_model.decide(checked, copy, now_s)
@@ -146,7 +151,7 @@ def test_page_of_one_client_is_never_requested() -> None:
         plan.record_view(View(UNLISTED, client=1), NOW_S)
     plan.record_hint(NOW_S + 1)
     assert UNLISTED not in [each.key for each in pop_checks(plan, NOW_S + 1)]
-    assert decide(plan, UNLISTED, NOW_S + 2) == Decision.WAIT
+    assert decide(plan, UNLISTED, NOW_S + 2) == ExpiryDecision.WAIT
 
 
 def test_gap_makes_files_outdated_only_if_it_finds_a_change() -> None:
@@ -180,22 +185,22 @@ UNCHANGED = Fetched(b"", Outcome.UNCHANGED)
     [
         (
             lambda _, is_first: EDITED if is_first else UNCHANGED,
-            Decision.WAIT_IF_FEW,
+            ExpiryDecision.WAIT_IF_FEW,
             SAMPLE_CHECKS,
         ),
         (
             lambda number, is_first: EDITED if is_first and number % 2 else UNCHANGED,
-            Decision.SERVE,
+            ExpiryDecision.SERVE,
             5,
         ),
-        (lambda *_: UNCHANGED, Decision.SERVE, 2),
-        (lambda *_: Fetched(b"", Outcome.CHANGED), Decision.SERVE, 2),
-        (lambda *_: EDITED, Decision.SERVE, 2),
+        (lambda *_: UNCHANGED, ExpiryDecision.SERVE, 2),
+        (lambda *_: Fetched(b"", Outcome.CHANGED), ExpiryDecision.SERVE, 2),
+        (lambda *_: EDITED, ExpiryDecision.SERVE, 2),
     ],
     ids=["menu", "half of the pages", "no other page", "counter", "random text"],
 )
 def test_only_an_edit_of_nearly_all_pages_makes_them_outdated_even_without_a_sweep(
-    respond: Callable[[int, bool], Fetched], decision: Decision, count_max: int
+    respond: Callable[[int, bool], Fetched], decision: ExpiryDecision, count_max: int
 ) -> None:
     plan = make_warm_plan(keys := list_keys(1_000))
     for cause in Cause:
@@ -353,24 +358,24 @@ def test_sweeps_leave_the_other_pages_of_a_site_that_is_too_large_to_the_budget(
     pop_checks(plan, NOW_S + 2)
     assert plan.pages.cutoffs.files_s > NOW_S
     assert keys[-1] not in {order.key for order in plan.orders}
-    assert decide(plan, keys[-1], NOW_S + 3) == Decision.BUDGET
+    assert decide(plan, keys[-1], NOW_S + 3) == ExpiryDecision.BUDGET
     record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 4)
-    assert decide(plan, keys[-1], NOW_S + 5) == Decision.WAIT
+    assert decide(plan, keys[-1], NOW_S + 5) == ExpiryDecision.WAIT
     plan.record_view(View(keys[-1], 1), NOW_S + 5)
-    assert decide(plan, keys[-1], NOW_S + 5) == Decision.WAIT
+    assert decide(plan, keys[-1], NOW_S + 5) == ExpiryDecision.WAIT
 
 
 @pytest.mark.parametrize(
-    ("count", "decision"), [(9, Decision.SERVE), (LISTED_MAX + 1, Decision.BUDGET)]
+    ("count", "decision"), [(9, ExpiryDecision.SERVE), (LISTED_MAX + 1, ExpiryDecision.BUDGET)]
 )
 def test_change_rate_limits_the_age_only_on_a_site_that_is_too_large(
-    count: int, decision: Decision
+    count: int, decision: ExpiryDecision
 ) -> None:
     rates = ChangeRates()
     for key in 5 * (keys := list_keys(count))[:9]:
         rates.record(CachedCopy.from_key(key, PAGE, 0, TTL_S), 60, is_changed=True)
     plan = make_plan(keys, rates)
-    assert decide(plan, FRONT, NOW_S + 10) == Decision.SERVE
+    assert decide(plan, FRONT, NOW_S + 10) == ExpiryDecision.SERVE
     assert decide(plan, FRONT, NOW_S + 100) == decision
 
 
@@ -392,10 +397,10 @@ def test_invented_urls_neither_displace_other_pages_nor_fill_the_queue() -> None
 def test_checked_page_is_served_while_the_last_probe_is_recent_and_its_tokens_are_valid() -> None:
     plan = make_warm_plan([FRONT])
     recent_s = NOW_S + MISSED_MAX * PROBE_INTERVAL_S_MAX
-    assert decide(plan, FRONT, recent_s) == Decision.SERVE
-    assert decide(plan, FRONT, recent_s + 1) == Decision.BUDGET
+    assert decide(plan, FRONT, recent_s) == ExpiryDecision.SERVE
+    assert decide(plan, FRONT, recent_s + 1) == ExpiryDecision.BUDGET
     assert (
-        decide(plan, FRONT, NOW_S + PAGE_AGE_S_MAX + 1) == Decision.BUDGET
+        decide(plan, FRONT, NOW_S + PAGE_AGE_S_MAX + 1) == ExpiryDecision.BUDGET
     )  # It has the same limit.
 
 
@@ -404,7 +409,7 @@ def test_page_that_is_served_although_outdated_is_checked_first() -> None:
     plan = make_warm_plan(keys)
     record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 1)
     decisions = [decide(plan, key, NOW_S + 2) for key in keys[1:]]
-    assert decisions == [Decision.WAIT_IF_FEW] * 4
+    assert decisions == [ExpiryDecision.WAIT_IF_FEW] * 4
     plan.record_view(View(keys[4], 1, is_stale=True), NOW_S + 2)
     assert pop_checks(plan, NOW_S + 2)[0].key == keys[4]
     assert [change.evidence for change in plan.changes] == ["assets"]
@@ -414,8 +419,8 @@ def test_unstable_page_with_the_origins_ttl_stays_with_the_budget() -> None:
     plan = make_warm_plan([FRONT])
     for second in range(1, 4):
         record(plan, Fetched(FRONT, Outcome.CHANGED), NOW_S + second)
-    assert decide(plan, FRONT, NOW_S + 9, has_origin_ttl=True) == Decision.BUDGET
-    assert decide(plan, FRONT, NOW_S + 9) == Decision.SERVE
+    assert decide(plan, FRONT, NOW_S + 9, has_origin_ttl=True) == ExpiryDecision.BUDGET
+    assert decide(plan, FRONT, NOW_S + 9) == ExpiryDecision.SERVE
 
 
 def test_ttl_is_final_for_pages_with_varying_urls_and_for_pages_like_them() -> None:
@@ -424,4 +429,4 @@ def test_ttl_is_final_for_pages_with_varying_urls_and_for_pages_like_them() -> N
     for key, has_varying_urls in zip(keys[1:4], (True, True, False), strict=True):
         record(plan, Fetched(key, Outcome.UNCHANGED, has_varying_urls=has_varying_urls))
     decisions = [decide(plan, key, NOW_S + 1) for key in keys[2:]]
-    assert decisions == [Decision.WAIT, Decision.SERVE, Decision.WAIT]
+    assert decisions == [ExpiryDecision.WAIT, ExpiryDecision.SERVE, ExpiryDecision.WAIT]

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi.records import FetchOutcome
 from neuro.config.sections.policy import PolicyConfig
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.background_fetches import FetchResult
 from neuro.engine.settings import (
     BackgroundLimits,
     OriginMember,

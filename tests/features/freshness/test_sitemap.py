@@ -14,19 +14,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from neuro.abi.records import FetchOutcome
 from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.parsing import worker
 from neuro.edge.parsing.robots import Robots
 from neuro.edge.parsing.sitemap_listing import Url, list_feed, list_robots, list_sitemap
 from neuro.edge.sitemap_files import decode_listing
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
-from neuro.engine.http.headers import Headers
+from neuro.engine.background_fetches import FetchResult
 from neuro.features.freshness.sitemaps import listed_pages, sitemap
 from neuro.features.freshness.sitemaps.listed_pages import ListedPages, PageDecoder
 from neuro.features.freshness.sitemaps.sitemap import Sitemap, SitemapReader
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
 
 if TYPE_CHECKING:
+    from neuro.engine.http.headers import Headers
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 A, B, C = BASE + b"/a", BASE + b"/b", BASE + b"/c"

@@ -8,14 +8,14 @@ import hashlib
 import time
 from dataclasses import replace
 from email.utils import formatdate
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi import calls, topics
 from neuro.config.sites.images import ImagesConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.engine.abi_constants import Control
 from neuro.engine.explain_query import ExplainQuery
 from neuro.engine.http.headers import Headers
 from neuro.features.images.converter import IMAGE_BYTES_MAX
@@ -24,7 +24,9 @@ from neuro.features.images.image_queries import RECENT_BYTES_MAX, RECENT_COUNT_M
 from tests.features.images.samples import CACHEABLE, PHOTO, decode
 from tests.support.edge import StartEdge, poll_until
 from tests.support.peer_cluster import SITE_KEY, run_cluster
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+if TYPE_CHECKING:
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 IMAGES = ImagesConfig(path=("/*",), widths=(100, 200), wait_ms=60_000, timeout_ms=60_000)
 QUEUE_BYTES_MAX = 128 << 20
@@ -94,7 +96,7 @@ async def test_original_is_served_if_python_does_not_reply(
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
     site = replace(make_site(origin.url), images=replace(IMAGES, wait_ms=1))
     async with start_edge(origin.url, rules=site) as edge:
-        edge.service.queries.register("image", lambda _: None)
+        edge.service.queries.register(topics.IMAGE, lambda _: None)
         reply = await edge.get(b"/a.jpg", WEBP)
         assert (reply.get(b"neurocache-image"), reply.body) == (b"busy", PHOTO)
 
@@ -105,7 +107,7 @@ async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
     origin.gives(b"/a.jpg", PHOTO * 100, JPEG, CACHEABLE)
     async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
         taken = QUEUE_BYTES_MAX - 10 * len(PHOTO)
-        edge.service.engine.control(Control.RELEASE_IMAGE_BYTES, number=-taken % (1 << 64))
+        calls.release_image_bytes(edge.service.engine, -taken % (1 << 64))
         reply = await edge.get(b"/a.jpg", WEBP)
         assert (reply.get(b"neurocache-image"), reply.body) == (b"busy", PHOTO * 100)
         assert edge.service.features[ImageFeature].queries.stats()["image_queue_bytes"] == taken

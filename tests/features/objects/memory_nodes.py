@@ -16,35 +16,37 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, cast
 
+from neuro.abi.encoding import encode
+from neuro.abi.records import Handling
 from neuro.cluster.coordination.member_calls import HEARTBEAT_TIMEOUT_S
 from neuro.cluster.coordination.responsiveness import LASTING_S, PROBE_INTERVAL_S, Link
 from neuro.config.schema import ObjectsConfig
 from neuro.edge.peers.node_requests import PEER_HEADER, Operation, format_peer_header
-from neuro.edge.peers.settings import Handling, SharingRules
-from neuro.engine.abi_constants import Control
+from neuro.edge.peers.settings import SHARING_RULES
 from neuro.engine.client_exchange import ClientExchange
 from neuro.engine.http.headers import Header, Headers
 from neuro.engine.settings import ObjectApiSettings
 from neuro.engine.storage import ObjectHead, ObjectStore
 from neuro.engine.storage.async_slab_io import Transfers
-from neuro.engine.storage.restore_status import RestoreStatus
 from neuro.errors import SlabFull, UpstreamError
 from neuro.features.objects.feature import ObjectFeature
 from neuro.features.objects.object_api import PENDING_HEADER
 from neuro.native import Fill, Object, Slab
 from neuro.util.service import cancel_tasks, run_tasks
-from tests.support.manual_clock import ManualClock
+from tests.support.engine_stub import EngineStub
 from tests.support.memory_calls import CallNetwork
 from tests.support.memory_object_log import NodeLog, SharedLog
 
 if TYPE_CHECKING:
     from neuro.cluster.metadata.object_table import ObjectRecord
+    from neuro.engine.storage.restore_status import RestoreStatus
     from neuro.telemetry.schemas.counters import SlabStats
+    from tests.support.manual_clock import ManualClock
 
 ARENA_BYTES = 16 << 20
 PATH = b"/cache/key"
 KEY = b"cache:" + PATH
-SILENT_S = SharingRules().silent_timeout_ms / 1_000
+SILENT_S = SHARING_RULES.silent_timeout_ms / 1_000
 """A request to a peer fails if nothing arrives for this long."""
 MOMENT_S = 0.1
 """Enough for all work that does not wait for a timer."""
@@ -154,8 +156,8 @@ class Response:
 
     # The methods of the engine.
 
-    def control(self, *_: object) -> int:
-        return 0
+    def call_function(self, *_: object) -> bytes:
+        return encode(None)
 
     def respond(
         self,
@@ -332,6 +334,19 @@ class Peers:
         return response
 
 
+class ObjectEngine(EngineStub):
+    """Keeps the values that the object API publishes to the engine. Each is None until then."""
+
+    objects_end: int | None = None
+    is_standalone: bool | None = None
+
+    def set_objects_end(self, position: int) -> None:
+        self.objects_end = position
+
+    def set_standalone(self, is_standalone: bool) -> None:
+        self.is_standalone = is_standalone
+
+
 class Node:
     """One node from its start to its stop. Without `has_cluster`, it has no control plane."""
 
@@ -350,7 +365,7 @@ class Node:
         self.store = cluster.stores[node]
         self.log = NodeLog(cluster.log, node)
         self.peers = Peers(cluster, node)
-        self.controls: dict[Control, int] = {}
+        self.engine = ObjectEngine()
         """The last value of each setting of the engine."""
         self.alter_body: Callable[[bytes], bytes] = bytes
         self.before_request: dict[bytes | str, Hook] = {}
@@ -367,7 +382,7 @@ class Node:
             store=self.store,
             peers=self.peers if has_peer_port else None,
             settings=self.settings,
-            engine=SimpleNamespace(control=self._set_control),
+            engine=self.engine,
             clock=cluster.clock,
             router=SimpleNamespace(register=self._register),
         )
@@ -395,9 +410,6 @@ class Node:
 
     def _register(self, _name: str, handle: Callable[[ClientExchange], Awaitable[None]]) -> None:
         self.handle = handle
-
-    def _set_control(self, operation: Control, *, number: int) -> None:
-        self.controls[operation] = number
 
     def begin(
         self,
@@ -466,7 +478,7 @@ class Node:
 
     def read_hit(self, key: bytes = KEY) -> bytes | None:
         """Return the body that the engine would serve to a client without Python."""
-        if self.controls.get(Control.SET_OBJECTS_END) == 0:
+        if self.engine.objects_end == 0:
             return None
         if (stored := self.store.find(key, touch=False)) is None:
             return None

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
+from neuro.abi.records import Handling
 from neuro.edge.peers.node_requests import DOWNLOAD_PATH, PEER_HEADER
-from neuro.edge.peers.settings import Handling
 from neuro.features.objects import object_api, object_cluster
 from neuro.features.objects.object_replica import WAIT_S
 from tests.features.objects.memory_nodes import (

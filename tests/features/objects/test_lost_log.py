@@ -7,6 +7,7 @@ from itertools import permutations
 
 import pytest
 
+from neuro.abi.records import Handling
 from neuro.cluster.metadata import limits
 from neuro.cluster.metadata.object_table import (
     ObjectRecord,
@@ -14,7 +15,6 @@ from neuro.cluster.metadata.object_table import (
     pack_leaving,
     pack_write,
 )
-from neuro.edge.peers.settings import Handling
 from neuro.features.objects.object_repair import DOWN_S_MIN, POLL_S
 from tests.features.objects.memory_nodes import KEY, MOMENT_S, MemoryCluster
 

@@ -9,7 +9,6 @@ import pytest
 
 from neuro.cluster.coordination.responsiveness import LASTING_S
 from neuro.cluster.metadata.object_table import pack_leaving
-from neuro.engine.abi_constants import Control
 from neuro.features.objects import object_repair
 from neuro.features.objects.feature import LEAVE_WAIT_S
 from tests.features.objects.memory_nodes import (
@@ -42,7 +41,7 @@ async def test_node_without_a_control_plane_or_a_peer_port_reports_nothing(
 ) -> None:
     node = (await start_cluster(1, leaves_on_shutdown=True, **{part: False}))[1]
     await node.feature.leave()
-    assert node.controls == {Control.SET_STANDALONE: 1}
+    assert (node.engine.is_standalone, node.engine.objects_end) == (True, None)
     assert (node.read_metrics(), node.feature.find_warnings(), list_problems(node)) == ({}, [], [])
 
 

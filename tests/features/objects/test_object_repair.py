@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
+from neuro.abi.records import Handling
 from neuro.cluster.metadata.object_table import pack_drop_holder, pack_leaving
 from neuro.edge.peers.node_requests import DOWNLOAD_PATH
-from neuro.edge.peers.settings import Handling
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.features.objects import object_repair
 from neuro.features.objects.object_repair import (

@@ -13,7 +13,6 @@ from neuro.cluster.metadata.object_table import (
     pack_cancel,
     pack_write,
 )
-from neuro.engine.abi_constants import Control
 from neuro.engine.http.headers import Headers
 from neuro.errors import ObjectCorrupt
 from neuro.features.objects import object_replica
@@ -48,7 +47,7 @@ async def test_restarted_node_serves_nothing_until_it_has_reached_the_cluster(
     assert (await node.get()).status == 503
     refused = await node.put(b"body")
     assert (refused.status, refused.has_requested_body) == (503, False)
-    assert (node.read_hit(), node.controls[Control.SET_STANDALONE]) == (None, 0)
+    assert (node.read_hit(), node.engine.is_standalone) == (None, 0)
     asyncio.get_running_loop().call_later(WAIT_S / 2, node.log.reconnect)
     async with asyncio.timeout(WAIT_S / 2 + MOMENT_S):
         assert (await node.get()).body == b"new"
@@ -109,7 +108,7 @@ async def test_engine_serves_peers_only_up_to_the_applied_position(cluster: Memo
     await cluster[1].upload(b"body")
     cluster[2].log.is_lagging = True
     await cluster[1].delete()
-    ends = [node.controls[Control.SET_OBJECTS_END] for node in cluster.nodes.values()]
+    ends = [node.engine.objects_end for node in cluster.nodes.values()]
     assert ends == [3, 2, 3]
 
 
@@ -269,16 +268,16 @@ async def test_engine_reports_missing_objects_only_while_no_peer_can_have_them(
 ) -> None:
     cluster = await start_cluster(1)
     first = cluster[1]
-    assert first.controls[Control.SET_STANDALONE] == 1
+    assert first.engine.is_standalone == 1
     second = await cluster.restart(1, is_connected=False)
     second.log.apply_commands()
-    assert first.controls[Control.SET_STANDALONE] == second.controls[Control.SET_STANDALONE] == 0
+    assert first.engine.is_standalone == second.engine.is_standalone == 0
     second.log.reconnect()
     await asyncio.sleep(MOMENT_S)
-    assert second.controls[Control.SET_STANDALONE] == 1
+    assert second.engine.is_standalone == 1
     cluster.log.members.add(2)
     cluster.log.commit()
-    assert second.controls[Control.SET_STANDALONE] == 0
+    assert second.engine.is_standalone == 0
 
 
 async def test_node_adds_its_objects_to_the_table_when_it_gets_a_peer(

@@ -14,8 +14,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from neuro.abi.records import Selectors
 from neuro.cluster.coordination.rewind_alert import RewindAlert
-from neuro.engine.abi_constants import Control
 from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.purge_rule import Purge, Selector, parse_selector
 from neuro.engine.http.bearer_auth import Tokens
@@ -23,10 +23,10 @@ from neuro.engine.storage import ObjectStore, purge_journal
 from neuro.features.purge import outbox, purger
 from neuro.features.purge.feature import PurgeFeature
 from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
-from neuro.features.purge.purger import Purger, PurgeReport
 from neuro.native import SOFT_PURGED, TAGGED, TIME_NEVER, Slab, purge_enforce
 from neuro.util.clock import read_boot_time_s
 from tests.cluster.coordination.purge_cluster import Member, PurgeCluster, settle
+from tests.support.engine_stub import EngineStub
 from tests.support.lifecycle import enter_service, exit_service
 from tests.support.manual_clock import ManualClock
 
@@ -34,6 +34,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     import pytest
+
+    from neuro.abi.encoding import Topic
+    from neuro.features.purge.purger import Purger, PurgeReport
 
 NAMES: Final = "abcd"
 """Each letter names an object: it is the path of its URL, and its tag."""
@@ -138,32 +141,32 @@ class ScriptedSlab(Slab):  # type: ignore[misc]  # Only its stub is final.
         return read_boot_time_s() >= self.deadline_s
 
 
-class FakeEngine:
+class FakeEngine(EngineStub):
     """The state that the purge feature sets in the engine, and the handlers that it registers."""
 
     def __init__(self) -> None:
-        self.begun: list[bytes] = []
+        self.begun: list[Selectors] = []
         self.oldest_pending: int | None = None
         """The number of purges that began before the oldest pending one, if there is one."""
         self.batch_number = 0
         self.blocked_rules: list[bytes] = []
         self.handlers: dict[str, Callable[[Any], None]] = {}
 
-    def control(self, operation: Control, data: bytes = b"", *, number: int = 0) -> int:
-        match operation:
-            case Control.BEGIN_PURGE:
-                self.begun.append(data)
-                return len(self.begun) - 1
-            case Control.SET_PENDING_PURGES:
-                self.oldest_pending = number if number < len(self.begun) else None
-            case Control.SET_INVALIDATION_BATCH:
-                self.batch_number = number
-            case Control.BLOCK_RULES:
-                self.blocked_rules.append(data)
-        return 0
+    def begin_purge(self, selectors: tuple[tuple[bytes, ...], ...]) -> int:
+        self.begun.append(Selectors(*selectors))
+        return len(self.begun) - 1
 
-    def register(self, topic: str, handler: Callable[[Any], None]) -> None:
-        self.handlers[topic] = handler
+    def set_pending_purges(self, after: int | None) -> None:
+        self.oldest_pending = after
+
+    def set_invalidation_batch(self, batch: int) -> None:
+        self.batch_number = batch
+
+    def block_rules(self, rules_digest: bytes) -> None:
+        self.blocked_rules.append(rules_digest)
+
+    def register(self, topic: Topic[Any, Any], handler: Callable[[Any], None]) -> None:
+        self.handlers[topic.name] = handler
 
 
 class Node:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from ipaddress import ip_network
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -24,6 +24,10 @@ from neuro.native import Slab
 from tests.engine.engine_driver import listen_settings
 from tests.support.assembled_edge import AssembledEdge
 from tests.support.edge import Client, Reply
+from tests.support.site_settings import make_site_settings
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
 
 ALLOWED, OUTSIDER, PROXY = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 ORIGIN, REMOTE_ALLOWED = "192.0.2.2", "192.0.2.9"
@@ -36,7 +40,7 @@ TOKEN = "Authorization: Bearer secret"
 def make_site(host: str, origin: str, recipe: str | None = None) -> SiteSettings:
     url = f"http://{origin}:1"
     rules = SiteConfig(hosts=(host,), origins=(OriginEntry(url),), recipe=recipe)
-    return SiteSettings(origins=OriginSettings(url), rules=rules)
+    return make_site_settings(origins=OriginSettings(url), rules=rules)
 
 
 @pytest.fixture

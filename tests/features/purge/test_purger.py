@@ -12,7 +12,7 @@ from dataclasses import replace
 
 import pytest
 
-from neuro.engine.abi_constants import encode
+from neuro.abi.records import Selectors
 from neuro.engine.cache.purge_rule import (
     INVALIDATION_ACTOR,
     SELECTORS_MAX,
@@ -111,8 +111,8 @@ async def test_engine_is_told_what_each_purge_matches_and_which_are_pending(
     releases = [standalone.disk.hold(), standalone.disk.hold()]
     await standalone.begin_purge(url("a"))
     await standalone.begin_purge(url("d"), tag("b"), prefix)
-    matched: object = (list(url("d").urls()), list(prefix.prefixes()), [b"b"], [])
-    assert standalone.engine.begun[1] == encode(matched)
+    matched = Selectors(tuple(url("d").urls()), tuple(prefix.prefixes()), (b"b",))
+    assert standalone.engine.begun[1] == matched
     for release, oldest_pending in zip(releases, (1, None), strict=True):
         release.set()
         await settle()

@@ -3,26 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi import topics
 from neuro.config import LoadedConfig, load_config
 from neuro.config.revision import Revision
 from neuro.edge.sites import site_table as site_table_module
 from neuro.edge.sites.site_policy_builder import make_rules
 from neuro.edge.sites.site_table import EAGER_SITES_MAX
 from neuro.engine.queries import Query
-from neuro.engine.settings import EdgeSettings
 from neuro.features.rollout import canary_cache_isolation
 from neuro.features.rollout.dry_run import RecentRequests, RequestSummary, replay
 from neuro.features.rollout.revision_admin_commands import summarize_replay
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from tests.support.edge import poll_until, run_edge
-from tests.support.recording_origin import RecordingOrigin
 from tests.support.revisions import running_origin, site_table
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from neuro.engine.settings import EdgeSettings
+    from tests.support.recording_origin import RecordingOrigin
 
 HOST = "site.test"
 
@@ -92,12 +96,12 @@ async def test_request_that_waits_for_its_site_survives_a_reload(origin: Recordi
     many = "".join(site_table(origin, host=f"s{number}.test") for number in range(EAGER_SITES_MAX))
     async with run_edge(None) as edge:
         await edge.service.reload(make(many + site_table(origin, host=HOST)))
-        queries, held = edge.service.queries, asyncio.Queue[Query]()
-        queries.register("open-site", held.put_nowait)
+        queries, held = edge.service.queries, asyncio.Queue[Query[None]]()
+        queries.register(topics.OPEN_SITE, held.put_nowait)
         reply = asyncio.ensure_future(edge.get(b"/a"))
         query = await held.get()
         await edge.service.reload(make(many + site_table(origin, "x_cache = true\n", HOST)))
-        queries.register("open-site", edge.service.router._open_site)
+        queries.register(topics.OPEN_SITE, edge.service.router._open_site)
         query.reply()
         assert ((await reply).body, (await reply).get(b"x-cache")) == (b"/a", b"MISS")
 

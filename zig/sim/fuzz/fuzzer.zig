@@ -7,7 +7,7 @@
 const std = @import("std");
 const config_publish = @import("../../src/engine/config_publish.zig");
 const certificate_table = @import("../../src/tls/certificate_table.zig");
-const control_plane = @import("../control_plane.zig");
+const encoding = @import("../../src/encoding.zig");
 const node = @import("../node.zig");
 const world = @import("../world.zig");
 const Http2Connection = @import("http2_connection.zig").Connection;
@@ -32,20 +32,19 @@ pub fn start(connection_count: u64, certificate: Certificate) void {
 }
 
 fn installCertificate(target: *node.Node, certificate: Certificate) void {
-    var table = std.Io.Writer.Allocating.init(world.allocator);
-    defer table.deinit();
-    const out = &table.writer;
-    const ticket_keys: []const []const u8 = &.{&@as([48]u8, @splat(1))};
-    const names: []const []const u8 = &.{"*.test"};
-    must(out.writeInt(u32, certificate_table.format_version, .little));
-    must(control_plane.encode(out, ticket_keys));
-    must(out.writeInt(u64, 0, .little)); // No client certificates.
-    must(out.writeInt(u32, 1, .little));
-    inline for (.{ names, certificate.chain, certificate.key, "" }) |part| {
-        must(control_plane.encode(out, part));
-    }
-    must(out.writeInt(u32, 0, .little)); // No ACME challenges.
-    must(config_publish.setCredentials(target.engine, table.written()));
+    const table = must(encoding.encode(world.allocator, certificate_table.Description{
+        .ticket_keys = &.{&@as([48]u8, @splat(1))},
+        .clients = .{},
+        .certificates = &.{.{
+            .names = &.{"*.test"},
+            .chain_pem = certificate.chain,
+            .key_pem = certificate.key,
+            .kind = "",
+        }},
+        .challenges = &.{},
+    }));
+    defer world.allocator.free(table);
+    must(config_publish.setCredentials(target.engine, table));
 }
 
 const Client = struct {

@@ -12,7 +12,7 @@ const line_format = @import("line_format.zig");
 const records = @import("records.zig");
 const Atomic = std.atomic.Value;
 const Head = @import("../shared/access_log_ring.zig").Head;
-const Reader = @import("../shared/binary_reader.zig").Reader;
+const encoding = @import("../encoding.zig");
 const Scratch = @import("../http/scratch.zig").Scratch;
 const linux = std.os.linux;
 
@@ -27,8 +27,8 @@ const skipped_count_max = 64;
 /// Unread lines of the live tail, about 8,000. This bounds Python's work for each poll.
 const tail_bytes_max = 4 << 20;
 
-/// The argument of NC_CONTROL_SET_ACCESS_LOG.
-const Settings = struct {
+/// Where and how the lines are written.
+pub const Settings = struct {
     fd: ?i32 = null,
     format: line_format.Format = .combined,
     has_tail: bool = false,
@@ -43,8 +43,8 @@ const Destination = struct {
     fn decode(encoded: []const u8) !Destination {
         var self = Destination{};
         errdefer self.arena.deinit();
-        var reader = Reader{ .bytes = try self.arena.allocator().dupe(u8, encoded) };
-        self.settings = try reader.value(Settings, self.arena.allocator());
+        const memory = self.arena.allocator();
+        self.settings = try encoding.decode(Settings, try memory.dupe(u8, encoded), memory);
         if (self.settings.fd) |*fd| {
             fd.* = sys.duplicate(fd.*);
             if (fd.* < 0) return error.System;

@@ -1,5 +1,5 @@
-//! Streams request bodies to a miss (fetch/upload.zig) or to Python, under credit-based flow
-//! control.
+//! Streams request bodies to a miss (fetch/body_forwarding.zig) or to Python, under credit-based
+//! flow control.
 //!
 //! Body framing is decoded in http/body_decoder.zig. A response does not end its request: an origin
 //! may respond while it is still reading, so both directions run concurrently, each with its own
@@ -31,7 +31,7 @@ pub fn receiveLimit(exchange: *const Exchange, space: usize) usize {
 
 /// Convert buffered input into BODY events, up to the credit that their reader has granted.
 pub fn deliver(worker: *Worker, exchange: *Exchange) void {
-    while (exchange.request != 0 and exchange.upload != .delivered) {
+    while (exchange.request != 0 and exchange.body_flow != .delivered) {
         // Always deliver a bare end of body, because nothing would trigger a retry.
         const is_over = exchange.decoder.isDone();
         if (!is_over and exchange.seen.bodies_out.load(.seq_cst) >= proxy_exchange.bodies_out_max) {
@@ -60,11 +60,11 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
             return reject(worker, exchange, .too_large);
         }
         exchange.credit -= builder.length;
-        exchange.uploaded_bytes += builder.length;
+        exchange.request_body_bytes += builder.length;
         const is_last = exchange.decoder.isDone();
         if (builder.length == 0 and !is_last) return builder.drop();
         if (is_last) {
-            exchange.upload = .delivered;
+            exchange.body_flow = .delivered;
             exchange.move(.body_end);
         }
         const count = builder.length;

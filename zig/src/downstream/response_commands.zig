@@ -98,8 +98,8 @@ fn inform(worker: *Worker, exchange: *Exchange, command: *Command) void {
 
 /// Leave the `Expect: 100-continue` state, and return whether the client was in it.
 fn endExpecting(exchange: *Exchange) bool {
-    if (exchange.upload != .expecting) return false;
-    exchange.upload = .flowing;
+    if (exchange.body_flow != .expecting) return false;
+    exchange.body_flow = .flowing;
     return true;
 }
 

@@ -211,14 +211,6 @@ export fn nc_engine_set_sites(engine: *Engine, table: ?[*]const u8, length: u64)
     return abi_types.ok;
 }
 
-export fn nc_engine_set_credentials(engine: *Engine, table: ?[*]const u8, length: u64) Status {
-    config_publish.setCredentials(engine, bytesOf(table, length)) catch |err| return switch (err) {
-        error.Invalid => abi_types.invalid,
-        error.OutOfMemory => abi_types.no_memory,
-    };
-    return abi_types.ok;
-}
-
 export fn nc_engine_sites_settled(engine: *Engine) Status {
     return if (config_publish.areSitesSettled(engine)) abi_types.ok else abi_types.wrong_state;
 }
@@ -254,7 +246,6 @@ const Api = extern struct {
     write_object: *const @TypeOf(nc_request_write_object) = nc_request_write_object,
     defer_wakes: *const @TypeOf(nc_engine_defer_wakes) = nc_engine_defer_wakes,
     wake: *const @TypeOf(nc_engine_wake) = nc_engine_wake,
-    set_credentials: *const @TypeOf(nc_engine_set_credentials) = nc_engine_set_credentials,
     listen: *const @TypeOf(nc_engine_listen) = nc_engine_listen,
     origin_create: *const @TypeOf(origins_abi.nc_origin_create) = origins_abi.nc_origin_create,
     origin_secure: *const @TypeOf(origins_abi.nc_origin_secure) = origins_abi.nc_origin_secure,
@@ -280,7 +271,6 @@ const Api = extern struct {
         origins_abi.nc_member_take_unreported,
     origin_publish: *const @TypeOf(origins_abi.nc_origin_publish) = origins_abi.nc_origin_publish,
     fetch_command: *const @TypeOf(origins_abi.nc_fetch_command) = origins_abi.nc_fetch_command,
-    control: *const @TypeOf(origins_abi.nc_engine_control) = origins_abi.nc_engine_control,
     read_site_counts: *const @TypeOf(nc_engine_read_site_counts) = nc_engine_read_site_counts,
 };
 

@@ -24,10 +24,9 @@ pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory 
     _ = areSitesSettled(engine);
 }
 
-/// Publish a MaxMind DB file. `index` is its `geo_database.Kind`.
-pub fn setGeoDatabase(engine: *Engine, index: u64, file: []const u8) !void {
-    const kind = std.enums.fromInt(geo_database.Kind, index) orelse return error.Invalid;
-    engine.geo[index].publish(try geo_database.Database.create(kind, file));
+/// Publish a MaxMind DB file.
+pub fn setGeoDatabase(engine: *Engine, kind: geo_database.Kind, file: []const u8) !void {
+    engine.geo[@backingInt(kind)].publish(try geo_database.Database.create(kind, file));
     wakeAll(engine);
 }
 

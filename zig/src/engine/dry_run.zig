@@ -33,7 +33,7 @@ const Handler = enum {
     /// The request is invalid, or exceeds a limit.
     rejection,
     rule,
-    control_plane,
+    python,
     /// `Result.lookup` has the decision.
     cache,
 };
@@ -62,21 +62,19 @@ const Result = struct {
     lookup: ?fetch_dry_run.Result = null,
 };
 
-/// Create the engine's worker for dry runs if necessary, and return the first argument of `run`.
-pub fn prepare(engine: *Engine) error{OutOfMemory}!usize {
-    if (engine.dry_run_worker == null) {
-        const worker = try sys.allocator.create(Worker);
-        worker.initWithoutClients(engine.slab, &engine.shared, 0);
-        worker.loop.is_dry_run = true;
-        engine.dry_run_worker = worker;
-    }
-    return @intFromPtr(engine);
+/// Return the engine's worker for dry runs, which is created at the first use.
+fn findWorker(engine: *Engine) error{OutOfMemory}!*Worker {
+    if (engine.dry_run_worker) |worker| return worker;
+    const worker = try sys.allocator.create(Worker);
+    worker.initWithoutClients(engine.slab, &engine.shared, 0);
+    worker.loop.is_dry_run = true;
+    engine.dry_run_worker = worker;
+    return worker;
 }
 
-/// The result is valid until the next run.
-pub fn run(scratch: *Scratch, engine_address: usize, query: Query) !Result {
-    const engine: *Engine = @ptrFromInt(engine_address);
-    const worker = engine.dry_run_worker.?;
+/// Run a request through the engine's phases, without serving, fetching or counting anything.
+pub fn run(engine: *Engine, scratch: *Scratch, query: Query) !Result {
+    const worker = try findWorker(engine);
     const loop = &worker.loop;
     loop.readClocks();
     config_publish.takeSites(engine, loop);
@@ -119,7 +117,7 @@ fn describe(
     return .{
         .handler = switch (route.next) {
             .rule, .node => .rule,
-            .control_plane => .control_plane,
+            .python => .python,
             .done, .revalidate, .miss => .cache,
         },
         .status = if (response) |template| template.status else 0,

@@ -29,14 +29,10 @@ pub fn listen(engine: *Engine, listener: i32) error{System}!void {
     }
 }
 
-/// Load the files of the CA, the certificate and the key, whose paths each end with NUL.
-pub fn loadCredentials(engine: *Engine, paths: []const u8) error{Invalid}!void {
-    if (std.mem.countScalar(u8, paths, 0) != 3) return error.Invalid;
-    var names: [3][*:0]const u8 = undefined;
-    var parts = std.mem.splitScalar(u8, paths, 0);
-    for (&names) |*name| name.* = @ptrCast(parts.next().?.ptr);
+/// Load the files of the CA, the certificate and the key, whose paths are in that order.
+pub fn loadCredentials(engine: *Engine, paths: [3][*:0]const u8) error{Invalid}!void {
     try engine.peer_credentials.load(
-        .{ .authorities = names[0], .certificate = names[1], .key = names[2] },
+        .{ .authorities = paths[0], .certificate = paths[1], .key = paths[2] },
         null,
     );
 }

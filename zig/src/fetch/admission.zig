@@ -13,14 +13,14 @@
 //! `abortonclose`. Otherwise a client could exceed the limit by aborting its requests.
 
 const std = @import("std");
-const binary_reader = @import("../shared/binary_reader.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const collapsing = @import("collapsing.zig");
-const control_plane = @import("messages/control_plane.zig");
+const python = @import("messages/python.zig");
 const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const origin_slot = @import("forwarding/origin_slot.zig");
+const topics = @import("messages/topics.zig");
 const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
@@ -34,10 +34,6 @@ const poll_interval_ms = 250;
 /// If Python, which manages the queues for origin connections, has not reacted for this long, it
 /// counts as stalled. Requests then take free connections without waiting for their turn.
 const stalled_ms = 2000;
-
-/// Python's reply to a request that is queued for an origin connection: `go` if it may now use one,
-/// or `busy` if it is rejected because the origin is overloaded.
-const Reply = enum { go, busy };
 
 /// Start the origin request as soon as the origin's connection limit allows it. If connections are
 /// scarce, the miss first waits in a queue. If that wait fails, the client gets a stale response or
@@ -83,7 +79,7 @@ pub fn abort(miss: *Miss) void {
     if (!awaits_headers or !mustKeepSlot(miss)) return miss.finish();
     miss.dequeue();
     miss.slices.reset();
-    miss.upload.deinit();
+    miss.request_body.deinit();
     miss.enter(.aborted);
 }
 
@@ -108,8 +104,8 @@ fn tryTakeSlot(miss: *Miss) bool {
 
 fn wait(miss: *Miss) Error!void {
     const self = &miss.admission;
-    if (self.release_message == null and control_plane.isResponsive(&miss.input)) {
-        const message = control_plane.createMessage(&miss.input, "slot-release", 0, &.{}) orelse
+    if (self.release_message == null and python.isResponsive(&miss.input)) {
+        const message = python.createMessage(&miss.input, 0, .slot_release) orelse
             return error.OutOfMemory;
         if (sendRequest(miss)) self.release_message = message else message.destroy();
     }
@@ -119,14 +115,10 @@ fn wait(miss: *Miss) Error!void {
 fn sendRequest(miss: *Miss) bool {
     const self = &miss.admission;
     self.is_queued_last = miss.input.is_background and !miss.cache.hasWaiters();
-    var numbers = [_]u64{ @intFromPtr(self.origin), @intFromBool(self.is_queued_last) };
-    for (&numbers) |*number| number.* = std.mem.nativeToLittle(u64, number.*);
-    return control_plane.send(
-        &miss.input,
-        "slot-acquire",
-        miss.stage.queued.query_id,
-        &.{std.mem.asBytes(&numbers)},
-    );
+    return python.send(&miss.input, miss.stage.queued.query_id, .{ .slot_acquire = .{
+        .origin = @intFromPtr(self.origin),
+        .is_background = self.is_queued_last,
+    } });
 }
 
 /// Move a background request that is queued for an origin connection up to the priority of a
@@ -145,8 +137,7 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     const self = &miss.admission;
     if (collapsing.isAbandoned(miss)) return miss.finish();
     if (reply) |bytes| {
-        var reader = binary_reader.Reader{ .bytes = bytes };
-        switch (reader.value(Reply, scratch.fixed.allocator()) catch .busy) {
+        switch (topics.readReply(.slot_acquire, bytes, scratch.fixed.allocator()) orelse .busy) {
             .go => self.is_granted = true,
             .busy => return rejectAsBusy(miss, scratch),
         }

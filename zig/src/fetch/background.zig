@@ -19,7 +19,7 @@
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const anonymity = @import("../rules/origin/anonymity.zig");
-const binary_reader = @import("../shared/binary_reader.zig");
+const encoding = @import("../encoding.zig");
 const request_semantics = @import("../http/request_semantics.zig");
 const request_parser = @import("../http/request_parser.zig");
 const response_parser = @import("../http/response_parser.zig");
@@ -28,7 +28,7 @@ const purge = @import("../slab/purge/purge.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
-const control_plane = @import("messages/control_plane.zig");
+const python = @import("messages/python.zig");
 const empty_response = @import("storing/empty_response.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const invalidation = @import("storing/invalidation.zig");
@@ -105,7 +105,8 @@ pub fn execute(misses: *Misses, result_event: *Blob, encoded: []const u8) void {
         state_background.sendResult(misses.loop(), result_event, .{});
 }
 
-const Arguments = struct {
+/// A background fetch that Python requests.
+pub const Arguments = struct {
     kind: Kind,
     scheme: request_semantics.Scheme,
     /// The cache key to fetch. It is the key of the URL, or the key of a single variant if the
@@ -121,8 +122,7 @@ const Arguments = struct {
 fn startCommand(misses: *Misses, result_event: *Blob, encoded: []const u8) !void {
     const loop = misses.loop();
     var scratch = misses.context.scratch();
-    var reader = binary_reader.Reader{ .bytes = encoded };
-    const command = try reader.value(Arguments, scratch.fixed.allocator());
+    const command = try encoding.decode(Arguments, encoded, scratch.fixed.allocator());
     var request = request_semantics.Request{ .scheme = command.scheme };
     const table = try scratch.alloc(request_semantics.Header, request_parser.header_count_ceiling);
     const parsed = request_parser.parse(command.head, .{}, table, &request.head);
@@ -246,7 +246,7 @@ pub fn anonymize(
 pub fn tryAcquireSlot(miss: *Miss) bool {
     if (miss.background.has_slot) return true;
     miss.background.has_slot = true;
-    if (miss.input.snapshot.settings.background_slots.fetchSub(1, .monotonic) <= 0) return false;
+    if (!miss.input.snapshot.settings.background_slots.take()) return false;
     miss.background.result.outcome = .failed;
     return true;
 }
@@ -291,7 +291,7 @@ pub fn reject(miss: *Miss, reason: Reason) void {
 fn sendHeaderLines(miss: *const Miss) void {
     const id: u64 = (miss.background.result_event orelse return).event.serial;
     const lines = miss.fetch.?.reading.head.lines;
-    _ = control_plane.send(&miss.input, "download", 0, &.{ std.mem.asBytes(&id), lines });
+    _ = python.send(&miss.input, 0, .{ .download = .{ .fetch_id = id, .bytes = lines } });
 }
 
 /// Whether a background fetch must keep the cached response if the origin's new 200 turns out to

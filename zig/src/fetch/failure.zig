@@ -9,7 +9,7 @@ const revalidation_rounds = @import("../slab/revalidation_rounds.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");
-const control_plane = @import("messages/control_plane.zig");
+const python = @import("messages/python.zig");
 const lookup = @import("lookup.zig");
 const passthrough = @import("passthrough.zig");
 const report = @import("report.zig");
@@ -271,7 +271,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
 /// the thread's temporary buffer. The client gets an error response, or is disconnected if even
 /// that fails.
 pub fn abort(miss: *Miss) void {
-    control_plane.notify(&miss.input, "step-failed", "");
+    python.notify(&miss.input, .immediate, .step_failed);
     var scratch = miss.input.context.scratch();
     const result = if (miss.fetch != null)
         respond(miss, &scratch, .head_too_large)

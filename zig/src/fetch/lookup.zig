@@ -30,6 +30,7 @@ const decoding = @import("drivers/decoding.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const browser_prefetch = @import("../proxy/prediction/browser_prefetch.zig");
 const verifying = @import("drivers/verifying.zig");
+const topics = @import("messages/topics.zig");
 const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
@@ -272,7 +273,7 @@ fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool 
         .query => {
             const timeout_ms = miss.input.snapshot.settings.stale_reply_ms;
             const key = try scratch.concat(&.{object.key()});
-            try miss.sendQuery("serve-stale", key, timeout_ms, onBudgetReply);
+            try miss.sendQuery(.{ .serve_stale = key }, timeout_ms, onBudgetReply);
             return true;
         },
         .serve => |reason| reason,
@@ -286,8 +287,9 @@ fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool 
     return true;
 }
 
-fn onBudgetReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
-    staleness_budget.recordReply(&miss.staleness, &miss.input, reply orelse "");
+fn onBudgetReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) error{}!void {
+    const permission = topics.readReply(.serve_stale, reply, scratch.fixed.allocator());
+    staleness_budget.recordReply(&miss.staleness, &miss.input, permission);
     miss.setTimer(0);
 }
 

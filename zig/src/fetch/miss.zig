@@ -11,7 +11,7 @@ const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
 const client_limit = @import("client_limit.zig");
-const control_plane = @import("messages/control_plane.zig");
+const python = @import("messages/python.zig");
 const memory_account = @import("../memory_account.zig");
 const peers_request = @import("peers/request.zig");
 const request_events = @import("../proxy/request_events.zig");
@@ -20,6 +20,7 @@ const staleness_budget = @import("learning/staleness_budget.zig");
 const storing_image = @import("storing/image.zig");
 const teardown = @import("../downstream/teardown.zig");
 const tracing = @import("tracing.zig");
+const topics = @import("messages/topics.zig");
 const Admission = @import("forwarding/origin_slot.zig").Admission;
 const Authorization = @import("state/authorization.zig").Authorization;
 const Background = @import("state/background.zig").Background;
@@ -44,7 +45,7 @@ const Part = @import("../http/caching/reply.zig").Part;
 const Reduction = @import("state/reduction.zig").Reduction;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Stage = @import("stage.zig").Stage;
-const Upload = @import("forwarding/request_body.zig").Upload;
+const BodyTransfer = @import("forwarding/request_body.zig").BodyTransfer;
 const Upstream = @import("forwarding/body_filter.zig").Upstream;
 
 const assert = std.debug.assert;
@@ -151,7 +152,7 @@ pub const Miss = struct {
 
     // The state of the features that span several stages.
     authorization: Authorization = .{},
-    upload: Upload = .{},
+    request_body: BodyTransfer = .{},
     collapsing: Collapsing = .{},
     admission: Admission = .{},
     background: Background = .{},
@@ -286,7 +287,7 @@ pub const Miss = struct {
         client_limit.leave(&self.client_shares, &self.input);
         self.image.reset(self.loop());
         self.body.deinit();
-        self.upload.deinit();
+        self.request_body.deinit();
         if (self.origin.attempts) |*attempts| attempts.cancel();
         self.cache.end(self.loop());
     }
@@ -402,20 +403,19 @@ pub const Miss = struct {
     /// replaces any timer that the miss has set.
     pub fn sendQuery(
         self: *Miss,
-        topic: []const u8,
-        payload: []const u8,
+        query: topics.Message,
         timeout_ms: u64,
         on_reply: OnReply,
     ) error{OutOfMemory}!void {
         _ = self.takeQuery();
         const id = self.input.context.nextId();
-        const is_sent = control_plane.isResponsive(&self.input) and
-            control_plane.send(&self.input, topic, id, &.{payload});
+        const is_sent = python.isResponsive(&self.input) and
+            python.send(&self.input, id, query);
         try self.awaitReply(id, if (is_sent) timeout_ms else 0, on_reply);
     }
 
     /// Suspend the miss until Python replies to a query that the caller has already sent with
-    /// `control_plane.send`, or until the timeout. After a timeout, `on_reply` may call this again
+    /// `python.send`, or until the timeout. After a timeout, `on_reply` may call this again
     /// to keep waiting.
     pub fn awaitReply(
         self: *Miss,

@@ -188,7 +188,7 @@ pub fn startFetch(miss: *Miss) Error!void {
         request.headers,
         trace_header,
         "\r\n",
-        miss.upload.inlineBody() orelse "",
+        miss.request_body.inlineBody() orelse "",
     });
     fetch.request = .fromOwnedSlice(request_bytes);
     start(miss, fetch, request.method, request.authenticates_connection);
@@ -211,7 +211,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
         .is_head_method = std.mem.eql(u8, method, "HEAD"),
         .is_repeatable = isRetryable(&miss.input, method),
         .has_body = miss.input.snapshot.request.hasBody(),
-        .has_more_body = miss.upload.inlineBody() == null,
+        .has_more_body = miss.request_body.inlineBody() == null,
         .may_upgrade = miss.input.snapshot.request.is_upgrade,
         .reports_silence = true,
         .authenticates_connection = authenticates_connection,

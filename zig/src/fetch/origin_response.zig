@@ -449,7 +449,7 @@ fn store(
         try miss.body.verifyDigest(&miss.input, fetch, scratch);
     }
     objects.response.body_length = miss.body.length orelse abi_types.length_unknown;
-    if ((miss.body.length orelse 0) > miss.input.snapshot.settings.policy.object_bytes_max) {
+    if ((miss.body.length orelse 0) > miss.input.options().cache.object_bytes_max) {
         return passUncacheable(miss, fetch, scratch, response, .too_large);
     }
     const client_headers = try (try response.withStorageVary(scratch)).forClient(scratch);
@@ -481,8 +481,10 @@ fn applyNotModified(
     const match = validation.mayUpdate(.of(stored, now_s), .of(response.evaluated, now_s));
     const is_for_one =
         try isForOneClient(miss, scratch, response.evaluated, meta.vary_names);
+    // RFC 9111 section 4.3.4 forbids an update by a 304 with another strong validator, but deployed
+    // caches do it, and so does the permissive profile.
     if (!is_for_one and
-        (match.is_allowed or miss.input.snapshot.settings.revalidates_on_other_etag))
+        (match.is_allowed or miss.input.snapshot.settings.policy.isPermissive()))
     {
         return update(miss, fetch, scratch, response, stored, match.reason);
     }

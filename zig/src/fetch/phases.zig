@@ -31,7 +31,7 @@ const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
 const failure = @import("failure.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
-const upload = @import("upload.zig");
+const body_forwarding = @import("body_forwarding.zig");
 const collapsing = @import("collapsing.zig");
 const routing = @import("routing.zig");
 const peers_serving = @import("peers/serving.zig");
@@ -59,7 +59,7 @@ const timers_per_iteration_max = 64;
 /// the disk or Python.
 fn runPhase(miss: *Miss) Error!void {
     var scratch = miss.input.context.scratch();
-    try upload.send(miss, &scratch);
+    try body_forwarding.send(miss, &scratch);
     switch (miss.stage) {
         .routing => if (try routing.route(miss, &scratch)) try checkRequest(miss, &scratch),
         .authorizing => if (try forward_auth.receive(miss, &scratch)) try runPhase(miss),
@@ -83,7 +83,7 @@ fn runPhase(miss: *Miss) Error!void {
 fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
     if (peers_serving.disagrees(&miss.input)) return peer_client.decline(miss);
     if (!try peer_client.awaitPurges(miss)) return;
-    if (!try upload.buffer(miss, scratch)) return;
+    if (!try body_forwarding.buffer(miss, scratch)) return;
     if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, scratch);
     try lookUpCache(miss, scratch);
 }
@@ -234,7 +234,7 @@ fn start(misses: *Misses, blob: *request_events.Blob) void {
 /// the client can take more of the response, or the request has ended.
 fn consume(miss: *Miss, blob: *request_events.Blob) void {
     switch (blob.event.kind) {
-        abi_types.EventKind.body => upload.receive(miss, blob),
+        abi_types.EventKind.body => body_forwarding.receive(miss, blob),
         abi_types.EventKind.writable => if (miss.stage == .passing)
             passthrough.onWritable(miss)
         else if (miss.slices.transfer) |transfer|

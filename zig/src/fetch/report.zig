@@ -6,7 +6,7 @@
 
 const abi_types = @import("../shared/abi_types.zig");
 const message_budgets = @import("messages/message_budgets.zig");
-const control_plane = @import("messages/control_plane.zig");
+const python = @import("messages/python.zig");
 const hints = @import("learning/hints.zig");
 const tracing = @import("tracing.zig");
 const request_events = @import("../proxy/request_events.zig");
@@ -32,16 +32,14 @@ pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason)
     tracing.recordResponse(miss.trace, &command.response, codeOf(miss, reason), is_filling);
     sampleForHistory(miss, command, reason, "");
     const unreported = &miss.input.context.unreported.local_responses;
-    const weight = control_plane.sample(&miss.input, unreported, &message_budgets.local_responses);
+    const weight = python.sample(&miss.input, unreported, &message_budgets.local_responses);
     logReason(&miss.input, codeOf(miss, reason), miss.peer.progress.rejection);
     if (weight > 0) {
-        control_plane.notifyPacked(
-            &miss.input,
-            .routine,
-            "response",
-            &.{ weight, command.response.status, command.response.outcome },
-            &.{codeOf(miss, reason)},
-        );
+        python.notify(&miss.input, .routine, .{ .response = .{
+            .status = command.response.status,
+            .outcome = command.response.outcome,
+            .reason = codeOf(miss, reason),
+        } });
     }
 }
 
@@ -84,16 +82,16 @@ pub fn recordFailure(miss: *Miss, reason: Reason, status: u16) void {
         if (fetch.hasHead() and !fetch.isRefused()) attempts.succeed(miss.loop().now_ms);
     }
     const unreported = &miss.input.context.unreported.failures;
-    const weight = control_plane.sample(&miss.input, unreported, &message_budgets.failures);
+    const weight = python.sample(&miss.input, unreported, &message_budgets.failures);
     if (weight > 0) {
         flushEarlier(&miss.input);
-        control_plane.notifyPacked(
-            &miss.input,
-            .immediate,
-            "fetch-failed",
-            &.{ weight, @intFromPtr(attempts.set), attempts.index, status },
-            &.{reason.code()},
-        );
+        python.notify(&miss.input, .immediate, .{ .fetch_failed = .{
+            .weight = weight,
+            .origin_set = @intFromPtr(attempts.set),
+            .member_index = attempts.index,
+            .status = status,
+            .reason = reason.code(),
+        } });
     }
 }
 
@@ -159,23 +157,27 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
     const lines = if (command.object != null) "" else miss.fetch.?.reading.head.lines;
     sampleForHistory(miss, command, traced_reason, lines);
     const unreported = &miss.input.context.unreported.fetches;
-    const weight = control_plane.sample(&miss.input, unreported, &message_budgets.fetches);
+    const weight = python.sample(&miss.input, unreported, &message_budgets.fetches);
     if (weight == 0 and !isLogged(&miss.input)) return;
     const fetch = miss.fetch.?;
     const causes = miss.input.findCauses(reason, miss.cache.unshared_by);
     const code = traced_reason.code();
     logReason(&miss.input, code, .{ code, causes.text(), head.lines });
     if (weight == 0) return;
-    control_plane.notifyPacked(&miss.input, .routine, "fetch", &.{
-        @intFromPtr(fetch.origin),
-        weight,
-        fetch.first_byte_us,
-        head.status,
-        command.response.status,
-        command.response.outcome,
-        @intFromBool(command.object != null),
-        @intFromBool(miss.input.is_background),
-    }, &.{ miss.cache.reason.code(), reason.code(), head.lines, causes.text() });
+    python.notify(&miss.input, .routine, .{ .fetch = .{
+        .origin = @intFromPtr(fetch.origin),
+        .weight = weight,
+        .first_byte_us = fetch.first_byte_us,
+        .origin_status = head.status,
+        .status = command.response.status,
+        .outcome = command.response.outcome,
+        .is_stored = command.object != null,
+        .is_background = miss.input.is_background,
+        .forward_reason = miss.cache.reason.code(),
+        .storage_reason = reason.code(),
+        .header_lines = head.lines,
+        .request_causes = causes.text(),
+    } });
 }
 
 /// Report to Python that a response body has failed after its headers were sent, or that its write
@@ -186,7 +188,7 @@ pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
     // Starting the response may have failed, which has finished the miss.
     const fetch = miss.fetch orelse return;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
-    if (control_plane.isResponsive(&miss.input)) {
+    if (python.isResponsive(&miss.input)) {
         flushEarlier(&miss.input);
         request_events.pushFetchEvent(miss.loop(), .{
             .fetch_event = .body_aborted,

@@ -6,7 +6,7 @@ const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const browser_prefetch = @import("../proxy/prediction/browser_prefetch.zig");
-const control_plane = @import("messages/control_plane.zig");
+const python = @import("messages/python.zig");
 const failure = @import("failure.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const image_redirect = @import("drivers/image_redirect.zig");
@@ -31,7 +31,7 @@ const allow = "Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
 pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     if (!miss.input.snapshot.has_settings) {
         miss.stage.routing.query_count += 1;
-        try miss.sendQuery("open-site", "", open_timeout_ms, onSiteOpened);
+        try miss.sendQuery(.open_site, open_timeout_ms, onSiteOpened);
         return false;
     }
     if (miss.input.snapshot.request.image_preload == .prefixed) {
@@ -108,7 +108,7 @@ fn warnOfUntrustedProxy(input: *const Input) void {
         return;
     }
     input.context.has_warned_of_proxy = true;
-    control_plane.notifyAlways(input, "untrusted-proxy", "");
+    python.notifyAlways(input, .untrusted_proxy);
 }
 
 // ---------------------------------------------------------------- sites that are not open yet

@@ -5,7 +5,8 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const trace_context = @import("../http/trace_context.zig");
-const control_plane = @import("messages/control_plane.zig");
+const python = @import("messages/python.zig");
+const topics = @import("messages/topics.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Headers = @import("../http/headers.zig").Headers;
 const Input = @import("state/input.zig").Input;
@@ -84,17 +85,15 @@ pub fn endAttempt(traced: ?*Trace, last_fetch: ?*const Fetch) void {
     trace.attempt = null;
     const origin = @intFromPtr(fetch.origin);
     if (fetch.hasHead()) {
-        return send(
-            trace,
-            "upstream",
-            span,
-            span.started_us + fetch.node_delay_us + fetch.first_byte_us,
-            .{ origin, fetch.reading.head.status },
-            "",
-        );
+        const ended_us = span.started_us + fetch.node_delay_us + fetch.first_byte_us;
+        const status = fetch.reading.head.status;
+        return send(trace, span, ended_us, .{ .upstream = .{
+            .origin = origin,
+            .status = status,
+        } });
     }
     const error_code = if (fetch.phase == .failed) fetch.cause().reason.code() else "cancelled";
-    send(trace, "upstream", span, null, .{ origin, 0 }, error_code);
+    send(trace, span, null, .{ .upstream = .{ .origin = origin, .error_code = error_code } });
 }
 
 /// Record the status and the cache status of a traced request's response. If `is_filling` is set,
@@ -113,32 +112,30 @@ pub fn recordResponse(
 
 pub fn endStore(traced: ?*Trace, is_stored: bool) void {
     const trace = traced orelse return;
-    send(trace, "store", trace.store orelse return, null, .{ @intFromBool(is_stored), 0 }, "");
+    send(trace, trace.store orelse return, null, .{ .store = is_stored });
     trace.store = null;
 }
 
 pub fn end(traced: ?*Trace) void {
     const trace = traced orelse return;
-    send(trace, "request", trace.request, null, .{ trace.outcome, trace.status }, trace.reason);
+    send(trace, trace.request, null, .{ .request = .{
+        .status = trace.status,
+        .outcome = trace.outcome,
+        .reason = trace.reason,
+    } });
 }
 
-fn send(
-    trace: *const Trace,
-    kind: []const u8,
-    span: Span,
-    ended_us: ?u64,
-    numbers: [2]u64,
-    text: []const u8,
-) void {
+fn send(trace: *const Trace, span: Span, ended_us: ?u64, detail: topics.SpanDetail) void {
     const parent_id = if (std.mem.eql(u8, &span.id, &trace.request.id))
         trace.parent_id
     else
         &trace.request.id;
-    control_plane.notifyPacked(
-        trace.input,
-        .immediate,
-        "span",
-        &.{ span.started_us, ended_us orelse trace.input.loop().wallUs(), numbers[0], numbers[1] },
-        &.{ kind, &trace.id, parent_id, &span.id, text },
-    );
+    python.notify(trace.input, .immediate, .{ .span = .{
+        .trace_id = &trace.id,
+        .parent_id = parent_id,
+        .id = &span.id,
+        .started_us = span.started_us,
+        .ended_us = ended_us orelse trace.input.loop().wallUs(),
+        .detail = detail,
+    } });
 }

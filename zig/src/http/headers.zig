@@ -22,6 +22,16 @@ pub const Header = struct {
 pub const Headers = struct {
     lines: []const Header = &.{},
 
+    pub const Wire = []const Header;
+
+    pub fn fromWire(_: std.mem.Allocator, lines: Wire) Headers {
+        return .{ .lines = lines };
+    }
+
+    pub fn toWire(self: Headers) Wire {
+        return self.lines;
+    }
+
     /// Split lines that each end in CRLF, as the response parser and the slab hold them.
     pub fn parse(scratch: *Scratch, text: []const u8) Scratch.Error!Headers {
         var lines = std.ArrayList(Header).initBuffer(

@@ -19,7 +19,7 @@ const separator_bytes = 16;
 /// Values that one lookup may read. A record of a city database has about 200.
 const values_max = 4096;
 
-/// What a database is used for. Mirrors `GEO_SETTINGS` in neuro/config/sites/conditions.py.
+/// What a database is used for.
 pub const Kind = enum { country, asn };
 
 /// The databases of an engine thread, by `Kind`.

@@ -10,8 +10,7 @@ const sys = @import("../sys.zig");
 const authority = @import("../http/authority.zig");
 const Scheme = @import("../http/request_semantics.zig").Scheme;
 
-/// Mirrored in neuro/config/sites/site_value_types.py.
-const local_hosts = [_][]const u8{ "localhost", "127.0.0.1", "[::1]" };
+pub const local_hosts = [_][]const u8{ "localhost", "127.0.0.1", "[::1]" };
 
 pub const Alias = struct {
     scheme: Scheme = .http,

@@ -34,12 +34,8 @@ pub const NetworkSet = struct {
         return .{ .families = .{ merge(ranges[0..ipv4_count]), merge(ranges[ipv4_count..]) } };
     }
 
-    pub fn decode(
-        reader: anytype,
-        memory: std.mem.Allocator,
-    ) error{ Invalid, OutOfMemory }!NetworkSet {
-        return init(memory, try reader.texts(memory));
-    }
+    pub const Wire = []const []const u8;
+    pub const fromWire = init;
 
     pub fn contains(self: *const NetworkSet, address: *const Address) bool {
         const ranges = self.families[@intFromBool(address.family == 6)];

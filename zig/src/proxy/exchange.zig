@@ -28,7 +28,7 @@ const Table = @import("../rules/site_table.zig").Table;
 /// Maximum BODY events of one request that a miss or Python may hold at a time.
 pub const bodies_out_max = 8;
 /// How far a client may send a body ahead of the origin.
-pub const upload_window_bytes = 128 << 10;
+pub const body_window_bytes = 128 << 10;
 
 /// State shared with Python's thread. It keeps its address and meaning when the exchange is reused.
 const Seen = struct {
@@ -52,7 +52,7 @@ pub const Exchange = struct {
     peer: *remote_address.Peer = undefined,
 
     state: exchange_state.State = .free,
-    upload: exchange_state.Upload = .flowing,
+    body_flow: exchange_state.BodyFlow = .flowing,
     disposition: exchange_state.Disposition = .next_request,
     is_head_method: bool = false,
     minor_version: u8 = 1,
@@ -76,7 +76,7 @@ pub const Exchange = struct {
     /// Estimated memory of `request` in Python, which is charged to the connection.
     python_bytes: u32 = 0,
     /// Body bytes passed on so far for `request`.
-    uploaded_bytes: u64 = 0,
+    request_body_bytes: u64 = 0,
     /// What the end of an HTTP/1.1 client's input means for `request`.
     on_half_close: enum {
         /// A complete request is served, and an incomplete one is aborted.
@@ -168,7 +168,7 @@ pub const Exchange = struct {
     /// Whether `count` more bytes of a body of undeclared length would exceed the site's limit.
     pub fn exceedsBodyLimit(self: *const Exchange, count: usize) bool {
         const limit = (self.decision orelse return false).body_limit orelse return false;
-        return self.uploaded_bytes + count > limit.bytes_max;
+        return self.request_body_bytes + count > limit.bytes_max;
     }
 
     /// Whether the request has come over the client's own HTTP/2 or HTTP/3 connection. A proxy

@@ -49,7 +49,7 @@ const transitions = std.enums.directEnumArray(Event, [5]?State, 0, .{
 });
 
 /// Progress of the request body.
-pub const Upload = enum(u8) {
+pub const BodyFlow = enum(u8) {
     /// The client is waiting for 100 Continue.
     expecting,
     flowing,

@@ -108,18 +108,6 @@ pub const Text = struct {
         try self.putAll(&.{ ":", bytes });
     }
 
-    /// Append a u64 for Python. This and `putText` use the format of shared/binary_reader.zig.
-    pub fn putWide(self: *Text, number: u64) Unsupported!void {
-        try self.put(&std.mem.toBytes(std.mem.nativeToLittle(u64, number)));
-    }
-
-    pub fn putText(self: *Text, bytes: []const u8) Unsupported!void {
-        try self.putAll(&.{
-            &std.mem.toBytes(std.mem.nativeToLittle(u32, @intCast(bytes.len))),
-            bytes,
-        });
-    }
-
     pub fn written(self: *const Text) []const u8 {
         return self.out[0..self.at];
     }

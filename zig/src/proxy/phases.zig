@@ -30,7 +30,7 @@ const Limiter = rate_limit.Limiter;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Request = @import("../http/request_semantics.zig").Request;
 const Site = site_table.Site;
-const upload_window_bytes = @import("exchange.zig").upload_window_bytes;
+const body_window_bytes = @import("exchange.zig").body_window_bytes;
 
 const acme_path = "/.well-known/acme-challenge/";
 const ready_path = "/.well-known/neurocache-ready";
@@ -55,7 +55,7 @@ pub const Route = struct {
         rule,
         /// No site serves the request, and synthetic.zig has a response.
         node,
-        control_plane,
+        python,
         /// fetch/phases.zig continues.
         miss,
     },
@@ -85,7 +85,7 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
             synthetic.discardBody(exchange, request);
             synthetic.respond(loop, exchange, &loop.evaluation.decision, false, routed.serial);
         },
-        .control_plane, .miss => dispatch(loop, exchange, request, &routed),
+        .python, .miss => dispatch(loop, exchange, request, &routed),
     }
 }
 
@@ -162,9 +162,9 @@ pub fn route(
             .served_stale => .revalidate,
             // A request that has overridden a rule must never become a miss.
             .stale, .miss => if (decision.response != null)
-                if (overridesRule(loop, request, decision, &limiter)) .control_plane else .rule
-            else if (isForControlPlane(loop, site, request))
-                .control_plane
+                if (overridesRule(loop, request, decision, &limiter)) .python else .rule
+            else if (isForPython(loop, site, request))
+                .python
             else
                 .miss,
         },
@@ -174,7 +174,7 @@ pub fn route(
         .hash = hash,
         .serial = serial,
     };
-    if (routed.next == .control_plane and !is_from_peer) try routeToNode(loop, request, &routed);
+    if (routed.next == .python and !is_from_peer) try routeToNode(loop, request, &routed);
     return routed;
 }
 
@@ -376,9 +376,9 @@ fn dispatch(
         body_decoder.Decoder.initChunked()
     else
         body_decoder.Decoder.initLength(request.content_length);
-    exchange.uploaded_bytes = 0;
+    exchange.request_body_bytes = 0;
     exchange.on_half_close = .serve;
-    exchange.upload = if (request.expects_continue) .expecting else .flowing;
+    exchange.body_flow = if (request.expects_continue) .expecting else .flowing;
     const hash = browser_prefetch.hashKey(loop, request, routed.key, routed.hash);
     const access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
@@ -397,7 +397,7 @@ fn dispatch(
     exchange.credit = if (exchange.has_local_events and
         request.hasBody() and
         !request.expects_continue)
-        upload_window_bytes
+        body_window_bytes
     else
         0;
     request_events.sendRequest(loop, exchange, blob);
@@ -428,7 +428,7 @@ fn createEvent(
     const blob = request_events.createRequest(loop, exchange, request, key, hash) orelse {
         return null;
     };
-    if (routed.next == .control_plane) {
+    if (routed.next == .python) {
         if (loop.shared.buffer_budget.hasSpaceForMessages()) return blob;
         blob.destroy();
         return null;
@@ -442,7 +442,7 @@ fn createEvent(
 
 /// Whether the request is for the node itself or for no site. neuro/edge/router.py serves it,
 /// unless `routeToNode` finds a response.
-fn isForControlPlane(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+fn isForPython(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     return request.is_object_api or
         !request.head.is_encoded or
         hit.isExcluded(loop, site, request) or

@@ -66,7 +66,7 @@ pub fn open(
     const walk = exchange.link.memory.allocator().create(Walk) catch return null;
     exchange.has_local_events = true;
     event.moveTo(exchange.link.memory);
-    exchange.uploaded_bytes = 0;
+    exchange.request_body_bytes = 0;
     exchange.on_half_close = .serve;
     loop.slab.pin(manifest);
     walk.* = .{

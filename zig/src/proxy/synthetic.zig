@@ -112,7 +112,8 @@ fn abandonInput(exchange: *Exchange) void {
     exchange.link.awaited = .nothing;
 }
 
-fn headerParts(decision: *const Decision) [5][]const u8 {
+/// Return the header lines of the response of `decision`, in parts.
+pub fn headerParts(decision: *const Decision) [5][]const u8 {
     const media_type = decision.responseContent().media_type;
     const has_type = media_type.len > 0;
     return .{
@@ -122,16 +123,6 @@ fn headerParts(decision: *const Decision) [5][]const u8 {
         decision.response.?.lines,
         decision.response_lines,
     };
-}
-
-/// Write the response of `decision` for Python: the status and the reason, each on a line, then the
-/// header lines, an empty line and the body.
-pub fn describe(decision: *const Decision, out: *std.Io.Writer) std.Io.Writer.Error!void {
-    const template = decision.response orelse return;
-    try out.print("{d}\r\n{d}\r\n", .{ template.status, template.reason });
-    for (headerParts(decision) ++ [_][]const u8{ "\r\n", decision.responseContent().body }) |part| {
-        try out.writeAll(part);
-    }
 }
 
 // ---------------------------------------------------------------- requests that no site serves

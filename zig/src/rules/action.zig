@@ -1,6 +1,6 @@
 //! What a site rule does to a request that matches its conditions.
 //!
-//! neuro/edge/sites/compiler.py encodes each action by its name, followed by its members in order.
+//! neuro/edge/sites/compiler.py builds the actions from the configuration.
 
 const std = @import("std");
 const challenge = @import("access/challenge.zig");
@@ -55,7 +55,7 @@ pub const Action = union(enum) {
     preflight: Preflight,
     body_limit: BodyLimit,
 
-    // These apply only to misses; see fetch/client_limit.zig and fetch/upload.zig.
+    // These apply only to misses; see fetch/client_limit.zig and fetch/body_forwarding.zig.
     in_flight_limit: struct { count_max: u64 },
     request_buffering: struct { mode: request_buffering.Mode },
 

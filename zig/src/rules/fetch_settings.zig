@@ -16,23 +16,15 @@ pub const FetchSettings = struct {
     rules_digest: []const u8,
     /// Hash of those rules and of the site's identity. Peers must agree on it to share objects.
     peer_digest: []const u8,
-    /// Whether the site prefers one origin request per cluster to low latency.
-    is_cluster_wide: bool,
     /// Lowercase request headers that the site's rules edit.
     edited_names: []const Pattern,
     /// How long a request waits for the fetch of another one.
     collapse_wait_ms: u32,
     /// One in this many misses without `traceparent` is traced; 0 for none. Null disables tracing.
     trace_every: ?u32,
-    vary_names_max: u32,
-    variants_max: u32,
-    image_wait_ms: u64,
-    image_timeout_ms: u64,
     /// Limits on the node's tunnels. The idle timeout also applies to live streams.
     tunnels_max: u32,
     tunnel_idle_ms: u64,
-    /// Whether a 304 updates the stored response even if its validator differs.
-    revalidates_on_other_etag: bool,
     /// This node's name in CDN-Loop.
     cdn_id: []const u8,
     is_behind_proxies: bool,
@@ -44,14 +36,33 @@ pub const FetchSettings = struct {
     stale_reply_ms: u64,
     /// Whether background checks watch the site. shared/checked_pages.zig then applies.
     has_checks: bool,
-    /// 0 disables slicing.
-    slice_bytes: u64,
-    /// Whether ranges without a strong validator may become slices of one file.
-    combines_without_validator: bool,
     /// Limit on the node's cache fills in progress.
     fills_max: u32,
-    /// How many more background revalidations the site may start.
-    background_slots: std.atomic.Value(i64),
+    background_slots: BackgroundSlots,
+};
+
+/// How many more background revalidations a site may start. Python sends the limit.
+const BackgroundSlots = struct {
+    free: std.atomic.Value(i64),
+
+    pub const Wire = u32;
+
+    pub fn fromWire(_: std.mem.Allocator, count_max: Wire) BackgroundSlots {
+        return .{ .free = .init(count_max) };
+    }
+
+    /// Take a slot, and return whether one was free. Call `release` in either case.
+    pub fn take(self: *BackgroundSlots) bool {
+        return self.free.fetchSub(1, .monotonic) > 0;
+    }
+
+    pub fn release(self: *BackgroundSlots) void {
+        _ = self.free.fetchAdd(1, .monotonic);
+    }
+
+    pub fn hasFree(self: *const BackgroundSlots) bool {
+        return self.free.load(.monotonic) > 0;
+    }
 };
 
 pub const Route = struct {

@@ -51,12 +51,8 @@ pub const IgnoredCookies = struct {
         return .{ .names = names, .wildcards = wildcards };
     }
 
-    pub fn decode(
-        reader: anytype,
-        memory: std.mem.Allocator,
-    ) error{ Invalid, OutOfMemory }!IgnoredCookies {
-        return init(memory, try reader.texts(memory));
-    }
+    pub const Wire = []const []const u8;
+    pub const fromWire = init;
 
     /// Whether all of the request's cookies are ignored, so that it has no session cookie.
     pub fn areAllOf(self: IgnoredCookies, request: *const Request) bool {

@@ -1,7 +1,6 @@
 //! Matches path patterns against the interpretations of a request's path (path.zig).
 
 const std = @import("std");
-const binary_reader = @import("../shared/binary_reader.zig");
 const rules_path = @import("path.zig");
 const wildcard = @import("wildcard.zig");
 const Allocator = std.mem.Allocator;
@@ -68,12 +67,8 @@ pub const PathPattern = struct {
         };
     }
 
-    pub fn decode(
-        reader: *binary_reader.Reader,
-        memory: Allocator,
-    ) binary_reader.Error!PathPattern {
-        return init(memory, try reader.text());
-    }
+    pub const Wire = []const u8;
+    pub const fromWire = init;
 
     pub fn matches(self: *const PathPattern, mode: Mode, path: *const Path) bool {
         switch (mode) {

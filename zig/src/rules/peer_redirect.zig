@@ -25,7 +25,6 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Scheme = @import("../http/request_semantics.zig").Scheme;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-/// Mirrored in neuro/features/objects/object_api.py.
 pub const marker = "neurocache-redirected";
 /// Long enough to seek in a video or resume a download. A signing key stays valid for 24 hours.
 const lifetime_s = 12 * std.time.s_per_hour;

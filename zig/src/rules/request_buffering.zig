@@ -1,5 +1,5 @@
 //! Decides how much of a request body is received before the origin is contacted
-//! (`[[site.request_buffering]]`). fetch/upload.zig does the buffering.
+//! (`[[site.request_buffering]]`). fetch/body_forwarding.zig does the buffering.
 
 const std = @import("std");
 const http_headers = @import("../http/headers.zig");

@@ -3,7 +3,8 @@
 //! neuro/edge/sites/compiler.py turns the configuration into rows of conditions (condition.zig) and
 //! one action (action.zig). The rows are tested once, in order, until one responds. There are no
 //! loops, variables or allocations, so the cost is bounded by the length of the table. Python calls
-//! the same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
+//! the same function for `ctl explain`, dry runs and its own requests
+//! (interface/site_functions.zig).
 
 const std = @import("std");
 const rules_action = @import("action.zig");

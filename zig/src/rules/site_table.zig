@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const binary_reader = @import("../shared/binary_reader.zig");
+const encoding = @import("../encoding.zig");
 const implicit_vary = @import("implicit_vary.zig");
 const rule_table = @import("rule_table.zig");
 const wildcard = @import("wildcard.zig");
@@ -18,7 +18,6 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 const row_count = @import("../shared/site_response_counters.zig").row_count;
 
-pub const format_version = 7;
 const object_api_prefix = "/cache/";
 
 pub const Flag = struct {
@@ -44,16 +43,21 @@ pub const Site = struct {
     rules: []const rule_table.Rule = &.{},
     cookies: IgnoredCookies = .{},
 
-    /// Read everything but `cookies`, which is long and the same for most sites.
-    pub fn decode(
-        reader: *binary_reader.Reader,
-        memory: std.mem.Allocator,
-    ) binary_reader.Error!Site {
+    /// Everything but `cookies`, which is long and the same for most sites.
+    pub const Wire = struct {
+        flags: u32,
+        key: KeyRules,
+        codings: []const []const u8,
+        origin: OriginRuleSettings,
+        rules: []const rule_table.Rule,
+    };
+
+    pub fn fromWire(_: std.mem.Allocator, wire: Wire) error{Invalid}!Site {
+        try rule_table.validate(wire.rules);
         var self = Site{};
-        inline for (.{ "flags", "key", "codings", "origin", "rules" }) |name| {
-            @field(self, name) = try reader.value(@FieldType(Site, name), memory);
+        inline for (@typeInfo(Wire).@"struct".field_names) |name| {
+            @field(self, name) = @field(wire, name);
         }
-        try rule_table.validate(self.rules);
         return self;
     }
 
@@ -105,20 +109,28 @@ pub const Host = struct {
     }
 };
 
-/// The table as Python encodes it.
-const Encoded = struct {
-    version: u32,
+/// The table as Python sends it.
+pub const Description = struct {
     text_every: u32,
     trusted: NetworkSet,
     trusts_forwarded_host: bool,
     object_hosts: []const wildcard.Pattern,
     cookie_lists: []const IgnoredCookies,
-    sites: []struct {
-        site: Site,
+    sites: []const Entry,
+
+    const Entry = struct {
+        /// Python encodes each site once, and reuses the result for every reload.
+        site: encoding.Encoded(Site),
+        /// An index into `cookie_lists`.
         cookie_list: u32,
-        hosts: []const struct { pattern: []const u8, row: u16, owner: u32 },
-    },
+        hosts: []const HostEntry,
+    };
+
+    const HostEntry = struct { pattern: []const u8, row: u16, owner: u32 };
 };
+
+/// The fetch settings of one site, and the host patterns that they apply to.
+pub const OpenedSite = struct { patterns: []const []const u8, settings: FetchSettings };
 
 pub const Table = struct {
     arena: std.heap.ArenaAllocator,
@@ -145,7 +157,7 @@ pub const Table = struct {
     /// The site of unconfigured hosts. proxy/synthetic.zig has the response.
     const unknown = Site{ .flags = Flag.unknown_host };
 
-    pub fn create(bytes: []const u8) binary_reader.Error!*Table {
+    pub fn create(bytes: []const u8) encoding.Error!*Table {
         const self = try sys.allocator.create(Table);
         errdefer sys.allocator.destroy(self);
         self.* = .{ .arena = .init(sys.allocator) };
@@ -204,11 +216,10 @@ pub const Table = struct {
     }
 
     /// Publish the fetch settings of some hosts. Only Python's thread may call this.
-    pub fn setFetchSettings(self: *Table, bytes: []const u8) binary_reader.Error!void {
-        const decoded = try self.decode(
-            struct { patterns: []const []const u8, settings: FetchSettings },
-            bytes,
-        );
+    pub fn setFetchSettings(self: *Table, bytes: []const u8) encoding.Error!void {
+        const memory = self.arena.allocator();
+        const decoded = try memory.create(OpenedSite);
+        decoded.* = try encoding.decode(OpenedSite, try memory.dupe(u8, bytes), memory);
         for (decoded.patterns) |pattern| {
             const slot = if (std.mem.eql(u8, pattern, "*"))
                 &self.default_fetch_settings
@@ -216,14 +227,6 @@ pub const Table = struct {
                 (self.lookUp(nameOf(pattern)) orelse return error.Invalid).fetch_settings;
             @constCast(slot).store(&decoded.settings, .release);
         }
-    }
-
-    fn decode(self: *Table, comptime T: type, bytes: []const u8) binary_reader.Error!*T {
-        const memory = self.arena.allocator();
-        var reader = binary_reader.Reader{ .bytes = try memory.dupe(u8, bytes) };
-        const value = try memory.create(T);
-        value.* = try reader.value(T, memory);
-        return if (reader.isAtEnd()) value else error.Invalid;
     }
 
     fn lookUp(self: *const Table, name: []const u8) ?*Host {
@@ -240,29 +243,29 @@ pub const Table = struct {
         return null;
     }
 
-    fn read(self: *Table, bytes: []const u8) binary_reader.Error!void {
+    fn read(self: *Table, bytes: []const u8) encoding.Error!void {
         const memory = self.arena.allocator();
-        var reader = binary_reader.Reader{ .bytes = bytes };
-        const encoded = try reader.value(Encoded, memory);
-        if (encoded.version != format_version or !reader.isAtEnd()) return error.Invalid;
+        const encoded = try encoding.decode(Description, bytes, memory);
         inline for (.{ "text_every", "trusted", "trusts_forwarded_host", "object_hosts" }) |name| {
             @field(self, name) = @field(encoded, name);
         }
         var hosts: std.ArrayList(Host) = .empty;
         for (encoded.sites) |*entry| {
             if (entry.cookie_list >= encoded.cookie_lists.len) return error.Invalid;
-            entry.site.cookies = encoded.cookie_lists[entry.cookie_list];
+            const site = try memory.create(Site);
+            site.* = try encoding.decode(Site, entry.site.bytes, memory);
+            site.cookies = encoded.cookie_lists[entry.cookie_list];
             for (entry.hosts) |host| {
                 if (host.row >= row_count) return error.Invalid;
                 if (std.mem.eql(u8, host.pattern, "*")) {
                     if (self.default != null) return error.Invalid;
-                    self.default, self.default_row = .{ &entry.site, host.row };
+                    self.default, self.default_row = .{ site, host.row };
                     self.default_owner = host.owner;
                 } else {
                     const settings_slot = try memory.dupe(Atomic(?*FetchSettings), &.{.init(null)});
                     try hosts.append(memory, .{
                         .name = nameOf(host.pattern),
-                        .site = &entry.site,
+                        .site = site,
                         .row = host.row,
                         .owner = host.owner,
                         .fetch_settings = &settings_slot[0],

@@ -4,7 +4,6 @@
 
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");
-const binary_reader = @import("../shared/binary_reader.zig");
 
 /// `.ignored` requires a pattern in lower case.
 pub const Case = enum { exact, ignored };
@@ -23,12 +22,8 @@ pub const Pattern = struct {
         return .{ .parts = parts };
     }
 
-    pub fn decode(
-        reader: *binary_reader.Reader,
-        memory: std.mem.Allocator,
-    ) binary_reader.Error!Pattern {
-        return init(memory, try reader.text());
-    }
+    pub const Wire = []const u8;
+    pub const fromWire = init;
 
     /// Return a copy in which `change`, which never lengthens a text, has changed each part.
     pub fn map(

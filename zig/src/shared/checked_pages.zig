@@ -12,7 +12,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const binary_reader = @import("binary_reader.zig");
+const encoding = @import("../encoding.zig");
 const change_feed = @import("../slab/change_feed.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const object_layout = @import("../arena/object_layout.zig");
@@ -31,7 +31,7 @@ const wait_ms_max = 10_000;
 const summary_count = 1024;
 const current_count = 8192;
 
-/// How to respond with an expired or outdated copy. Mirrored in neuro/engine/checked_pages.py.
+/// How to respond with an expired or outdated copy.
 pub const Decision = enum {
     /// Serve it at once, and revalidate it in the background.
     serve,
@@ -128,7 +128,7 @@ pub const Request = struct {
 };
 
 /// `encode_page` in neuro/engine/checked_pages.py documents the fields.
-const Page = extern struct {
+pub const Page = extern struct {
     key_hash: u64,
     cutoff_ms: i64,
     variant: u32,
@@ -156,14 +156,25 @@ const Page = extern struct {
     }
 };
 
-/// `CheckedList` in the same file documents the fields. Times are on the watcher's clock.
-const List = struct {
+/// The pages of one site that background checks keep current. Times are on the clock of the node
+/// that runs the checks. `CheckedList` in neuro/engine/checked_pages.py documents the fields.
+pub const List = struct {
     checked_until_ms: u56,
     pages_cutoff_ms: u56,
     files_cutoff_ms: u56,
     age_s_max: u64,
     is_ttl_mostly_final: bool,
     serves_crawlers: bool,
+};
+
+/// A new list for a site, as Python sends it.
+pub const Update = struct {
+    /// The present time on the clock of `list`.
+    sent_ms: u56,
+    list: List,
+    /// An array of `Page`, in any order.
+    pages: []const u8,
+    is_partial: bool,
 };
 
 const Waiter = struct { miss_id: u64 = 0, until_ms: u64 = 0 };
@@ -251,16 +262,10 @@ pub const CheckedPages = struct {
         self.sites.deinit(allocator);
     }
 
-    /// Replace the list of a site. An empty message removes it, and so does an error.
-    pub fn set(
-        self: *CheckedPages,
-        site_id: u32,
-        message: []const u8,
-        now_ms: u64,
-    ) binary_reader.Error!void {
-        if (message.len == 0) return self.remove(site_id);
+    /// Replace the list of a site. An error removes it.
+    pub fn set(self: *CheckedPages, site_id: u32, update: Update, now_ms: u64) encoding.Error!void {
         errdefer self.remove(site_id);
-        var site = try decode(message, now_ms);
+        var site = try createSite(update, now_ms);
         errdefer allocator.free(site.pages);
         var latest_ms: i64 = @max(site.list.pages_cutoff_ms, site.list.files_cutoff_ms);
         for (site.pages) |page| latest_ms = @max(latest_ms, page.cutoff_ms);
@@ -277,7 +282,7 @@ pub const CheckedPages = struct {
         _ = summary.version.fetchAdd(1, .release);
     }
 
-    fn remove(self: *CheckedPages, site_id: u32) void {
+    pub fn remove(self: *CheckedPages, site_id: u32) void {
         self.mutex.lock();
         defer self.mutex.unlock();
         if (self.sites.fetchSwapRemove(site_id)) |old| allocator.free(old.value.pages);
@@ -376,21 +381,17 @@ fn hashVariant(key: []const u8) u32 {
     return std.hash.Crc32.hash(after_nonce);
 }
 
-fn decode(message: []const u8, now_ms: u64) binary_reader.Error!Site {
-    var reader = binary_reader.Reader{ .bytes = message };
-    const sent_ms: i64 = try reader.value(u56, allocator);
-    const list = try reader.value(List, allocator);
-    const encoded = try reader.text();
-    const is_partial = try reader.value(bool, allocator);
-    if (encoded.len % @sizeOf(Page) != 0 or !reader.isAtEnd()) return error.Invalid;
+fn createSite(update: Update, now_ms: u64) encoding.Error!Site {
+    const encoded = update.pages;
+    if (encoded.len % @sizeOf(Page) != 0) return error.Invalid;
     const pages = try allocator.alloc(Page, encoded.len / @sizeOf(Page));
     @memcpy(std.mem.sliceAsBytes(pages), encoded);
     std.mem.sortUnstable(Page, pages, {}, Page.isBefore);
-    const offset_ms = sent_ms - @as(i64, @intCast(now_ms));
+    const offset_ms = @as(i64, update.sent_ms) - @as(i64, @intCast(now_ms));
     return .{
-        .list = list,
+        .list = update.list,
         .pages = pages,
-        .is_partial = is_partial,
+        .is_partial = update.is_partial,
         .offset_ms = offset_ms,
         .waiters = @splat(.{}),
     };
@@ -399,10 +400,10 @@ fn decode(message: []const u8, now_ms: u64) binary_reader.Error!Site {
 test "a waiting client frees its place when it ends, or after a time" {
     var checked = CheckedPages{};
     defer checked.deinit();
-    const empty_list: [8 * 8 + 4]u8 = @splat(0);
-    try checked.set(7, &empty_list, 0);
+    const empty_list = std.mem.zeroes(Update);
+    try checked.set(7, empty_list, 0);
     for (1..waiting_max + 1) |id| try std.testing.expect(checked.tryBeginWait(7, id, 0));
-    try checked.set(7, &empty_list, 1);
+    try checked.set(7, empty_list, 1);
     try std.testing.expect(!checked.tryBeginWait(7, 10, 1));
     checked.endWait(7, 1);
     try std.testing.expect(checked.tryBeginWait(7, 10, 1));
@@ -413,11 +414,13 @@ test "a waiting client frees its place when it ends, or after a time" {
 test "a malformed list removes the previous one" {
     var checked = CheckedPages{};
     defer checked.deinit();
-    const message: [8 * 8 + 5]u8 = @splat(0);
-    for (1..message.len + 1) |length| {
-        if (length == message.len - 1) continue;
-        try checked.set(7, message[0 .. message.len - 1], 0);
-        try std.testing.expectError(error.Invalid, checked.set(7, message[0..length], 0));
+    const empty_list = std.mem.zeroes(Update);
+    const bytes: [@sizeOf(Page)]u8 = @splat(0);
+    for (1..bytes.len) |length| {
+        var malformed = empty_list;
+        malformed.pages = bytes[0..length];
+        try checked.set(7, empty_list, 0);
+        try std.testing.expectError(error.Invalid, checked.set(7, malformed, 0));
         try std.testing.expectEqual(0, checked.sites.count());
     }
 }

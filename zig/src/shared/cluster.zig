@@ -4,7 +4,7 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const Atomic = std.atomic.Value;
-const binary_reader = @import("binary_reader.zig");
+const encoding = @import("../encoding.zig");
 const Rating = @import("../slab/admission.zig").Rating;
 const WriteHistory = @import("write_history.zig").WriteHistory;
 
@@ -12,16 +12,21 @@ pub const NodeId = u16;
 /// The SHA-256 digest of a certificate.
 pub const Fingerprint = [32]u8;
 
-/// Mirrors `PeerRoute` in neuro/edge/peers/topology.py, which documents the members.
+/// The nodes that take part in the misses of one site on this node.
 pub const Route = struct {
+    /// The nodes among which rendezvous hashing chooses a key's owner. It may exclude this node.
     owners: []const NodeId = &.{},
+    /// The peers that can fetch if this node cannot connect to the origin, nearest first.
     fallbacks: []const NodeId = &.{},
+    /// The peers whose small responses are stored even if they are requested for the first time.
     far: []const NodeId = &.{},
+    /// The peers that are not worth querying even if they have the object: the origin is nearer.
     slow: []const NodeId = &.{},
+    /// Whether all requests go to `fallbacks` first.
     is_origin_unreachable: bool = false,
 };
 
-/// What a node does with a peer's object. Mirrored by `Handling` in neuro/edge/peers/settings.py.
+/// What a node does with a peer's object.
 pub const Handling = enum(u8) {
     /// Send it to the client without storing it.
     proxy,
@@ -31,14 +36,22 @@ pub const Handling = enum(u8) {
     redirect,
 };
 
-/// Mirrors `SharingRules` in neuro/edge/peers/settings.py, which documents the members.
+/// Size thresholds for peers' objects, and timeouts for peer requests.
 pub const Rules = struct {
+    /// Larger objects are copied only if they are popular.
     copy_bytes_max: u64,
+    /// For larger objects that are not copied, the client is redirected to the peer if possible.
     proxy_bytes_max: u64,
+    /// Below this size, a browser's request copies even an object that is requested for the first
+    /// time, because prediction learns only from responses that the node has stored.
     learned_bytes_max: u64,
+    /// How long a miss for a listed key waits for this node's own object directory.
     directory_timeout_ms: u32,
+    /// How long an owner keeps a peer waiting while it cannot connect to the origin.
     connect_timeout_ms: u32,
+    /// For a cached object. A peer that takes longer is slower than most origins.
     lookup_timeout_ms: u32,
+    /// Between heartbeats or bytes. After this, the peer is dead, paused or partitioned.
     silent_timeout_ms: u32,
 
     const Candidate = struct {
@@ -129,13 +142,14 @@ pub const Table = struct {
     next: ?*Table = null,
 
     /// Deserialize a table. Empty `bytes` describe a standalone node.
-    pub fn create(bytes: []const u8) binary_reader.Error!*Table {
+    pub fn create(bytes: []const u8) encoding.Error!*Table {
         const self = try sys.allocator.create(Table);
         self.* = .{ .arena = .init(sys.allocator) };
         errdefer self.destroy();
-        var reader = binary_reader.Reader{ .bytes = bytes };
-        if (bytes.len > 0) self.view = try reader.value(View, self.arena.allocator());
-        return if (reader.isAtEnd()) self else error.Invalid;
+        const memory = self.arena.allocator();
+        const copy = try memory.dupe(u8, bytes);
+        if (copy.len > 0) self.view = try encoding.decode(View, copy, memory);
+        return self;
     }
 
     pub fn destroy(self: *Table) void {
@@ -144,7 +158,7 @@ pub const Table = struct {
     }
 };
 
-/// Python reads these by name. "Sent" and "received" refer to requests.
+/// "Sent" and "received" refer to requests.
 pub const Counter = enum {
     sent_entry,
     sent_plain,
@@ -186,8 +200,7 @@ pub const State = struct {
     writes: WriteHistory = .{},
     counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),
 
-    pub fn read(self: *State, name: []const u8) ?u64 {
-        const counter = std.meta.stringToEnum(Counter, name) orelse return null;
+    pub fn read(self: *State, counter: Counter) u64 {
         return self.counters.getPtr(counter).load(.monotonic);
     }
 

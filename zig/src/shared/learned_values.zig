@@ -245,10 +245,8 @@ pub const PageFiles = struct {
 /// The visitors' token buckets for unused pages and images. Each is stored as the Unix time at
 /// which it is full again. A visitor whose slot another one takes has a full budget.
 pub const PrefetchBudgets = struct {
-    /// These mirror `BUDGET_BYTES` and `BUDGET_REFILL_S` in
-    /// neuro/features/learning/actions/visitors.py.
     pub const budget_bytes = 1 << 20;
-    const refill_s = 600;
+    pub const refill_s = 600;
     const slot_count = 32768;
 
     const Bucket = packed struct(u64) { tag: u32, full_at_s: u32 };

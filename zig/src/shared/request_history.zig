@@ -38,6 +38,9 @@ const bucket_count = 240;
 /// NC_HISTORY_* in neurocache.h.
 pub const Part = enum(u32) { samples, durations };
 
+/// A record of the part `durations`: the number of new responses of a site that took this long.
+pub const DurationCount = extern struct { row: u32, duration_us: u32, count: u32 };
+
 pub const Response = struct {
     status: u16,
     outcome: u8,
@@ -178,7 +181,11 @@ pub const Recorder = struct {
             for (counts, reported_counts, 0..) |*count, *reported, bucket| {
                 const added = count.load(.monotonic) -% reported.*;
                 if (added == 0) continue;
-                const record = std.mem.toBytes([3]u32{ @intCast(row), middleOf(bucket), added });
+                const record = std.mem.toBytes(DurationCount{
+                    .row = @intCast(row),
+                    .duration_us = middleOf(bucket),
+                    .count = added,
+                });
                 if (out.len - length < record.len) return length;
                 @memcpy(out[length..][0..record.len], &record);
                 length += record.len;

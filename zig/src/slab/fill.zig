@@ -39,9 +39,8 @@ const compact_bytes_max = 4 << 20;
 /// second applies once heads use three quarters of their budget.
 const inline_bytes_limited = size_class.granule_bytes;
 const inline_bytes_crowded = 2048;
-/// The first this many bytes of a body do not wait for other fills' write-back. Mirrored in
-/// neuro/engine/storage/async_slab_io.py.
-const early_bytes = 256 << 10;
+/// The first this many bytes of a body do not wait for other fills' write-back.
+pub const early_bytes = 256 << 10;
 
 /// A tail has at most two extents. A cache in memory with fewer pages than this uses only 64 KiB
 /// extents instead, because every further class would leave a page partly empty.

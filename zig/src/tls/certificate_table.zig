@@ -13,13 +13,29 @@ const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
 const ssl_operations = @import("ssl_operations.zig");
-const ClientAuth = @import("client_auth.zig").ClientAuth;
-const Reader = @import("../shared/binary_reader.zig").Reader;
+const client_auth = @import("client_auth.zig");
+const encoding = @import("../encoding.zig");
 
-/// Version of the format that Python serializes: version, ticket keys, client certificate policy,
-/// and then count-prefixed lists of certificates and challenges.
-pub const format_version = 4;
 const certificate_count_max = 65536;
+
+/// The table as Python sends it.
+pub const Description = struct {
+    /// The first key encrypts new session tickets, and all of them decrypt.
+    ticket_keys: []const []const u8,
+    clients: client_auth.Policy,
+    /// The first certificate is the default for other names.
+    certificates: []const Entry,
+    /// The certificates for `acme-tls/1` handshakes (RFC 8737).
+    challenges: []const Entry,
+
+    const Entry = struct {
+        names: []const []const u8,
+        chain_pem: []const u8,
+        key_pem: []const u8,
+        /// Shared by certificates that BoringSSL all accepts or all rejects, or empty.
+        kind: []const u8,
+    };
+};
 
 /// A session ticket key, in the 48-byte layout of nginx's `ssl_session_ticket_key`.
 pub const TicketKey = struct {
@@ -90,22 +106,19 @@ const Index = struct {
 
     fn read(
         self: *Index,
-        reader: *Reader,
+        entries: []const Description.Entry,
         memory: std.mem.Allocator,
         former: *const Index,
     ) error{ Invalid, OutOfMemory }!void {
-        const count = try reader.word();
+        const count = entries.len;
         if (count > certificate_count_max) return error.Invalid;
         // The maps hold pointers into this list.
         try self.all.ensureTotalCapacityPrecise(memory, count);
         var key_kinds: std.StringHashMapUnmanaged(c_int) = .empty;
-        for (0..count) |_| {
-            const names = try reader.texts(memory);
-            const chain = try reader.text();
-            const key = try reader.text();
-            const kind = try reader.text();
+        for (entries) |entry| {
+            const names, const key, const kind = .{ entry.names, entry.key_pem, entry.kind };
             const one = self.all.addOneAssumeCapacity();
-            one.* = .{ .names = names, .chain = chain, .key = key };
+            one.* = .{ .names = names, .chain = entry.chain_pem, .key = key };
             if (former.findOwn(one)) |choice| {
                 one.takeOver(choice.first);
                 if (one.findCredential() == null) {
@@ -151,7 +164,7 @@ pub const Table = struct {
     arena: std.heap.ArenaAllocator,
     /// The first key encrypts, and all of them decrypt.
     ticket_keys: []const TicketKey = &.{},
-    clients: ClientAuth = .{},
+    clients: client_auth.ClientAuth = .{},
     certificates: Index = .{},
     /// Challenge certificates for ALPN `acme-tls/1` (RFC 8737).
     challenges: Index = .{},
@@ -203,23 +216,20 @@ pub const Table = struct {
         former: ?*const Table,
     ) error{ Invalid, OutOfMemory }!void {
         const memory = self.arena.allocator();
-        var reader = Reader{ .bytes = bytes };
-        if (try reader.word() != format_version) return error.Invalid;
-        const keys = try reader.texts(memory);
+        const table = try encoding.decode(Description, bytes, memory);
+        const keys = table.ticket_keys;
         if (keys.len == 0) return error.Invalid;
         const ticket_keys = try memory.alloc(TicketKey, keys.len);
         for (keys, ticket_keys) |text, *key| {
             key.* = TicketKey.read(text) orelse return error.Invalid;
         }
         self.ticket_keys = ticket_keys;
-        try self.clients.read(&reader, memory);
-        const previous: *const Index = if (former) |table|
-            &table.certificates
-        else
-            &.{};
-        try self.certificates.read(&reader, memory, previous);
-        try self.challenges.read(&reader, memory, if (former) |table| &table.challenges else &.{});
-        if (!reader.isAtEnd()) return error.Invalid;
+        try self.clients.load(table.clients, memory);
+        const none: *const Index = &.{};
+        const certificates = if (former) |known| &known.certificates else none;
+        try self.certificates.read(table.certificates, memory, certificates);
+        const challenges = if (former) |known| &known.challenges else none;
+        try self.challenges.read(table.challenges, memory, challenges);
     }
 };
 

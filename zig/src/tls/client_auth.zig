@@ -2,10 +2,12 @@
 
 const std = @import("std");
 const c = @import("c");
-const Reader = @import("../shared/binary_reader.zig").Reader;
 
 /// Whether client certificates are requested. The values are those that Python serializes.
-pub const Mode = enum(u32) { none, optional, required };
+pub const Mode = enum { none, optional, required };
+
+/// Whether clients must present a certificate, and the CAs that may have signed it.
+pub const Policy = struct { mode: Mode = .none, ca_pem: []const u8 = "" };
 
 pub const ClientAuth = struct {
     mode: Mode = .none,
@@ -16,14 +18,13 @@ pub const ClientAuth = struct {
     /// same policy.
     mark: [c.SSL_MAX_SID_CTX_LENGTH]u8 = @splat(0),
 
-    /// Deserialize the policy. The caller must call `deinit`, even after an error.
-    pub fn read(
+    /// Parse the CAs of a policy. The caller must call `deinit`, even after an error.
+    pub fn load(
         self: *ClientAuth,
-        reader: *Reader,
+        policy: Policy,
         memory: std.mem.Allocator,
     ) error{ Invalid, OutOfMemory }!void {
-        const mode = std.enums.fromInt(Mode, try reader.word()) orelse return error.Invalid;
-        const text = try reader.text();
+        const mode, const text = .{ policy.mode, policy.ca_pem };
         if (mode == .none) {
             return if (text.len > 0) error.Invalid;
         }

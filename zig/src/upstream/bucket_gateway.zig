@@ -12,6 +12,7 @@ const abi_types = @import("../shared/abi_types.zig");
 const http_headers = @import("../http/headers.zig");
 const content_type = @import("../http/caching/content_type.zig");
 const validation = @import("../http/caching/validation.zig");
+const encoding = @import("../encoding.zig");
 const s3 = @import("s3.zig");
 const Fetch = @import("fetch.zig").Fetch;
 const Headers = http_headers.Headers;
@@ -41,7 +42,7 @@ const response_headers = http_headers.staticNames(&.{
 pub const Settings = struct {
     is_enabled: std.atomic.Value(bool) = .init(false),
     mutex: Mutex = .{},
-    /// The members of `s3.Bucket`, in order and one per line.
+    /// An encoded `s3.Bucket`.
     text: []const u8 = "",
 
     pub fn deinit(self: *Settings) void {
@@ -60,12 +61,9 @@ pub const Settings = struct {
     fn read(self: *Settings, scratch: *Scratch) Error!s3.Bucket {
         self.mutex.lock();
         defer self.mutex.unlock();
-        var lines = std.mem.splitScalar(u8, try scratch.concat(&.{self.text}), '\n');
-        var bucket: s3.Bucket = undefined;
-        inline for (comptime std.enums.values(std.meta.FieldEnum(s3.Bucket))) |field| {
-            @field(bucket, @tagName(field)) = lines.next() orelse "";
-        }
-        return bucket;
+        const copy = try scratch.concat(&.{self.text});
+        // `nc_origin_use_bucket` has checked the encoding, and a bucket needs no more memory.
+        return encoding.decode(s3.Bucket, copy, scratch.fixed.allocator()) catch unreachable;
     }
 };
 

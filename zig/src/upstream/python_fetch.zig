@@ -15,7 +15,7 @@ const Outcome = @import("origin_set.zig").Outcome;
 
 /// Minimum bytes charged to the window per event, so that a trickling origin cannot flood the
 /// queue. Python uses the same value.
-const event_bytes_min = 64;
+pub const event_bytes_min = 64;
 
 pub fn execute(fetches: *Fetches, command: *Command) void {
     if (command.fetch_command == .begin) {

@@ -16,7 +16,7 @@ const interim_count_max = 16;
 const progress_count_max = 1024;
 const progress_bytes_max = 256;
 /// Each time that this much of a request body is sent, one more report is allowed.
-const upload_bytes_per_report = 1024;
+const body_bytes_per_report = 1024;
 
 pub const Error = response_parser.ParseError || error{OutOfMemory};
 
@@ -54,8 +54,8 @@ pub const ResponseReader = struct {
         self.memory.free(self.head.lines);
     }
 
-    pub fn allowProgressFor(self: *ResponseReader, uploaded_bytes: usize) void {
-        self.progress_count_allowed += 1 + uploaded_bytes / upload_bytes_per_report;
+    pub fn allowProgressFor(self: *ResponseReader, request_body_bytes: usize) void {
+        self.progress_count_allowed += 1 + request_body_bytes / body_bytes_per_report;
     }
 
     pub fn dropInterim(self: *ResponseReader) void {

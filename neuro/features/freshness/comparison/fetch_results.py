@@ -8,7 +8,8 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.fetch_report import FetchReport, Finding
+from neuro.abi import topics
+from neuro.abi.records import FetchReport, Finding
 from neuro.features.freshness.comparison.page_comparer import Fetch, PageTraits
 from neuro.features.freshness.stored_copies import remove_other_variants
 from neuro.util.key_parts import split_key
@@ -42,7 +43,7 @@ class FetchedObject(NamedTuple):
         """Whether the fetched content differs from the previous cached copy. It is `UNKNOWN` if
         they could not be compared.
         """
-        return Finding(self.report.finding)
+        return self.report.finding
 
 
 class FetchResults:
@@ -54,14 +55,14 @@ class FetchResults:
         self.listeners: list[Callable[[FetchedObject], None]] = []
         self._edge = edge
         self._comparer = comparer
-        edge.queries.register("staleness", self._receive)
+        edge.queries.register(topics.STALENESS, self._receive)
 
-    def _receive(self, query: Query) -> None:
+    def _receive(self, query: Query[FetchReport]) -> None:
         key = query.request.key
         if (site := self._edge.sites.find(split_key(key).authority)) is None:
             return
         with self._edge.access.cpu:
-            report = FetchReport.from_bytes(query.payload)
+            report = query.payload
             publish = partial(self._publish, site, key)
             self._comparer.submit(Fetch(site.rules.title, site.has_checks, key, report, publish))
 

@@ -18,6 +18,7 @@ from http import HTTPStatus
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from neuro.abi.records import FetchReport, Finding
 from neuro.edge.parsing.page_regions import (
     DIFFERENCES_MAX,
     NAME_LENGTH_MAX,
@@ -27,7 +28,6 @@ from neuro.edge.parsing.page_regions import (
 )
 from neuro.edge.parsing.parser import JOB_BYTES_MIN, QUEUE_BYTES_MAX, QUEUE_TIMEOUT_S
 from neuro.engine.cpu_budget import Level
-from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
 from neuro.features.freshness.comparison.volatile_regions import (

@@ -22,7 +22,8 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.abi.records import FetchOutcome
+from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache.key import primary_of
 from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.features.freshness.sending.budget import OriginBudget

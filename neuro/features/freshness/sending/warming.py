@@ -17,8 +17,9 @@ from http import HTTPStatus
 from math import ceil
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
+from neuro.abi.records import FetchOutcome
 from neuro.edge.browser_headers import NAVIGATION_HEADERS, add_user_agent
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.background_fetches import FetchResult
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.features.freshness.sending.sender import RETRY_S
 

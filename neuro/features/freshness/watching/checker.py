@@ -12,13 +12,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
 
+from neuro.abi.records import FetchOutcome, Finding
 from neuro.config.sites.recipe_detection import DRUPAL_SETTING, is_drupal
 from neuro.edge.browser_headers import BROWSER_HEADERS, add_user_agent
 from neuro.edge.parsing.page_regions import PAGE_BYTES_MAX
 from neuro.edge.parsing.sitemap_listing import SHOWN_LENGTH_MAX
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache.key import url_of
-from neuro.engine.fetch_report import Finding
 from neuro.engine.http.headers import Headers
 from neuro.errors import ObjectCorrupt
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step

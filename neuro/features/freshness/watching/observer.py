@@ -6,19 +6,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import topics
+from neuro.abi.constants import AccessFlag
+from neuro.abi.records import Finding, PageView
 from neuro.edge.browser_headers import HEADER_BYTES_MAX, find_selecting_headers, is_public_variant
 from neuro.edge.parsing.references import URL_LENGTH_MAX
-from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET, isolate_failure
 from neuro.engine.cache import Outcome as CacheOutcome
 from neuro.engine.cache.change_rates import DATA, PAGE, classify
-from neuro.engine.fetch_report import Finding
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
 from neuro.features.freshness.stored_copies import read_copy, read_digest
 from neuro.features.freshness.watching.checker import describe_fetch
-from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
@@ -61,9 +61,9 @@ class Observer:
         self._by_domain: dict[str, list[str]] = {}
         self._view_work = edge.access.add_budget(WorkBudget("checked_pages"))
         self._feed_work = edge.access.add_budget(WorkBudget("checked_feeds"))
-        edge.queries.register("hint", self._record_hint)
-        edge.queries.register("opened", self._record_opened)
-        edge.queries.register("first-view", self._record_first_view)
+        edge.queries.register(topics.HINT, self._record_hint)
+        edge.queries.register(topics.OPENED, self._record_opened)
+        edge.queries.register(topics.FIRST_VIEW, self._record_first_view)
         edge.access.subscribe(pick=self.record_accesses)
 
     def index_sites(self) -> None:
@@ -92,7 +92,7 @@ class Observer:
         views: list[int] = []
         others: list[int] = []
         for index, flags in enumerate(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
-            (views if flags & PAGE_VIEW_FLAG else others).append(index * RECORD_BYTES)
+            (views if flags & AccessFlag.PAGE_VIEW else others).append(index * RECORD_BYTES)
         for offsets, work in ((views, self._view_work), (others, self._feed_work)):
             sample = work.sample(len(offsets)) if offsets else range(0)
             for index in sample:
@@ -132,32 +132,31 @@ class Observer:
 
     def _record_access(self, block: bytes, offset: int, weight: int) -> None:
         _, _, client, _, handle, _, _, outcome, flags, _ = RECORD.unpack_from(block, offset)
-        if flags & COOKIE_FLAG or (copy := read_copy(self._slab, handle)) is None:
+        if flags & AccessFlag.COOKIE or (copy := read_copy(self._slab, handle)) is None:
             return
         title = self._edge.sites.find_title(split_key(copy.key).authority)
         if title in self._watched and len(copy.key) <= URL_LENGTH_MAX:
-            is_crawler = not flags & OPEN_FLAG
+            is_crawler = not flags & AccessFlag.OPEN
             is_stale = outcome == CacheOutcome.STALE
             variant = _describe_variant(copy.meta) if copy.kind == PAGE else b""
             self._report(title, View(copy.key, client, weight, is_crawler, variant, is_stale))
 
-    def _record_hint(self, query: Query) -> None:
+    def _record_hint(self, query: Query[None]) -> None:
         for title in self.list_related(query.request.authority):
             self._relay.report_hint(title)
 
-    def _record_opened(self, query: Query) -> None:
+    def _record_opened(self, query: Query[PageView]) -> None:
         key = query.request.key
         title = self._edge.sites.find_title(split_key(key).authority)
         if title in self._watched and len(key) <= URL_LENGTH_MAX:
-            [client] = PackedReader(query.payload).read_integers(1)
-            self._report(title, Opened(key, client))
+            self._report(title, Opened(key, query.payload.client_hash))
 
-    def _record_first_view(self, query: Query) -> None:
+    def _record_first_view(self, query: Query[PageView]) -> None:
         key = query.request.key
         title = self._edge.sites.find_title(split_key(key).authority)
         if title in self._watched and len(key) <= URL_LENGTH_MAX:
-            client, is_crawler = PackedReader(query.payload).read_integers(2)
-            self._report(title, View(key, client, is_crawler=bool(is_crawler), is_cached=False))
+            client, is_crawler = query.payload.client_hash, query.payload.is_crawler
+            self._report(title, View(key, client, is_crawler=is_crawler, is_cached=False))
 
 
 def _list_domains(host: str) -> list[str]:

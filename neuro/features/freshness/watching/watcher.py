@@ -18,9 +18,9 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from neuro.abi.records import FetchOutcome
 from neuro.config.sites.site_value_types import LOCAL_HOSTS
 from neuro.edge.browser_headers import BROWSER_HEADERS
-from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache.key import url_of
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.features.freshness.messages import (

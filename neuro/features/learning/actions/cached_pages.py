@@ -17,7 +17,7 @@ from http import HTTPStatus
 from json.encoder import encode_basestring_ascii
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.abi_constants import Encoded, encode
+from neuro.abi.records import Reference
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED
 from neuro.engine.cache.key import primary_of, to_reference
 from neuro.features.learning.sessions.object_reader import is_html, is_image
@@ -49,10 +49,8 @@ class CachedPage:
     """
     stored_key: bytes
     handle: int
-    entry: Encoded
-    """The page's cache identifiers and URL, encoded for the engine as a `Reference` of
-    zig/src/proxy/prediction/browser_prefetch.zig.
-    """
+    entry: Reference
+    """The page's cache identifiers and URL, by which the engine finds it."""
     digest: int
     """The length and the CRC-32C of the body in one number, which shows whether the content has
     changed. `digestOf` in the engine's browser_prefetch.zig computes the same value.
@@ -77,7 +75,7 @@ class CachedImage(NamedTuple):
     """
 
     key: bytes
-    entry: Encoded
+    entry: Reference
     is_hit: bool
 
 
@@ -144,7 +142,7 @@ class CachedPages:
                 return None
             primary.release()
             return CachedImage(
-                key, self._encode_entry(key, primary.handle, stored, ""), found.serves
+                key, self._make_reference(key, primary.handle, stored, ""), found.serves
             )
         finally:
             stored.release()
@@ -217,7 +215,7 @@ class CachedPages:
             primary_handle=primary_handle,
             stored_key=stored.key,
             handle=stored.handle,
-            entry=self._encode_entry(key, primary_handle, stored, reference),
+            entry=self._make_reference(key, primary_handle, stored, reference),
             digest=(stored.body_length or 0) << 32 | stored.body_crc32c,
             reference_bytes=len(reference) - len('""'),
             is_page=stored.status == HTTPStatus.OK and is_html(stored.headers),
@@ -228,9 +226,11 @@ class CachedPages:
         )
         return page
 
-    def _encode_entry(self, key: bytes, primary_handle: int, stored: Object, url: str) -> Encoded:
+    def _make_reference(
+        self, key: bytes, primary_handle: int, stored: Object, url: str
+    ) -> Reference:
         hashes = self._slab.hash(key)[0], self._slab.hash(stored.key)[0]
-        return Encoded(encode((*hashes, primary_handle, stored.handle, url)))
+        return Reference(*hashes, primary_handle, stored.handle, url)
 
 
 def _had_ttl(stored: Object) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.abi.records import FetchOutcome
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
 from neuro.engine.cache.key import OBJECT_PREFIX, primary_of
 from neuro.features.learning.actions.expiry import DueRefresh, ExpiryPolicy
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from neuro.edge.background_fetcher import BackgroundFetcher
+    from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cpu_budget import Load
     from neuro.engine.learned_values import LearnedValues
     from neuro.features.learning.actions.scheduler import PrefetchScheduler

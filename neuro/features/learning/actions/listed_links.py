@@ -14,12 +14,12 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi.constants import AccessFlag
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
-from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator
@@ -33,7 +33,7 @@ VIEWS_MAX: Final = 32
 """The number of page views whose links are ranked for prefetching in one round of the prediction
 loop. If there are more views, the oldest are dropped.
 """
-_VIEW_FLAGS: Final = PAGE_VIEW_FLAG | OPEN_FLAG
+_VIEW_FLAGS: Final = AccessFlag.PAGE_VIEW | AccessFlag.OPEN
 
 
 class ListedLinks:

@@ -21,15 +21,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote
 
 from neuro import native
+from neuro.abi import constants
+from neuro.abi.constants import AccessFlag
+from neuro.abi.records import ImageList, Link
 from neuro.edge.browser_headers import find_selecting_headers
-from neuro.engine.abi_constants import encode
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.rule_file import choose_validity
 from neuro.features.learning.actions.visitors import BUDGET_BYTES
-from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG
 from neuro.util.bounded_table import BoundedTable
 from neuro.util.key_parts import split_key
 
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.parsing.references import MainImage
     from neuro.edge.sites.site import Site
-    from neuro.engine.abi_constants import Encoded
     from neuro.engine.http.headers import Headers
     from neuro.engine.learned_values import LearnedValues
     from neuro.features.learning.actions.cached_pages import CachedPage, CachedPages
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from neuro.features.learning.predictor import Predictor
     from neuro.native import NextPages, Slab, Url
 
-PATH: Final = "/.neurocache/image"
+PATH: Final = constants.IMAGE_PRELOAD_PATH.decode()
 """The path prefix of the image URLs in `Link: rel=preload` headers, by which the engine recognizes
 a preload. It must equal `path` in the engine's image_preloads.zig.
 """
@@ -74,37 +74,7 @@ IMAGE_ACCEPT: Final = b"image/avif,image/webp,image/apng,image/svg+xml,image/*,*
 if no real request for that image has been seen.
 """
 
-_VIEW: Final = re.compile(re.escape(bytes([PAGE_VIEW_FLAG | OPEN_FLAG])))
-
-
-class Link(NamedTuple):
-    """A `Link` header that preloads the main image of a likely next page, with the cached page and
-    image files that it was derived from. The engine sends it only while those are unchanged.
-    """
-
-    page: Encoded
-    digest: int
-    """A checksum of the body of the likely next page whose image is preloaded. If that page
-    changes, the header is outdated, because it may have another main image.
-    """
-    images: list[Encoded]
-    value: str
-
-
-class ImageList(NamedTuple):
-    """The `Link` headers that the engine adds to one cached page, so that browsers preload the main
-    images of the likely next pages.
-    """
-
-    digest: int
-    """A checksum of the body of the page that gets the preload headers. If that page changes, the
-    headers are outdated, because it may have other links.
-    """
-    may_be_stale: bool
-    """Whether the likely next pages may be served stale, so that their images are worth preloading
-    even after the pages have expired.
-    """
-    links: list[Link]
+_VIEW: Final = re.compile(re.escape(bytes([AccessFlag.PAGE_VIEW | AccessFlag.OPEN])))
 
 
 class _View(NamedTuple):
@@ -270,8 +240,8 @@ class MainImages:
             known_images.append(image)
             if (link := self._make_link(page, image, view)) is not None:
                 links.append(link)
-        content = encode(ImageList(own.digest, view.may_be_stale, links)) if links else b""
-        self._learned.set_image_list(self._slab.hash(own.stored_key)[0], content)
+        images = ImageList(own.digest, view.may_be_stale, links)
+        self._learned.set_image_list(self._slab.hash(own.stored_key)[0], images)
 
     def _list_next_pages(self, view: _View, links: Links) -> list[tuple[Url, CachedPage]]:
         """Return the pages that are likeliest to follow a viewed page, of those that it links to

@@ -1,18 +1,17 @@
-"""The message that tells the engine which pages a browser should prefetch from a given page.
+"""Chooses how long the engine may reuse the list of pages to prefetch from a given page.
 
-The engine turns such a *rule file* into speculation rules, and may cache it for further visitors
-(zig/src/fetch/drivers/speculation_rules.zig).
+The engine turns such a list, a *rule file*, into speculation rules, and may cache it for further
+visitors (zig/src/fetch/drivers/speculation_rules.zig).
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-from neuro.engine.abi_constants import encode
+from neuro.abi.records import Validity
 from neuro.engine.cpu_budget import Level
 
 if TYPE_CHECKING:
-    from neuro.engine.abi_constants import Encoded
     from neuro.engine.cpu_budget import Load
 
 LOW_LOAD_LIFETIME_S: Final = 10
@@ -26,52 +25,6 @@ LOW_LOAD_USES_PER_VIEW: Final = 1 / 16
 computed again, per earlier view of the page. For example, the rules of a page with 160 views are
 served 10 times.
 """
-
-
-class Validity(NamedTuple):
-    """How long, how often and to whom the engine may serve a page's speculation rules from its
-    cache, instead of having them computed again. With the defaults, it must not reuse them.
-    """
-
-    lifetime_ms: int = 0
-    use_count: int = 0
-    is_for_first_views_only: bool = False
-    """Whether the cached speculation rules are only for visitors on their first page. The others
-    then get rules that are computed from the pages that they have viewed.
-    """
-
-
-class RuleFile(NamedTuple):
-    """The pages that a browser should prefetch from one page, as a reply to the engine's query.
-
-    The engine formats them as speculation rules. Each page is the `entry` of a `CachedPage`.
-    """
-
-    version: int
-    """A counter that rises whenever all cached speculation rules are discarded. The engine caches
-    only rules with the current value, so a reply that was in flight cannot restore old ones.
-    """
-    validity: Validity
-    may_be_stale: bool
-    """Whether the site may serve expired pages, so that the prefetch list stays valid after the TTL
-    of the pages that it names or was derived from.
-    """
-    selecting_names: bytes
-    """The names of the request headers that select among the site's cached variants (`Vary`),
-    separated by commas. The prefetch list applies only to browsers that send the same values.
-    """
-    sources: list[Encoded]
-    """The pages in whose HTML the links to prefetch were found. The prefetch list is outdated as
-    soon as one of them changes.
-    """
-    predicted: list[Encoded]
-    """The pages that the browser should prefetch at once, the likeliest first."""
-    linked: list[Encoded]
-    """The pages that the browser should prefetch when the pointer hovers over their link."""
-
-    def to_bytes(self) -> bytes:
-        """Encode this list of pages for a browser to prefetch, in the engine's message format."""
-        return encode(self)
 
 
 def choose_validity(load: Load, view_count: float) -> Validity:

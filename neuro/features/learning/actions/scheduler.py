@@ -18,8 +18,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.abi.records import FetchOutcome
 from neuro.edge.background_fetcher import STALE_HIT_S
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.admission import Admission, MovingMean, Outcomes
 from neuro.features.learning.actions.expiry import count_requests_min
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
     from neuro.edge.peers.service import PeerService
+    from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
     from neuro.engine.settings import PredictionSettings, PrefetchParameters

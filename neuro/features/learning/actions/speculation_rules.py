@@ -19,7 +19,6 @@ Source: HTML Standard section 7.6 (speculative loading).
 from __future__ import annotations
 
 import asyncio
-import struct
 import time
 from collections import deque
 from dataclasses import dataclass, field
@@ -27,9 +26,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.abi.records import RuleFile, RulesRequest, Validity
 from neuro.edge.background_fetcher import name_of
 from neuro.engine.cpu_budget import Level
-from neuro.features.learning.actions.rule_file import RuleFile, Validity, choose_validity
+from neuro.features.learning.actions.rule_file import choose_validity
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks
@@ -51,7 +51,6 @@ if TYPE_CHECKING:
     from neuro.features.learning.predictor import Predictor
     from neuro.native import NextPages, Url
 
-TOPIC: Final = "speculation-rules"
 PREDICTED_MAX: Final = 4
 """The number of likely next pages that are passed to the engine for a page. Of these, the engine
 advises the browser to prefetch the first 2 that are fresh and fit the visitor's download limit.
@@ -81,10 +80,7 @@ MODEL_WAIT_S: Final = 3.0
 must be less than the 5 s for which the engine waits for the reply.
 """
 
-_QUERY: Final = struct.Struct("=QQ")
-"""The start of the engine's query for a page's speculation rules: the hash of the client address,
-and the visitor's ID. The cache key of the page follows.
-"""
+type _Query = Query[RulesRequest, RuleFile]
 
 
 @dataclass(slots=True)
@@ -93,7 +89,7 @@ class _View:
     that has been collected so far to compute them.
     """
 
-    query: Query
+    query: _Query
     page: Url
     cached: CachedPage | None
     """The cached response that the visitor gets for the viewed page, or None if there is none."""
@@ -153,18 +149,18 @@ class SpeculationRules(Service):
         self._catch_up = catch_up
         self._may_serve_stale = may_serve_stale
         self._cached = cached
-        self._queries: deque[Query] = deque()
+        self._queries: deque[_Query] = deque()
         self._parsed: deque[_View] = deque()
         """The requests for speculation rules that have waited for their page's HTML to be parsed,
         and can now join the next batch.
         """
-        self._waiting: set[Query] = set()
+        self._waiting: set[_Query] = set()
         """The requests for speculation rules that wait until their page's HTML is parsed."""
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._waits_until_s = 0.0
 
-    def serve(self, query: Query) -> None:
+    def serve(self, query: _Query) -> None:
         """Queue the engine's query for which pages a browser should prefetch from a page.
 
         Queries that arrive together are processed as one batch. After shutdown, the reply is empty.
@@ -220,7 +216,7 @@ class SpeculationRules(Service):
                 return
             await asyncio.sleep(0)
 
-    def _reply_to_rest(self, queries: list[Query], views: list[_View]) -> None:
+    def _reply_to_rest(self, queries: list[_Query], views: list[_View]) -> None:
         """Send an empty prefetch list for each query of a batch that has had no reply, for example
         after an error. Queries that wait for their page to be parsed are left for a later batch.
         """
@@ -229,7 +225,7 @@ class SpeculationRules(Service):
         for query in batch - postponed:
             query.reply()  # This has no effect after another reply.
 
-    def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
+    def _prepare(self, queries: list[_Query], views: list[_View]) -> Iterator[None]:
         """Prepare a batch of requests for speculation rules for the prediction model.
 
         Adds a page view to `views` for each query that need not wait for the parser, and then
@@ -270,7 +266,7 @@ class SpeculationRules(Service):
 
     # ------------------------------------------------------------- one view
 
-    def _admit(self, query: Query) -> _View | None:
+    def _admit(self, query: _Query) -> _View | None:
         """Look up the page and the visitor's history for a request for speculation rules, and start
         parsing the page's HTML if its links are not known.
 
@@ -278,8 +274,8 @@ class SpeculationRules(Service):
         public or the load is too high.
         """
         predictor = self._predictor
-        client, visitor_id = _QUERY.unpack_from(query.payload)
-        key = query.payload[_QUERY.size :]
+        client, visitor_id = query.payload.client_hash, query.payload.visitor
+        key = query.payload.page_key
         now_s = self._clock.wall_ms() / 1_000
         page = predictor.objects.find(key)
         counted_site = page.site if page else predictor.loads.find_site(key)
@@ -375,7 +371,7 @@ class SpeculationRules(Service):
             predicted=[page.entry for page in predicted],
             linked=[page.entry for page in linked],
         )
-        view.query.reply(file.to_bytes())
+        view.query.reply(file)
 
     def _select_linked(self, view: _View, links: Links) -> list[CachedPage]:
         """Return the cached pages that a page links to, for the browser to prefetch on hover.

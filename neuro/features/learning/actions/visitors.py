@@ -23,9 +23,10 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro import native
+from neuro.abi import constants
+from neuro.abi.constants import ACCESS, AccessFlag
 from neuro.engine.access_log_feed import RECORD_BYTES, RECORD_FLAGS_OFFSET, RECORD_HASH_OFFSET
 from neuro.engine.cache.outcome import Outcome
-from neuro.telemetry.access_records import OPEN_FLAG, PAGE_VIEW_FLAG, SPECULATIVE_FLAG
 from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
@@ -35,11 +36,11 @@ if TYPE_CHECKING:
     from neuro.features.learning.status.prediction import Hints
     from neuro.native import UrlTable
 
-BUDGET_BYTES: Final = 1 << 20
+BUDGET_BYTES: Final = constants.PREFETCH_BUDGET_BYTES
 """How many bytes one visitor's browser may prefetch without using them: about 8 pages with their
 images. The limit is a token bucket, which refills in `BUDGET_REFILL_S`.
 """
-BUDGET_REFILL_S: Final = 600
+BUDGET_REFILL_S: Final = constants.PREFETCH_BUDGET_REFILL_S
 PREFETCH_TTL_US: Final = 300_000_000
 """How long Chromium keeps a prefetched page."""
 HISTORY_MAX: Final = 64
@@ -58,13 +59,26 @@ URL table may use. A visitor actually takes about 1 KiB.
 
 _US_PER_S: Final = 1_000_000
 _SESSION_GAP_US: Final = native.SESSION_GAP_S * _US_PER_S
-_RELEVANT_FLAGS: Final = re.compile(b"[%b]" % bytes([SPECULATIVE_FLAG, PAGE_VIEW_FLAG | OPEN_FLAG]))
+_RELEVANT_FLAGS: Final = re.compile(
+    b"[%b]" % bytes([AccessFlag.SPECULATIVE, AccessFlag.PAGE_VIEW | AccessFlag.OPEN])
+)
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _ADDRESS_SHIFT: Final = 32
 """A visitor's ID and the hash of the visitor's IP address have the same upper 32 bits. Shifting
 either by this amount gives a key for the address.
 """
-_RECORD: Final = struct.Struct("=QQQQQQIHBBQ")
+_RECORD: Final = ACCESS.select(
+    "time_us",
+    "hash",
+    "client_hash",
+    "body_bytes",
+    "object",
+    "duration_us",
+    "status",
+    "outcome",
+    "flags",
+    "serial",
+)
 _HASH: Final = struct.Struct("=Q")
 
 
@@ -165,7 +179,7 @@ class Visitors:
         for match in _RELEVANT_FLAGS.finditer(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
             start = match.start() * RECORD_BYTES
             record = _Record._make(_RECORD.unpack_from(block, start))
-            if record.flags != SPECULATIVE_FLAG:
+            if record.flags != AccessFlag.SPECULATIVE:
                 self._record_ordinary_view(record)
             elif record.status == HTTPStatus.TEMPORARY_REDIRECT:
                 self._record_image(record)
@@ -287,7 +301,9 @@ class Visitors:
         if rules.time_us - prefetch.time_us > PREFETCH_TTL_US:
             return None
         view = _RECORD.pack(
-            *prefetch._replace(time_us=rules.time_us, visitor_id=rules.client, flags=OPEN_FLAG)
+            *prefetch._replace(
+                time_us=rules.time_us, visitor_id=rules.client, flags=AccessFlag.OPEN
+            )
         )
         # A browser discards its prefetches when it leaves a page. A prefetch from before the
         # visitor's last view was thus at best used in another tab, and is not refunded.

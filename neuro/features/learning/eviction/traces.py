@@ -7,26 +7,17 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 import numpy as np
 
 from neuro import native
+from neuro.abi import constants
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-REQUEST: Final[np.dtype[np.void]] = np.dtype(
-    [
-        ("hash", "u8"),
-        ("bytes", "u8"),
-        ("wall_s", "u4"),
-        ("lifetime_s", "u4"),
-        ("fetch_time_us", "u4"),
-        ("kind", "u2"),
-        ("client", "u2"),
-    ]
-)
+REQUEST: Final[np.dtype[np.void]] = np.dtype(constants.CACHE_REQUEST.describe_dtype())
 """The NumPy type of one request in a trace for the cache simulator. Its layout must match
 `nc_cache_request` in zig/include/neurocache.h.
 """
-IS_PAGE: Final = 1
-HAS_QUERY: Final = 2
+IS_PAGE: Final = constants.RequestKindFlag.IS_PAGE
+HAS_QUERY: Final = constants.RequestKindFlag.HAS_QUERY
 """`IS_PAGE` and `HAS_QUERY` are the bits of the field `kind` in a simulated request: whether the
 object is a page, and whether its URL has a query string.
 """

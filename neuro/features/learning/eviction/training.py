@@ -14,6 +14,7 @@ import numpy as np
 import torch
 
 from neuro import native
+from neuro.abi import constants
 from neuro.features.learning.ppo import ppo
 
 if TYPE_CHECKING:
@@ -24,9 +25,9 @@ if TYPE_CHECKING:
 
     from neuro.features.learning.eviction.traces import Scenario
 
-FEATURE_COUNT: Final = 16
-HIDDEN_COUNT: Final = 32
-ACTION_COUNT: Final = 5
+FEATURE_COUNT: Final = constants.EVICTION_FEATURE_COUNT
+HIDDEN_COUNT: Final = constants.EVICTION_HIDDEN_COUNT
+ACTION_COUNT: Final = constants.EVICTION_ACTION_COUNT
 """These three are the numbers of inputs, hidden units and actions of the network that decides
 eviction. They must match zig/src/eviction/actor.zig.
 """
@@ -38,9 +39,7 @@ The engine must review the object at the end of each period, which takes CPU tim
 penalty, many short periods would be as cheap as one long one.
 """
 _STEPS_PER_REQUEST_MAX: Final = 6
-_STEP: Final[np.dtype[np.void]] = np.dtype(
-    [("features", "f4", FEATURE_COUNT), ("reward", "f4"), ("action", "u4"), ("next", "i4")]
-)
+_STEP: Final[np.dtype[np.void]] = np.dtype(constants.SIMULATOR_STEP.describe_dtype())
 """The NumPy type of one eviction decision that the cache simulator records for training. Its layout
 must match `nc_simulator_step` in zig/include/neurocache.h.
 """

@@ -17,12 +17,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from neuro import native
+from neuro.abi import calls
+from neuro.abi.records import BudgetCandidate, FetchReport, Finding, StalePermission
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import EntryMeta, Outcome
 from neuro.engine.cache.change_rates import RECORDS_MAX, CachedCopy, classify, read_content_type
 from neuro.engine.cache.key import SITE_PREFIXES, primary_of
-from neuro.engine.fetch_report import FetchReport, Finding
 from neuro.engine.work_budget import WorkBudget
 from neuro.features.learning.stale.budget import (
     PROJECTED_ONE_IN,
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from neuro.edge.sites.site_table import SiteTable
     from neuro.edge.sites.stale_rules import StaleRules
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
-    from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.queries import Query
     from neuro.features.learning.ppo.agent import OnlineAgent
@@ -216,9 +215,9 @@ class StaleRegistry:
             "budgets": rows[:SHOWN_MAX],
         }
 
-    def decide(self, query: Query, *, may_wait: bool = True) -> None:
+    def decide(self, query: Query[bytes, StalePermission], *, may_wait: bool = True) -> None:
         """Reply to the engine's query whether an expired object may be served without waiting for
-        the origin, and take a token if so. An empty reply means that it may not.
+        the origin, and take a token if so. A reply without a value means that it may not.
 
         Args:
             may_wait: Whether to request tokens from the peers first if this node has none.
@@ -237,7 +236,7 @@ class StaleRegistry:
                 # If the result of the revalidation came in a later batch, the object could have
                 # expired again by then, and the token would not be refunded.
                 may_batch = budget.has_spare_tokens and not is_short_lived
-                query.reply(b"spare" if may_batch else b"scarce")
+                query.reply(StalePermission.SPARE if may_batch else StalePermission.SCARCE)
             elif may_wait:
                 self.pool.request_tokens(budget, partial(self.decide, query, may_wait=False))
             else:
@@ -295,7 +294,7 @@ class SiteStaleness:
         registry: StaleRegistry,
         title: str,
         rules: StaleRules,
-        policy: SharedCachePolicy,
+        rules_digest: bytes,
         *,
         should_project: bool,
     ) -> None:
@@ -306,7 +305,7 @@ class SiteStaleness:
                 such limit. This is true if prediction is enabled.
         """
         self._registry = registry
-        self._policy = policy
+        self._rules_digest = rules_digest
         self._rules = rules
         self.is_active = any(limit for _, limit in rules.limits)
         self._budgets: list[StalenessBudget | None] = [None] * len(rules.limits)
@@ -401,7 +400,7 @@ class SiteStaleness:
         return pinned.expires - arrived_s <= _SHORT_TTL_S
 
     def _is_eligible(self, pinned: Object) -> bool:
-        stored = (
+        stored = BudgetCandidate(
             pinned.status,
             pinned.flags,
             pinned.born,
@@ -409,8 +408,7 @@ class SiteStaleness:
             pinned.headers,
             pinned.meta,
         )
-        digest = self._policy.rules_digest
-        return bool(native.call_caching_rule("is_eligible_for_staleness_budget", stored, digest))
+        return calls.is_eligible_for_staleness_budget(stored, self._rules_digest)
 
     def _find_pending(self, key: bytes, born_s: int) -> _PendingStale | None:
         pending = self._registry.pending_stale.get(hash(key))

@@ -7,7 +7,6 @@ for each language. Checks send no validators.
 from __future__ import annotations
 
 import asyncio
-import struct
 from collections import defaultdict
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache
@@ -15,14 +14,15 @@ from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.abi import topics
+from neuro.abi.constants import AccessFlag
+from neuro.abi.records import ExpiryDecision, FetchOutcome, FetchReport, Finding
 from neuro.engine.access_log_feed import RECORD
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache import EntryMeta, Outcome
 from neuro.engine.cache.http_messages import VARIANTS
 from neuro.engine.cache.key import primary_of, variant_key
-from neuro.engine.checked_pages import CheckedList, Decision, hash_variant
-from neuro.engine.fetch_report import FetchReport, Finding
-from neuro.telemetry.access_records import OPEN_FLAG
+from neuro.engine.checked_pages import CheckedList, hash_variant
 from neuro.util.key_parts import split_key
 from tests.features.freshness.engine_model import Copy, Waiters, decide, is_outdated
 from tests.features.freshness.sim.origin import FILES, TRANSLATION, Response, Url
@@ -231,7 +231,7 @@ class Engine:
             response = await self._fetch_once(key)
             self._waiters[self._find_site_id(key)].end(key)
         if (current := self._slab.objects.get(key)) is not None:
-            flags = 0 if is_crawler else OPEN_FLAG
+            flags = 0 if is_crawler else AccessFlag.OPEN
             self._node.record_access(
                 RECORD.pack(0, b"", client, 0, current.handle, 0, 0, outcome, flags, 0)
             )
@@ -248,12 +248,14 @@ class Engine:
         has_stale_period = self._world.scenario.cache_control == "stale-while-revalidate"
         is_in_stale_period = has_stale_period and self._world.wall_s() < stored.expires + DAY_S
         if is_in_stale_period and not self._is_outdated(stored):
-            decision = Decision.SERVE
-        if decision == Decision.WAIT_IF_FEW:
+            decision = ExpiryDecision.SERVE
+        if decision == ExpiryDecision.WAIT_IF_FEW:
             return not self._waiters[site_id].try_begin(stored.key, now_s)
         # The worst case of a staleness budget serves every expired response.
         has_budget = self._world.scenario.has_staleness_budget and self._node.is_running
-        is_served = decision == Decision.SERVE or (decision == Decision.BUDGET and has_budget)
+        is_served = decision == ExpiryDecision.SERVE or (
+            decision == ExpiryDecision.BUDGET and has_budget
+        )
         if is_served:
             self._node.spawn(self._fetch_once(stored.key))
         return is_served
@@ -389,10 +391,7 @@ class Engine:
             header_lines=b"",
             body=old.body if is_compared else b"",
         )
-        numbers, texts = report[:-4], report[-4:]
-        payload = struct.pack(f"<{len(numbers)}Q", *numbers)
-        payload += b"".join(len(text).to_bytes(4, "little") + text for text in texts)
-        self._node.notify("staleness", primary_of(key), payload)
+        self._node.notify(topics.STALENESS, primary_of(key), report)
 
     # --------------------------------------------------- background requests
 

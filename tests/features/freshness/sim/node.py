@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
+from neuro.abi.records import Finding
 from neuro.cluster.coordination.member_calls import HEARTBEAT_TIMEOUT_S, CallFailed
 from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.parsing import worker
@@ -16,7 +17,6 @@ from neuro.engine.cache.change_rates import CachedCopy, ChangeRates, classify
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, make_replacement_actor
 from neuro.engine.cpu_budget import Level, Load
-from neuro.engine.fetch_report import Finding
 from neuro.engine.settings import BackgroundLimits
 from neuro.features.freshness.comparison.fetch_results import FetchResults
 from neuro.features.freshness.comparison.page_comparer import PageComparer
@@ -31,6 +31,7 @@ from tests.features.freshness.sim.scenario import REQUESTS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
 
+    from neuro.abi.encoding import Topic
     from neuro.cluster.coordination.member_calls import Procedure
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SiteChecks
@@ -106,7 +107,7 @@ class Node:
         """The other nodes that this one takes to be alive."""
         self.route_listeners: list[Callable[[], None]] = []
         self.calls = self
-        self._handlers: dict[str, Callable[[Any], Any]] = {}
+        self._handlers: dict[Topic[Any, Any] | str, Callable[[Any], Any]] = {}
         self._access_readers: list[Callable[[bytes], object]] = []
         self._purge_listeners: list[Any] = []
         self._outbox: dict[tuple[bytes, int], None] = {}
@@ -233,7 +234,7 @@ class Node:
 
     # ------------------------------------------------- the engine's messages
 
-    def notify(self, topic: str, key: bytes, payload: bytes = b"") -> None:
+    def notify[Payload](self, topic: Topic[Payload, None], key: bytes, payload: Payload) -> None:
         if self.is_running:
             request = SimpleNamespace(key=key, authority=HOST.encode())
             self._handlers[topic](SimpleNamespace(request=request, payload=payload))

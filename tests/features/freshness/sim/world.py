@@ -12,6 +12,8 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.abi import topics
+from neuro.abi.records import PageView
 from tests.features.freshness.sim.checkers import Checkers
 from tests.features.freshness.sim.disk import replace_file
 from tests.features.freshness.sim.loop import Loop
@@ -184,8 +186,8 @@ class World:
     def write(self, node: Node) -> None:
         """Send a write request with a session, which the origin accepts."""
         self.checkers.promise.writes_s.append(self.loop.time())
-        node.notify("hint", BASE.encode())
+        node.notify(topics.HINT, BASE.encode(), None)
 
     def open_page(self, node: Node, path: str, client: int) -> None:
         """Request a page with a session."""
-        node.notify("opened", (BASE + path).encode(), client.to_bytes(8, "little"))
+        node.notify(topics.OPENED, (BASE + path).encode(), PageView(client))

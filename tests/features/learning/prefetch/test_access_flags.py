@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import socket
-import struct
-from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import given
@@ -19,13 +18,17 @@ from neuro._core.engine import (
     Engine,
 )
 from neuro._core.slab import ANY_COOKIE, AUTHORIZED_OK, Slab
+from neuro.abi.constants import ACCESS
 from neuro.native import Navigation
 from tests.engine.engine_driver import WAIT_S, EngineDriver, listen_settings
 from tests.support.ports import needs_ipv6
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 OPEN, COOKIE, ABORTED = 8, 16, 128  # NC_ACCESS_* of neurocache.h
 BROWSER = "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
-RECORD = struct.Struct("=QQQQQQIHBBQ")
+RECORD = ACCESS.select(*ACCESS.fields)
 
 
 @pytest.fixture

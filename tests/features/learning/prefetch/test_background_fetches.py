@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.abi.records import FetchOutcome
+from neuro.engine.background_fetches import FetchResult
 from neuro.engine.http.dates import format_date
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import PredictionSettings, PrefetchParameters

@@ -5,24 +5,22 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi.constants import AccessFlag
+from neuro.abi.records import ImageList, Validity
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Level, Load
 from neuro.engine.learned_values import LearnedValues
 from neuro.features.learning import pipeline
 from neuro.features.learning.actions import main_images, visitors
-from neuro.features.learning.actions.rule_file import Validity
-from neuro.telemetry.access_records import OPEN_FLAG
 from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser
 from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import GENEROUS, expire, set_load
-from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import read_site, reload_site
 from tests.support.waiting import DEADLINE_S
 
@@ -30,6 +28,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     import httpx
+
+    from tests.support.scripted_origin import ScriptedOrigin
 
 PREFIX = main_images.PATH
 DOCUMENT = {"Sec-Fetch-Dest": "document"}
@@ -124,7 +124,7 @@ async def test_removal_of_obsolete_lists_spares_a_cached_page(edge: Edge) -> Non
     """Each call checks 32 of the engine's 16,384 slots, so these calls check all of them twice."""
     learned = LearnedValues(edge.service.engine)
     for _ in range(1_024):
-        learned.set_image_list(1, b"")
+        learned.set_image_list(1, ImageList(digest=0, may_be_stale=False, links=[]))
     assert await list_links(edge) == [LINK]
 
 
@@ -266,7 +266,7 @@ async def test_preload_is_charged_and_is_neither_learned_nor_a_view(edge: Edge) 
         return len(flags) >= 2
 
     await poll_until(has_both_downloads)
-    assert flags == [0, OPEN_FLAG]
+    assert flags == [0, AccessFlag.OPEN]
 
 
 @pytest.mark.slow
@@ -298,7 +298,7 @@ async def test_each_node_of_a_cluster_names_an_image_once_it_has_a_copy(
         start_edge,
         origin.url,
         prediction=GENEROUS,
-        rules=replace(PATIENT, learned_bytes_max=LEARNED_BYTES_MAX),
+        rules=PATIENT._replace(learned_bytes_max=LEARNED_BYTES_MAX),
         own_options={node: {"rules": read_site(SITE)} for node in (1, 2, 3)},
     ) as cluster:
         for node in (1, 2, 3):

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
-from dataclasses import replace
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -20,15 +18,19 @@ from neuro.features.learning.actions.owner_relay import ITEMS_MAX, PASS_TO_OWNER
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import PATIENT, PeerCluster, run_cluster
 from tests.support.prefetch import AGENT, OWN, request_many
-from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import DEADLINE_S, wait_for
+
+if TYPE_CHECKING:
+    import contextlib
+
+    from tests.support.scripted_origin import ScriptedOrigin
 
 HOUR = b"Cache-Control: max-age=3600"
 KEY = b"http://site.test/"
 
 
 def run_pair(origin: ScriptedOrigin) -> contextlib.AbstractAsyncContextManager[PeerCluster]:
-    rules = replace(PATIENT, copy_bytes_max=0, learned_bytes_max=LEARNED_BYTES_MAX)
+    rules = PATIENT._replace(copy_bytes_max=0, learned_bytes_max=LEARNED_BYTES_MAX)
     return run_cluster(run_edge, origin.url, count=2, rules=rules, prediction=PredictionSettings())
 
 

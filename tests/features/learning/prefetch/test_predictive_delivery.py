@@ -7,10 +7,8 @@ import itertools
 import json
 import re
 import time
-from collections.abc import AsyncIterator
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import pytest
@@ -23,8 +21,13 @@ from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.parsing import parse_page
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
-from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import read_site, reload_site
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from tests.support.scripted_origin import ScriptedOrigin
 
 HTML = b"Content-Type: text/html"
 CACHED = b"Cache-Control: max-age=600"
@@ -137,7 +140,7 @@ async def test_each_node_of_a_cluster_declines_an_uncached_prefetch(
         start_edge,
         origin.url,
         prediction=GENEROUS,
-        rules=replace(PATIENT, learned_bytes_max=LEARNED_BYTES_MAX),
+        rules=PATIENT._replace(learned_bytes_max=LEARNED_BYTES_MAX),
         own_options={node: {"rules": read_site(SITE)} for node in (1, 2, 3)},
     ) as cluster:
         for node in (1, 2, 3):

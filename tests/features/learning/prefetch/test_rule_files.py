@@ -7,21 +7,22 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.engine.abi_constants import Control
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Level, Load
 from neuro.features.learning import pipeline
 from neuro.features.learning.actions.visitors import BUDGET_BYTES
 from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser, view
+from tests.support import abi
 from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.prefetch import GENEROUS, set_load
-from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import read_site
 from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
+
+    from tests.support.scripted_origin import ScriptedOrigin
 
 RULES_OF_A = "/.neurocache/next/%2Fa"
 SPECULATIVE = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
@@ -77,10 +78,10 @@ async def test_saturated_engine_offers_no_rules_until_it_has_time(edge: Edge) ->
 
     cpu = edge.service.access.cpu
     assert await has_header()
-    edge.service.engine.control(Control.SET_SATURATED, number=3_600_000)
+    abi.set_saturated(edge.service.engine, 3_600_000)
     assert not await has_header() and await list_named(edge, 61) == {}
     await wait_for(lambda: cpu.is_saturated)
-    edge.service.engine.control(Control.SET_SATURATED, number=0)
+    abi.set_saturated(edge.service.engine, 0)
     assert await has_header() and await list_named(edge, 62)
     await wait_for(lambda: not cpu.is_saturated)
 

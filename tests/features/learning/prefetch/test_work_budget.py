@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 from random import Random
+from typing import TYPE_CHECKING
 
 import pytest
 
 from neuro import native
+from neuro.abi import topics
 from neuro.config.sites.rules import StaleRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine import work_budget
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.work_budget import WorkBudget
-from tests.support.edge import StartEdge
 from tests.support.manual_clock import ManualClock
 from tests.support.prefetch import GENEROUS, request_many
-from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import wait_for
+
+if TYPE_CHECKING:
+    from tests.support.edge import StartEdge
+    from tests.support.scripted_origin import ScriptedOrigin
 
 OPEN = 8
 SPREAD = 0x9E37_79B9_7F4A_7C15
@@ -80,7 +84,7 @@ async def test_batched_reports_arrive_after_the_last_client_has_left(
     reported = []
     async with start_edge(origin.url, rules=site, prediction=GENEROUS) as edge:
         queries = edge.service.queries
-        queries.register("staleness", lambda query: reported.append(query.request.target))
+        queries.register(topics.STALENESS, lambda query: reported.append(query.request.target))
         for target in targets:
             origin.gives(target, b"page", *headers)
         for client in range(32):

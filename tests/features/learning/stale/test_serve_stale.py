@@ -10,11 +10,12 @@ from unittest import mock
 
 import pytest
 
+from neuro.abi import topics
+from neuro.abi.records import FetchReport, StalePermission
 from neuro.cli.ctl.policy_report import describe
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine import cpu_budget
-from neuro.engine.fetch_report import FetchReport
 from neuro.engine.http.dates import format_date
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from tests.features.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget
@@ -22,13 +23,14 @@ from tests.support.edge import Edge, run_edge
 from tests.support.explain import explain
 from tests.support.peer_cluster import run_cluster
 from tests.support.prefetch import request_many
-from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import site
 from tests.support.waiting import DEADLINE_S, wait_for
 from tests.telemetry.samples import POLICY
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 ONE_IN = 10
 REVALIDATIONS = 40
@@ -130,7 +132,7 @@ async def test_charges_are_settled_although_a_flood_of_misses_is_only_sampled(
     async with trusting(origin) as edge:
         await edge.get(b"/a")
         started_s = time.monotonic()
-        with mock.patch.object(FetchReport, "from_bytes", wraps=FetchReport.from_bytes) as reports:
+        with mock.patch("neuro.abi.readers.FetchReport", wraps=FetchReport) as reports:
             await request_many(edge, "127.0.6.6", targets, 1)
             await settle(edge)
         assert reports.call_count <= 513 + 10 * (time.monotonic() - started_s)
@@ -192,7 +194,7 @@ async def test_client_goes_to_the_origin_if_python_does_not_reply(
 ) -> None:
     monkeypatch.undo()  # This test needs the real timeout.
     async with trusting(origin) as edge:
-        edge.service.queries.register("serve-stale", lambda _: None)
+        edge.service.queries.register(topics.SERVE_STALE, lambda _: None)
         assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status
 
 
@@ -276,7 +278,7 @@ async def test_object_that_arrives_expired_is_settled_before_its_next_stale_hit(
         query.request.key = query.payload
         await fill_budget(edge, origin, 40 * ONE_IN)
         edge.service.learning.stale_budget.decide(query)
-        query.reply.assert_called_once_with(b"scarce")
+        query.reply.assert_called_once_with(StalePermission.SCARCE)
 
 
 async def test_copy_that_is_gone_is_not_served_again(origin: ScriptedOrigin) -> None:

@@ -5,13 +5,14 @@
 //! origin. Sampling sends no request, and a failure only loses the sample.
 
 const std = @import("std");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const http_headers = @import("../../http/headers.zig");
 const lookup = @import("../lookup.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const request_rules = @import("../../rules/origin/request_rules.zig");
 const response_sample = @import("../learning/response_sample.zig");
 const sharing = @import("../../http/caching/sharing.zig");
+const topics = @import("../messages/topics.zig");
 const Decision = @import("../../rules/rule_table.zig").Decision;
 const Input = @import("../state/input.zig").Input;
 const Lines = @import("../../http/response_parser.zig").Lines;
@@ -154,8 +155,8 @@ fn reportCookie(input: *const Input, set_cookie: []const u8) void {
     const pair = std.mem.sliceTo(set_cookie, ';');
     const name, _ = std.mem.cutScalar(u8, pair, '=') orelse return;
     const limits = message_budgets.originCookie(Wyhash.hash(hashSite(input), name));
-    if (!control_plane.admit(input, &limits)) return;
+    if (!python.admit(input, &limits)) return;
     const is_http_only = std.ascii.findIgnoreCase(set_cookie[pair.len..], "httponly") != null;
-    const numbers = [_]u64{@intFromBool(is_http_only)};
-    control_plane.notifyPacked(input, .immediate, "origin-cookie", &numbers, &.{name});
+    const cookie = topics.OriginCookie{ .name = name, .is_http_only = is_http_only };
+    python.notify(input, .immediate, .{ .origin_cookie = cookie });
 }

@@ -5,7 +5,7 @@
 //! Each starts with the ID of the command. neuro/engine/background_fetches.py joins them.
 
 const std = @import("std");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const memory_account = @import("../../memory_account.zig");
 const report = @import("../report.zig");
 const Error = @import("../state/error.zig").Error;
@@ -14,8 +14,8 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// The largest response body that the engine downloads for Python. A sitemap with the maximum
-/// number of URLs has about 6 MiB without compression. Mirrored in background_fetches.py.
-const body_bytes_max = 16 << 20;
+/// number of URLs has about 6 MiB without compression.
+pub const body_bytes_max = 16 << 20;
 const body_timeout_ms = 30_000;
 
 /// Send Python the part of a downloaded response that has arrived since the last call. This runs
@@ -40,6 +40,6 @@ pub fn advance(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
 
 fn trySend(miss: *const Miss, bytes: []const u8) bool {
     const id: u64 = miss.background.result_event.?.event.serial;
-    return control_plane.isResponsive(&miss.input) and
-        control_plane.send(&miss.input, "download", 0, &.{ std.mem.asBytes(&id), bytes });
+    return python.isResponsive(&miss.input) and
+        python.send(&miss.input, 0, .{ .download = .{ .fetch_id = id, .bytes = bytes } });
 }

@@ -11,7 +11,7 @@ const browser_prefetch = @import("../../proxy/prediction/browser_prefetch.zig");
 const image_preloads = @import("../../proxy/prediction/image_preloads.zig");
 const request_logging = @import("../../proxy/request_logging.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const failure = @import("../failure.zig");
 const lookup = @import("../lookup.zig");
 const origin_request = @import("../origin_request.zig");
@@ -55,7 +55,7 @@ pub fn serve(miss: *Miss, scratch: *Scratch) Error!void {
         return failure.reject(miss, scratch, .prefetch_declined);
     }
     if (miss.stage.routing.has_delayed) return redirect(miss, exchange, scratch, size_bytes);
-    if (!control_plane.admit(input, &message_budgets.image_preloads)) {
+    if (!python.admit(input, &message_budgets.image_preloads)) {
         return failure.reject(miss, scratch, .prefetch_declined);
     }
     miss.stage.routing.has_delayed = true;

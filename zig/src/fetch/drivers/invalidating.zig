@@ -6,7 +6,7 @@
 
 const caching_invalidation = @import("../../http/caching/invalidation.zig");
 const classification = @import("../../http/classification.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const invalidation = @import("../storing/invalidation.zig");
 const memory_account = @import("../../memory_account.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
@@ -57,8 +57,8 @@ fn purgeAnnouncedPaths(miss: *Miss, scratch: *Scratch, response: Headers) Error!
     if (!classification.isNonError(miss.fetch.?.reading.head.status)) return;
     const paths = try response.combined(scratch, "x-cache-invalidate") orelse return;
     if (paths.len == 0) return;
-    if (!control_plane.admit(input, &message_budgets.announcedPaths(input.owner()))) return;
-    try miss.sendQuery("announced-paths", paths, purge_timeout_ms, onReply);
+    if (!python.admit(input, &message_budgets.announcedPaths(input.owner()))) return;
+    try miss.sendQuery(.{ .announced_paths = paths }, purge_timeout_ms, onReply);
 }
 
 /// Whether the response to a write request is held back until the cached responses that it has
@@ -90,10 +90,10 @@ const Task = struct {
         const miss = self.miss;
         miss.enter(if (miss.peer.source == null) .fetching else .peering);
         // The origin has already acted, so the client gets its response even after a disk error.
-        self.result catch control_plane.notify(
+        self.result catch python.notify(
             &miss.input,
-            "invalidation-failed",
-            "the journal could not be synced",
+            .immediate,
+            .{ .invalidation_failed = "the journal could not be synced" },
         );
         phases.advance(miss);
     }

@@ -8,7 +8,7 @@ const upstream_fetch = @import("../../upstream/fetch.zig");
 const background = @import("../background.zig");
 const client_response = @import("../client_response.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const failure = @import("../failure.zig");
 const long_lived = @import("../long_lived.zig");
 const origin_request = @import("../origin_request.zig");
@@ -46,8 +46,8 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     }
     if (peers_request.findDirectoryTimeoutMs(&miss.peer, &miss.input, &miss.cache)) |timeout_ms| {
         const is_warming = miss.background.kind == .peer_copy;
-        if (is_warming or control_plane.admit(&miss.input, &message_budgets.directory)) {
-            return miss.sendQuery("directory", "", timeout_ms, sendToFirst);
+        if (is_warming or python.admit(&miss.input, &message_budgets.directory)) {
+            return miss.sendQuery(.directory, timeout_ms, sendToFirst);
         }
     }
     try sendToFirst(miss, scratch, null);
@@ -94,7 +94,7 @@ fn mayResend(previous: ?*const Fetch) bool {
 fn sendToFirst(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!void {
     try peers_request.chooseSources(&miss.peer, &miss.input, &miss.cache, &miss.slices, listing, .{
         .is_warming = miss.background.kind == .peer_copy,
-        .is_body_streamed = miss.upload.inlineBody() == null,
+        .is_body_streamed = miss.request_body.inlineBody() == null,
     });
     try sendToNext(miss, scratch);
 }
@@ -106,7 +106,7 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
         return origin_request.send(miss, scratch);
     };
     state.name = try input.keep(try scratch.print("peer-{d}", .{state.source.?.node}));
-    state.is_body_streamed = miss.upload.inlineBody() == null;
+    state.is_body_streamed = miss.request_body.inlineBody() == null;
 
     const method = if (state.source.?.operation == .relay) input.request.method else "GET";
     const fetch =
@@ -122,7 +122,7 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
         method,
         trace_line,
     ));
-    try fetch.write(miss.upload.inlineBody() orelse "");
+    try fetch.write(miss.request_body.inlineBody() orelse "");
     origin_request.start(miss, fetch, method, false);
     fetch.setAlarm(findTimeLeftMs(miss, fetch));
 }
@@ -186,7 +186,7 @@ fn fail(miss: *Miss, scratch: *Scratch, detail: []const u8) Error!void {
 /// Discard another node's response, and send the request to the next peer or to the origin. If a
 /// part of a streamed request body has already been consumed, respond with an error instead.
 fn tryNext(miss: *Miss, scratch: *Scratch) Error!void {
-    if (miss.peer.is_body_streamed and miss.upload.state != .connecting) {
+    if (miss.peer.is_body_streamed and miss.request_body.state != .connecting) {
         return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
     }
     if (miss.slices.transfer) |transfer| transfer.uses_owner = false;

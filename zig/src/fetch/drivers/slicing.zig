@@ -11,7 +11,7 @@ const report = @import("../report.zig");
 const slices = @import("../slices/slices.zig");
 const slices_file = @import("../slices/file.zig");
 const client_limit = @import("../client_limit.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const peers_request = @import("../peers/request.zig");
 const peers_response = @import("../peers/response.zig");
 const peering = @import("peering.zig");
@@ -178,7 +178,7 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
 /// a single download of a large file from evicting everything else.
 fn findBudgetBytes(input: *const Input) u64 {
     if (peers_request.isOwner(input)) return findOwnerBudgetBytes(input);
-    return input.snapshot.settings.policy.object_bytes_max;
+    return input.options().cache.object_bytes_max;
 }
 
 /// Return how many bytes of newly fetched slices one response may add to the cache of a file's
@@ -186,7 +186,7 @@ fn findBudgetBytes(input: *const Input) u64 {
 /// limits, up to half of its cache. Other nodes call this too, and assume that the owner's cache is
 /// as large as their own.
 fn findOwnerBudgetBytes(input: *const Input) u64 {
-    const own_bytes: u64 = input.snapshot.settings.policy.object_bytes_max;
+    const own_bytes: u64 = input.options().cache.object_bytes_max;
     const all_bytes = own_bytes *| peers_request.countNearNodes(input);
     return @max(own_bytes, @min(all_bytes, input.loop().slab.arena.bytes.len / 2));
 }
@@ -354,7 +354,7 @@ pub fn onFailure(miss: *Miss, transfer: *Transfer, reason: Reason) bool {
 /// Python, so that the client does not mistake a partial body for a complete one.
 fn abort(miss: *Miss, transfer: *const Transfer, detail: []const u8) void {
     const is_incomplete = transfer.isReading() or transfer.head != null;
-    if (is_incomplete) control_plane.notify(&miss.input, "slices-interrupted", detail);
+    if (is_incomplete) python.notify(&miss.input, .immediate, .{ .slices_interrupted = detail });
     miss.finish();
     if (is_incomplete) miss.abortResponse();
 }

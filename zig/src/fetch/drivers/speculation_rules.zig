@@ -15,14 +15,14 @@
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
-const binary_reader = @import("../../shared/binary_reader.zig");
 const http_headers = @import("../../http/headers.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const sensitive_urls = @import("../../rules/sensitive_urls.zig");
 const browser_prefetch = @import("../../proxy/prediction/browser_prefetch.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const failure = @import("../failure.zig");
+const topics = @import("../messages/topics.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../state/error.zig").Error;
 const Exchange = @import("../../proxy/exchange.zig").Exchange;
@@ -30,12 +30,13 @@ const Header = http_headers.Header;
 const Headers = http_headers.Headers;
 const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
+const RuleFile = topics.RuleFile;
 const Reference = browser_prefetch.Reference;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
 const reply_timeout_ms = 5_000;
-/// The most predicted pages that a browser is instructed to prefetch immediately. It mirrors
+/// The most predicted pages that a browser is instructed to prefetch immediately. It must equal
 /// `SENT_PAGES_MAX` in _core/navigation.pyi.
 const predicted_pages_max = 2;
 
@@ -44,21 +45,6 @@ pub const empty_rules = failure.Synthetic{
     .reason = .speculation_rules,
     .text = browser_prefetch.empty_rules.content.body,
     .media_type = browser_prefetch.empty_rules.content.media_type,
-};
-
-/// The pages that a browser may prefetch from one page, as Python has computed them, and how long
-/// the engine may reuse that list. `RuleFile` in neuro/features/learning/actions/rule_file.py
-/// documents the fields.
-const RuleFile = struct {
-    version: u64,
-    lifetime_ms: u64,
-    use_count: u64,
-    is_for_first_views_only: bool,
-    may_be_stale: bool,
-    selecting_names: []const u8,
-    sources: []const Reference,
-    predicted: []const Reference,
-    linked: []const Reference,
 };
 
 /// Respond to a browser's request for a page's speculation rules, which list the pages to prefetch.
@@ -78,13 +64,15 @@ pub fn serve(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     if (cause != .prerender) markRecord(input, exchange, page_key);
     if (cause == .activation) return failure.send(miss, scratch, empty_rules);
     if (try findCachedFile(input, scratch, headers, page_key)) |file| {
-        if (is_first_view or !file.is_for_first_views_only) return send(miss, scratch, file);
+        const is_for_all = !file.validity.is_for_first_views_only;
+        if (is_first_view or is_for_all) return send(miss, scratch, file);
     }
-    const visitor = browser_prefetch.identifyVisitor(exchange);
-    const ids = std.mem.toBytes([_]u64{ exchange.client.hash, visitor });
-    const payload = try scratch.concat(&.{ &ids, page_key });
     const id = input.context.nextId();
-    const is_sent = control_plane.queryRoutine(input, "speculation-rules", id, payload);
+    const is_sent = python.queryRoutine(input, id, .{ .speculation_rules = .{
+        .client_hash = exchange.client.hash,
+        .visitor = browser_prefetch.identifyVisitor(exchange),
+        .page_key = page_key,
+    } });
     try miss.awaitReply(id, if (is_sent) reply_timeout_ms else 0, onReply);
 }
 
@@ -118,7 +106,7 @@ fn admit(input: *const Input) bool {
     const snapshot = input.snapshot;
     return !input.loop().isSaturated() and
         browser_prefetch.mayLoadAhead(&snapshot.request, snapshot.site) and
-        control_plane.admit(input, &message_budgets.speculationRules(@intFromPtr(snapshot.site)));
+        python.admit(input, &message_budgets.speculationRules(@intFromPtr(snapshot.site)));
 }
 
 /// Return the cache key of the page whose speculation rules are requested. The page's path is
@@ -150,13 +138,12 @@ fn markRecord(input: *const Input, exchange: *Exchange, page_key: []const u8) vo
 fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     const content = reply orelse "";
     const file = decode(scratch, content) orelse return send(miss, scratch, null);
-    if (file.use_count > 0) try store(&miss.input, scratch, &file, content);
+    if (file.validity.use_count > 0) try store(&miss.input, scratch, &file, content);
     try send(miss, scratch, file);
 }
 
 fn decode(scratch: *Scratch, content: []const u8) ?RuleFile {
-    var reader = binary_reader.Reader{ .bytes = content };
-    return reader.value(RuleFile, scratch.fixed.allocator()) catch null;
+    return topics.readReply(.speculation_rules, content, scratch.fixed.allocator());
 }
 
 // ---------------------------------------------------------------- the cache of files
@@ -180,7 +167,10 @@ fn store(input: *const Input, scratch: *Scratch, file: *const RuleFile, content:
     files.put(
         try hashVariant(input, scratch, headers, page_key, file.selecting_names),
         file.version,
-        .{ .until_ms = loop.now_ms + file.lifetime_ms, .use_count = file.use_count },
+        .{
+            .until_ms = loop.now_ms + file.validity.lifetime_ms,
+            .use_count = file.validity.use_count,
+        },
         try scratch.concat(&.{ std.mem.asBytes(&digest), content }),
         loop.now_ms,
     );

@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const caching_digest = @import("../../http/caching/digest.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const memory_account = @import("../../memory_account.zig");
 const upstream_fetch = @import("../../upstream/fetch.zig");
 const Encoder = @import("../../compression/encoder.zig").Encoder;
@@ -123,7 +123,7 @@ pub const BodyFilter = struct {
     pub fn isIntact(self: *const BodyFilter, input: *const Input, fetch: *const Fetch) bool {
         if (self.verifier) |verifier| {
             if (!verifier.matches()) {
-                control_plane.notify(input, "digest-mismatch", @tagName(verifier.hash));
+                python.notify(input, .immediate, .{ .digest_mismatch = @tagName(verifier.hash) });
                 return false;
             }
         }

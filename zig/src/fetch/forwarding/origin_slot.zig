@@ -1,7 +1,7 @@
 //! A miss's slot at an origin, which is its permission to use one of the origin's limited
 //! connections, or its place in Python's queue for such a slot. fetch/admission.zig acquires it.
 
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const request_events = @import("../../proxy/request_events.zig");
 const Blob = @import("../../proxy/request_events.zig").Blob;
 const Input = @import("../state/input.zig").Input;
@@ -36,7 +36,7 @@ pub const Admission = struct {
                 requestSynchronization(input, self.origin);
             }
         }
-        if (self.release_message) |message| control_plane.post(input, message);
+        if (self.release_message) |message| python.post(input, message);
         self.release_message = null;
     }
 };

@@ -1,5 +1,5 @@
 //! The buffered part of a request body, and how the body is framed on its way to an origin or a
-//! peer. fetch/upload.zig receives and sends it.
+//! peer. fetch/body_forwarding.zig receives and sends it.
 
 const std = @import("std");
 const classification = @import("../../http/classification.zig");
@@ -10,7 +10,7 @@ const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Spill = @import("../../upstream/spill.zig").Spill;
 
-pub const Upload = struct {
+pub const BodyTransfer = struct {
     state: enum {
         buffering,
         /// Buffering has ended. The request body waits until the request headers have been sent to
@@ -36,13 +36,13 @@ pub const Upload = struct {
     /// wait for the client, the disk or the origin's 100 Continue.
     waiting_since_ms: ?u64 = null,
     /// How long the origin has waited for the client to send the current 128 KiB of the request
-    /// body (`slow_client_bytes` in upload.zig), excluding the current wait. This detects slow
-    /// clients.
+    /// body (`slow_client_bytes` in body_forwarding.zig), excluding the current wait. This detects
+    /// slow clients.
     waited_ms: u64 = 0,
 
     /// Discard the buffered part of the request body, and ignore any bytes that still arrive.
     /// Further calls do nothing.
-    pub fn deinit(self: *Upload) void {
+    pub fn deinit(self: *BodyTransfer) void {
         memory_account.freeList(&self.memory);
         if (self.spill) |spill| spill.close();
         self.* = .{ .state = .done };
@@ -50,13 +50,13 @@ pub const Upload = struct {
 
     /// Return the request body if all of it is in memory, so that it is sent together with the
     /// request headers. Returns null if it must be streamed.
-    pub fn inlineBody(self: *const Upload) ?[]const u8 {
+    pub fn inlineBody(self: *const BodyTransfer) ?[]const u8 {
         return if (self.state == .done) self.memory.items else null;
     }
 
     /// Return how many milliseconds the transfer of the request body has been waiting, for example
     /// for the client. If it was not waiting, the wait begins now, and the result is 0.
-    pub fn wait(self: *Upload, now_ms: u64) u64 {
+    pub fn wait(self: *BodyTransfer, now_ms: u64) u64 {
         self.waiting_since_ms = self.waiting_since_ms orelse now_ms;
         return now_ms - self.waiting_since_ms.?;
     }

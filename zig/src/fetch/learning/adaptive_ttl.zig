@@ -11,7 +11,7 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 /// The number of hits on a cached object since the Unix time `since_ms`. Python publishes it
 /// shortly before the object expires. `expires_s` is the object's expiry at that time, so that a
 /// count from before a later revalidation can be recognized and ignored.
-const HitCount = extern struct { expires_s: u64, hits: u64, since_ms: u64 };
+pub const HitCount = extern struct { expires_s: u64, hits: u64, since_ms: u64 };
 
 /// Return how many requests per second the stale response that this miss replaces has received, as
 /// the input to an adaptive TTL. Returns 0 if the rate is unknown, if the site has no adaptive

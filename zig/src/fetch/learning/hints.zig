@@ -16,10 +16,11 @@
 const std = @import("std");
 const classification = @import("../../http/classification.zig");
 const content_type = @import("../../http/caching/content_type.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const prefetch_training_flags = @import("../../proxy/prediction/prefetch_training_flags.zig");
+const topics = @import("../messages/topics.zig");
 const Address = @import("../../net/remote_address.zig").Address;
 const Input = @import("../state/input.zig").Input;
 const Lines = @import("../../http/response_parser.zig").Lines;
@@ -33,30 +34,28 @@ pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
     if (input.is_background or input.isForPeer() or !hasSession(input)) return;
     const request = &input.snapshot.request;
     if (isHint(request, status) and
-        control_plane.admit(input, &message_budgets.hints(input.owner())))
+        python.admit(input, &message_budgets.hints(input.owner())))
     {
-        control_plane.notify(input, "hint", "");
+        python.notify(input, .immediate, .hint);
     }
     if (input.snapshot.settings.has_checks and isPage(request, status, header_lines) and
-        control_plane.admit(input, &message_budgets.openedPages(input.owner())))
+        python.admit(input, &message_budgets.openedPages(input.owner())))
     {
-        notifyOfPage(input, "opened", "");
+        notifyOfPage(input, .{ .opened = .{ .client_hash = hashClient(input) } });
     }
 }
 
 /// Notify Python that an anonymous visitor has viewed a public page that is not cached yet, because
 /// only the next request will store it (drivers/reducing.zig). Python normally learns of views from
 /// cached copies. This view still shows under which host name and directory visitors use the site.
-///
-/// The payload is a hash of the client's address, followed by 1 for a crawler or else 0.
 pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u8) void {
     const request = &input.snapshot.request;
     if (!input.snapshot.settings.has_checks or input.request.message.isPersonal()) return;
     if (status != 200 or !isPage(request, status, header_lines)) return;
-    if (!control_plane.admit(input, &message_budgets.firstViews(input.owner()))) return;
+    if (!python.admit(input, &message_budgets.firstViews(input.owner()))) return;
     const is_crawler = prefetch_training_flags.classifyClient(request) == .bot;
-    const flag = std.mem.toBytes(std.mem.nativeToLittle(u64, @intFromBool(is_crawler)));
-    notifyOfPage(input, "first-view", &flag);
+    const view = topics.PageView{ .client_hash = hashClient(input), .is_crawler = is_crawler };
+    notifyOfPage(input, .{ .first_view = view });
 }
 
 /// Whether a request seems to come from a logged-in user: it has credentials, a session cookie, or
@@ -109,15 +108,11 @@ fn isForSubresource(request: *const Request) bool {
 }
 
 /// Send Python a notification about a view of a page. The message has the cache key that a normal
-/// visit to the page would have. Its payload is a hash of the client's address, followed by `more`.
-fn notifyOfPage(input: *const Input, comptime topic: []const u8, more: []const u8) void {
-    if (!control_plane.isResponsive(input)) return;
+/// visit to the page would have.
+fn notifyOfPage(input: *const Input, notification: topics.Message) void {
+    if (!python.isResponsive(input)) return;
     const slab = input.loop().slab;
-    const event = &input.event.event;
-    const client = Address{ .family = event.client_family, .bytes = event.client_address };
-    const payload = std.mem.toBytes(std.mem.nativeToLittle(u64, client.hash(slab)));
-    const message =
-        control_plane.createMessage(input, topic, 0, &.{ &payload, more }) orelse return;
+    const message = python.createMessage(input, 0, notification) orelse return;
     // Cookies select a variant and are not part of the primary key. The key can therefore differ
     // from that of a normal visit only by the suffix that marks requests from scripts and
     // prefetches.
@@ -125,5 +120,11 @@ fn notifyOfPage(input: *const Input, comptime topic: []const u8, more: []const u
     const hash = slab.hashKey(key);
     message.event.key_length = @intCast(key.len);
     message.event.hash = .{ hash.lo, hash.hi };
-    control_plane.post(input, message);
+    python.post(input, message);
+}
+
+fn hashClient(input: *const Input) u64 {
+    const event = &input.event.event;
+    const client = Address{ .family = event.client_family, .bytes = event.client_address };
+    return client.hash(input.loop().slab);
 }

@@ -8,7 +8,7 @@
 
 const std = @import("std");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const decoder = @import("../../compression/decoder.zig");
 const memory_account = @import("../../memory_account.zig");
 const Coding = @import("../../compression/encoder.zig").Coding;
@@ -83,10 +83,17 @@ pub const ResponseSample = struct {
         self.is_sent = true;
         self.deinit();
         const credentials = input.findCauses(.bypass, &.{});
-        control_plane.notifyPacked(input, .routine, "advice-sample", &.{
-            self.weight, fetch.first_byte_us, status,
-            hash,        self.baseline,       self.baseline_born_s,
-        }, &.{ self.reason.code(), credentials.text(), lines });
+        python.notify(input, .routine, .{ .advice_sample = .{
+            .weight = self.weight,
+            .first_byte_us = fetch.first_byte_us,
+            .status = status,
+            .body_hash = hash,
+            .baseline_hash = self.baseline,
+            .baseline_born_s = self.baseline_born_s,
+            .reason = self.reason.code(),
+            .credentials = credentials.text(),
+            .header_lines = lines,
+        } });
     }
 
     /// Return a hash of a cached object's decoded body. Returns `no_hash` if the body is empty or

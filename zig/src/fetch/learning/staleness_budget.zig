@@ -26,8 +26,9 @@ const object_layout = @import("../../arena/object_layout.zig");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const prefetch_training_flags = @import("../../proxy/prediction/prefetch_training_flags.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const classification = @import("../../http/classification.zig");
+const topics = @import("../messages/topics.zig");
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Headers = @import("../../http/headers.zig").Headers;
@@ -37,25 +38,12 @@ const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Shared = @import("../../shared/shared_state.zig").Shared;
 const Slab = @import("../../slab/slab.zig").Slab;
+const Finding = topics.Finding;
 
 /// The largest old body of a changed page that is sent to Python, which checks whether the change
-/// matters. For a larger page, any difference in the bytes counts as a change. Mirrored in
-/// neuro/edge/parsing/page_regions.py.
-const compared_bytes_max = 1 << 20;
+/// matters. For a larger page, any difference in the bytes counts as a change.
+pub const compared_bytes_max = 1 << 20;
 const urgent_period_ms = 2000;
-
-/// The replies with which Python allows the engine to serve an expired response. Any other reply to
-/// the query `serve-stale` means that the client must wait for the origin. Each permission costs a
-/// token of the site's staleness budget, which is refunded if the content proves unchanged.
-const Reply = enum {
-    /// Serve the expired response. The site's allowance for doing so has many tokens left, so the
-    /// result of the revalidation can be reported later, in a batch.
-    spare,
-    /// Serve the expired response, and report the result of its revalidation at once. The site's
-    /// allowance for stale responses has few tokens left, and gets this one back if nothing has
-    /// changed.
-    scarce,
-};
 
 /// How to handle a request that has found an expired response in the cache: make the client wait
 /// for a revalidation, query Python for permission to serve the response, or serve it at once.
@@ -74,7 +62,7 @@ pub const State = struct {
     queried: ?struct { handle: u64, born_s: u32 } = null,
     /// Python's permission to serve the expired response. It is null if Python has declined or has
     /// not replied, so that the client must wait for the origin.
-    reply: ?Reply = null,
+    reply: ?topics.StalePermission = null,
     /// The ID of the site, if this client waits for the origin because the cached page predates a
     /// change of that site. Only a few clients per site wait like this at a time, and further ones
     /// get the old copy. The ID is needed to release this client's place.
@@ -108,10 +96,6 @@ const Previous = struct {
     body_bytes: u64 = 0,
     body_crc32c: u32 = 0,
 };
-
-/// Whether a fetch has found the origin's content to be the same as the cached response that it
-/// revalidates. Mirrored in neuro/features/learning/stale/serve_stale.py.
-const Finding = enum { unknown, unchanged, changed };
 
 // ---------------------------------------------------------------- eligibility
 
@@ -184,7 +168,7 @@ fn coversRequest(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
     if (request.isPersonal()) return false;
     if ((try cache_control.ofRequest(scratch, request.headers)).is_empty) return true;
     const settings = input.snapshot.settings;
-    return settings.has_checks and !settings.policy.respects_request_directives and
+    return settings.has_checks and !settings.policy.options.cache.request_directives and
         prefetch_training_flags.classifyClient(&input.snapshot.request) == .bot;
 }
 
@@ -231,7 +215,7 @@ pub fn decide(
     if (!try canRevalidateInBackground(input, cache, scratch)) return .revalidate;
     if (decideOnChecked(state, input, object)) |action| return action;
     if (!input.snapshot.settings.has_staleness_budget) return .revalidate;
-    if (!control_plane.admit(input, &message_budgets.stale_queries)) return .revalidate;
+    if (!python.admit(input, &message_budgets.stale_queries)) return .revalidate;
     loop.shared.learned.stale_queries.add(handle);
     state.queried = .{ .handle = handle, .born_s = object.born() };
     return .query;
@@ -297,10 +281,10 @@ fn isFromOrigin(freshness_source: []const u8) bool {
     return false;
 }
 
-/// Record Python's reply to the query whether an expired response may be served. `reply` is the
-/// name of a `Reply` if it may, and otherwise empty.
-pub fn recordReply(state: *State, input: *const Input, reply: []const u8) void {
-    state.reply = std.meta.stringToEnum(Reply, reply);
+/// Record Python's reply to the query whether an expired response may be served. `reply` is null
+/// if it may not.
+pub fn recordReply(state: *State, input: *const Input, reply: ?topics.StalePermission) void {
+    state.reply = reply;
     if (state.reply == null or state.reply == .scarce) suspendBatching(input);
 }
 
@@ -338,7 +322,7 @@ pub fn canRevalidateInBackground(
 ) Scratch.Error!bool {
     cache.may_collapse = true;
     try cache.setCollapseKey(input, scratch);
-    return cache.may_collapse and input.snapshot.settings.background_slots.load(.monotonic) > 0;
+    return cache.may_collapse and input.snapshot.settings.background_slots.hasFree();
 }
 
 // ---------------------------------------------------------------- learning
@@ -358,7 +342,7 @@ pub fn beginFetch(
     state.weight = if (settings.has_staleness_budget or settings.has_checks)
         1
     else
-        control_plane.sample(
+        python.sample(
             input,
             &input.context.unreported.staleness,
             &message_budgets.stale_projections,
@@ -449,23 +433,6 @@ fn sendReport(state: *const State, ending: Ending) void {
         return retain(ending.input, current orelse return);
     }
     const previous = state.previous orelse Previous{};
-    const numbers = [_]u64{
-        @backingInt(finding),
-        ending.input.loop().now_us,
-        weight,
-        @intFromBool(state.has_waited),
-        if (has_head) ending.fetch.?.first_byte_us else 0,
-        if (current) |object| slab.handleOf(object) else 0,
-        @intFromBool(ending.is_from_peer),
-        @intFromBool(ending.input.isAnonymous()),
-        @intFromBool(ending.is_check),
-        @intFromBool(previous.is_covered),
-        @intFromBool(previous.is_purged),
-        previous.handle,
-        previous.born_s,
-        previous.expires_s,
-        previous.body_bytes,
-    };
     // Python needs two results at once: a change, which affects its next decisions, and the refund
     // of a token when few are left.
     if (is_used and finding == .changed) suspendBatching(ending.input);
@@ -476,9 +443,28 @@ fn sendReport(state: *const State, ending: Ending) void {
     const body = if (is_used and is_page and finding == .changed) copyPage(ending) else null;
     defer if (body) |bytes| ending.input.loop().memory.allocator().free(bytes);
     const headers = if (body != null) ending.cache.stale.?.headers() else "";
-    const texts = [_][]const u8{ previous.key, previous.content_type, headers, body orelse "" };
-    const priority: control_plane.Priority = if (is_urgent) .immediate else .learning;
-    control_plane.notifyPacked(ending.input, priority, "staleness", &numbers, &texts);
+    const priority: python.Priority = if (is_urgent) .immediate else .learning;
+    python.notify(ending.input, priority, .{ .staleness = .{
+        .finding = finding,
+        .ended_us = ending.input.loop().now_us,
+        .weight = weight,
+        .has_waited = state.has_waited,
+        .first_byte_us = if (has_head) ending.fetch.?.first_byte_us else 0,
+        .handle = if (current) |object| slab.handleOf(object) else 0,
+        .is_from_peer = ending.is_from_peer,
+        .is_background = ending.input.isAnonymous(),
+        .is_check = ending.is_check,
+        .is_covered = previous.is_covered,
+        .is_purged = previous.is_purged,
+        .previous_handle = previous.handle,
+        .born_s = previous.born_s,
+        .expires_s = previous.expires_s,
+        .size_bytes = previous.body_bytes,
+        .key = previous.key,
+        .content_type = previous.content_type,
+        .header_lines = headers,
+        .body = body orelse "",
+    } });
 }
 
 /// Mark a cached response as still useful after its TTL. Eviction normally removes expired
@@ -496,12 +482,12 @@ fn sampleResult(ending: Ending, finding: Finding, is_page: bool) u32 {
     const unreported = &input.context.unreported;
     const has_checks = input.snapshot.settings.has_checks;
     if (has_checks and finding == .changed) {
-        return if (control_plane.admit(input, &message_budgets.changes)) 1 else 0;
+        return if (python.admit(input, &message_budgets.changes)) 1 else 0;
     }
     if (has_checks and is_page) {
-        return control_plane.sample(input, &unreported.page_results, &message_budgets.page_results);
+        return python.sample(input, &unreported.page_results, &message_budgets.page_results);
     }
-    return control_plane.sample(input, &unreported.stale_results, &message_budgets.stale_results);
+    return python.sample(input, &unreported.stale_results, &message_budgets.stale_results);
 }
 
 /// Return a copy of the old body of a page that has changed, so that Python can compare it with the
@@ -514,7 +500,7 @@ fn copyPage(ending: Ending) ?[]u8 {
     {
         return null;
     }
-    if (!ending.is_check and !control_plane.admit(ending.input, &message_budgets.comparisons)) {
+    if (!ending.is_check and !python.admit(ending.input, &message_budgets.comparisons)) {
         return null;
     }
     return body_disk_reads.copyBody(loop.slab, stale, loop.memory.allocator());

@@ -7,7 +7,7 @@
 
 const std = @import("std");
 const rate_limit = @import("../../rules/rate_limit.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const cache_groups = @import("../storing/cache_groups.zig");
 const caching_invalidation = @import("../../http/caching/invalidation.zig");
 const writes = @import("writes.zig");
@@ -98,10 +98,10 @@ fn report(input: *const Input, url: []const u8, was_cached: bool) void {
     };
     const node_budget: Budget = if (was_cached) .cached else .uncached;
     if (limiter.take(&.{ Budget.client.limitFor(url), node_budget.limitFor(url) }) == 0) {
-        if (control_plane.send(input, "invalidate", 0, &.{url})) {
+        if (python.send(input, 0, .{ .invalidate = url })) {
             recent.store(hash +% batch, .seq_cst);
         }
     } else if (limiter.take(&.{warning_limit}) == 0) {
-        control_plane.notify(input, "invalidation-skipped", "");
+        python.notify(input, .immediate, .invalidation_skipped);
     }
 }

@@ -13,7 +13,6 @@
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
-const binary_reader = @import("../../shared/binary_reader.zig");
 const cluster = @import("../../shared/cluster.zig");
 const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
@@ -25,9 +24,10 @@ const slices = @import("../slices/slices.zig");
 const response = @import("response.zig");
 const peers_sources = @import("sources.zig");
 const writes = @import("writes.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const request_body = @import("../forwarding/request_body.zig");
 const request_headers = @import("../forwarding/request_headers.zig");
+const topics = @import("../messages/topics.zig");
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Cause = @import("../../http/proxying/failure_cause.zig").Cause;
 const Error = @import("../state/error.zig").Error;
@@ -123,7 +123,7 @@ pub fn chooseFallbacks(
 pub fn routeOf(input: *const Input) *const cluster.Route {
     return input.loop().cluster.findRoute(
         input.route().origin_set,
-        input.snapshot.settings.is_cluster_wide,
+        input.options().peer_scope == .cluster,
     );
 }
 
@@ -197,10 +197,9 @@ pub fn chooseSources(
     const loop = input.loop();
     const route = routeOf(input);
     const is_warming = options.is_warming;
-    var reader = binary_reader.Reader{
-        .bytes = try input.arena.allocator().dupe(u8, listing orelse ""),
-    };
-    self.listing = reader.value(peers_sources.Listing, input.arena.allocator()) catch .{};
+    const memory = input.arena.allocator();
+    const reply = try memory.dupe(u8, listing orelse "");
+    self.listing = topics.readReply(.directory, reply, memory) orelse .{};
     self.sources = if (!isShareable(self, input, cache)) .{} else .choose(&.{
         .key = input.primaryKey(),
         .own = loop.cluster.own,
@@ -429,7 +428,7 @@ pub fn recordFailure(
     }
     input.loop().shared.cluster.count(.sent_failed, 1);
     const node = self.source.?.node;
-    control_plane.notifyPacked(input, .immediate, "peer-failed", &.{node}, &.{detail});
+    python.notify(input, .immediate, .{ .peer_failed = .{ .node = node, .detail = detail } });
 }
 
 /// End the current request to a peer, if there is one, and reset its state. A body that broke after

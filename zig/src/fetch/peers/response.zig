@@ -28,7 +28,7 @@ const cache_entry = @import("../storing/cache_entry.zig");
 const request = @import("request.zig");
 const sources = @import("sources.zig");
 const writes = @import("writes.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
@@ -294,14 +294,17 @@ fn accept(self: *request.State, input: *const Input, fetch: *Fetch, peer_now_s: 
         fetch.body_timeout_ms = request.findSiteTimeoutMs(input, "between_bytes_ms");
     }
     const unreported = &input.context.unreported.peer_responses;
-    if (control_plane.sample(input, unreported, &message_budgets.peer_responses) == 0) return;
-    control_plane.notifyPacked(
-        input,
-        .immediate,
-        "peer-response",
-        &.{ self.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
-        &self.progress.rejection,
-    );
+    if (python.sample(input, unreported, &message_budgets.peer_responses) == 0) return;
+    const reason, const causes, const lines = self.progress.rejection;
+    python.notify(input, .immediate, .{ .peer_response = .{
+        .node = self.source.?.node,
+        .status = fetch.reading.head.status,
+        .own_now_s = loop.wall_s,
+        .peer_now_s = peer_now_s,
+        .rejection = reason,
+        .request_causes = causes,
+        .header_lines = lines,
+    } });
 }
 
 // ---------------------------------------------------------------- responses for one client
@@ -511,7 +514,7 @@ fn chooseHandling(
     const is_repeated = cache.stale != null or
         cache.hasWaiters() or
         input.request.message.headers.has("if-modified-since");
-    const bytes_max = input.snapshot.settings.policy.object_bytes_max;
+    const bytes_max = input.options().cache.object_bytes_max;
     return loop.cluster.rules.decide(.{
         .size_bytes = size_bytes,
         .rating = self.rating orelse .ordinary,

@@ -17,15 +17,7 @@ const fallbacks_max = 2;
 
 pub const Source = struct { node: NodeId, operation: Operation };
 
-/// What the cluster's directory of cached objects knows about one key: which nodes have a copy, and
-/// its size, expiry and hash. neuro/edge/peers/service.py sends it.
-pub const Listing = struct {
-    /// The peers that have a fresh copy.
-    holders: []const NodeId = &.{},
-    size_bytes: u64 = 0,
-    expires_s: u64 = 0,
-    sha256: []const u8 = "",
-};
+pub const Listing = @import("../messages/topics.zig").Listing;
 
 pub const Input = struct {
     key: []const u8,

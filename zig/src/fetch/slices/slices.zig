@@ -149,7 +149,7 @@ pub fn plan(
     // An image is converted as a whole.
     if (input.is_image) return;
     const headers = input.request.message.headers;
-    const slice_bytes = snapshot.settings.slice_bytes;
+    const slice_bytes = snapshot.settings.policy.options.cache.slice_bytes;
     const selecting_names = if (stale != null) vary_names else snapshot.site.key.selecting_names;
     self.is_allowed = slice_bytes > 0 and cache.may_collapse and cache.forward != .bypass and
         input.restart_count < restarts_max and
@@ -267,15 +267,18 @@ pub fn interpret(
     const content = findContent(self, input, origin, fetch, response) orelse return;
     const is_complete = content.span.length == content.total_bytes;
     const version = Version.of(response.evaluated, content.total_bytes, input.loop().wall_s);
+    // The permissive profile combines ranges without the strong validator that RFC 9110 section
+    // 15.3.7.3 requires.
     const is_sliceable = self.is_allowed and
-        (version.is_strong or (settings.combines_without_validator and !is_complete));
-    if (is_sliceable and !(is_complete and content.total_bytes <= settings.slice_bytes)) {
+        (version.is_strong or (settings.policy.isPermissive() and !is_complete));
+    const limits = &input.options().cache;
+    if (is_sliceable and !(is_complete and content.total_bytes <= limits.slice_bytes)) {
         try beginManifest(self, input, cache, scratch, content, .{
             .version = version,
             .slice_bytes = chooseSliceBytes(input, content),
             .source = if (origin.attempts) |*attempts| attempts.index else 0,
         });
-    } else if (!is_complete or content.total_bytes > settings.policy.object_bytes_max) {
+    } else if (!is_complete or content.total_bytes > limits.object_bytes_max) {
         return;
     }
     self.content = content;
@@ -303,7 +306,7 @@ pub fn interpretCopy(
     }
     try beginManifest(self, input, cache, scratch, content, .{
         .version = version,
-        .slice_bytes = if (is_sliced) meta.slice_bytes else input.snapshot.settings.slice_bytes,
+        .slice_bytes = if (is_sliced) meta.slice_bytes else input.options().cache.slice_bytes,
         .source = slices_file.sourceOf(meta.slice_nonce),
     });
     self.content = content;
@@ -351,7 +354,7 @@ fn findContent(
     }
     const length = head.content_length orelse return null;
     if (head.status != 200 or
-        length <= input.snapshot.settings.policy.object_bytes_max or
+        length <= input.options().cache.object_bytes_max or
         length > Content.bytes_max)
     {
         return null;
@@ -396,7 +399,7 @@ pub fn isRangeIgnored(self: *const State, input: *const Input, fetch: *const Fet
 }
 
 fn chooseSliceBytes(input: *const Input, content: Content) u64 {
-    const slice_bytes = input.snapshot.settings.slice_bytes;
+    const slice_bytes = input.options().cache.slice_bytes;
     const span = content.span;
     const is_short = span.offset == 0 and
         span.length < slice_bytes and

@@ -4,6 +4,7 @@ const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const request_events = @import("../../proxy/request_events.zig");
 const response_parser = @import("../../http/response_parser.zig");
+const encoding = @import("../../encoding.zig");
 const Blob = @import("../../proxy/request_events.zig").Blob;
 const CacheUse = @import("cache_use.zig").CacheUse;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
@@ -11,7 +12,6 @@ const Input = @import("input.zig").Input;
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
-const Text = @import("../../proxy/head_writer.zig").Text;
 
 pub const Kind = enum {
     /// Revalidate a stale response that a client has been served.
@@ -43,8 +43,7 @@ pub const Kind = enum {
 };
 
 /// The result of a background fetch that Python has requested, as it is reported back to Python.
-/// Mirrored in neuro/engine/background_fetches.py.
-const Result = struct {
+pub const Result = struct {
     outcome: enum { skipped, failed, stored, revalidated, downloaded } = .skipped,
     /// The HTTP status that the background fetch has received, or 0 if it got no response.
     status: u16 = 0,
@@ -105,7 +104,7 @@ pub const Background = struct {
         cache: *const CacheUse,
         fetch: ?*const Fetch,
     ) void {
-        if (self.has_slot) _ = input.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
+        if (self.has_slot) input.snapshot.settings.background_slots.release();
         self.has_slot = false;
         const event = self.result_event orelse return;
         self.result_event = null;
@@ -148,21 +147,9 @@ pub const Background = struct {
 };
 
 pub fn sendResult(loop: *LoopContext, result_event: *Blob, result: Result) void {
-    const numbers = [_]u64{
-        @backingInt(result.outcome),
-        result.status,
-        result.retry_after_s,
-        result.first_byte_us,
-        @intFromBool(result.was_awaited),
-        result.body_bytes,
-        result.handle,
-        @intFromBool(result.is_withdrawn),
-        @intFromBool(result.is_empty),
-    };
-    const location = if (result.location.len <= location_bytes_max) result.location else "";
-    var payload = Text{ .out = result_event.tail(encoded_result_bytes) };
-    for (numbers) |number| payload.putWide(number) catch unreachable;
-    payload.putText(location) catch unreachable;
-    payload.putText(if (result.reason) |reason| reason.code() else "") catch unreachable;
+    var sent = result;
+    if (sent.location.len > location_bytes_max) sent.location = "";
+    const payload = encoding.encodeInto(result_event.tail(encoded_result_bytes), sent);
+    result_event.event.payload_length = payload.len;
     request_events.sendToPython(loop, result_event);
 }

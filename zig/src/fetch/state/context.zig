@@ -25,7 +25,7 @@ pub const Context = struct {
     oldest_write_ms: ?u64 = null,
     has_warned_of_proxy: bool = false,
     /// For each kind of sampled report to Python, the number of events that were skipped since the
-    /// last one was sent. The next report stands for them too; see `control_plane.sample`.
+    /// last one was sent. The next report stands for them too; see `python.sample`.
     unreported: struct {
         fetches: u32 = 0,
         failures: u32 = 0,

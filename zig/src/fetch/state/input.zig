@@ -21,6 +21,7 @@ const PeerState = @import("../../proxy/peer_requests.zig").State;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Route = @import("../../rules/fetch_settings.zig").Route;
 const Scratch = @import("../../http/scratch.zig").Scratch;
+const SiteOptions = @import("../../site_options.zig").SiteOptions;
 
 pub const Input = struct {
     context: *Context,
@@ -118,6 +119,11 @@ pub const Input = struct {
         const event = &self.event.event;
         const address: Address = .{ .family = event.client_family, .bytes = event.client_address };
         return if (self.isForPeer()) .unknown else .of(address.hash(self.loop().slab));
+    }
+
+    /// Return the settings of the request's site, as they were when the request arrived.
+    pub fn options(self: *const Input) *const SiteOptions {
+        return &self.snapshot.settings.policy.options;
     }
 
     /// Whether no client is behind this request, because it is a background request of this node or

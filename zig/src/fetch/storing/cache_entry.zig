@@ -33,6 +33,10 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Slab = @import("../../slab/slab.zig").Slab;
 const Spec = @import("../../slab/fill.zig").Spec;
 
+/// The most header names that the Vary of a cached response may have. A response with more is not
+/// stored, because few requests would match it.
+const vary_names_max = 8;
+
 /// The latest Unix time that a cached object's timestamps can have. The two larger values are
 /// reserved for special meanings, such as "never expires".
 const time_s_max = abi_types.time_never - 2;
@@ -121,8 +125,8 @@ pub fn place(input: *Input, scratch: *Scratch, meta: *Metadata, headers: Headers
         .names = meta.vary_names,
         .marker = marker,
         .new_nonce = input.context.nonce,
-        .names_max = @intCast(settings.vary_names_max + implicit_count),
-        .variants_max = settings.variants_max,
+        .names_max = @intCast(vary_names_max + implicit_count),
+        .variants_max = settings.policy.options.cache.variants_max,
         .key_bytes_max = abi_types.key_bytes_max,
     })) {
         .rejected => |reason| objects.rejection = reason,

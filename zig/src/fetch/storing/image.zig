@@ -14,9 +14,9 @@ const content_type = @import("../../http/caching/content_type.zig");
 const vary = @import("../../http/caching/vary.zig");
 const content_coding = @import("../../rules/origin/content_coding.zig");
 const image_variant = @import("../../rules/image_variant.zig");
-const binary_reader = @import("../../shared/binary_reader.zig");
 const body_filter = @import("../forwarding/body_filter.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
+const topics = @import("../messages/topics.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
@@ -45,27 +45,18 @@ const body_headers = http_headers.staticNames(&.{
 });
 const validators = http_headers.staticNames(&.{ "etag", "last-modified" });
 
-/// Python's reply to a request to convert an image: the converted image, or the reason why the
-/// original is served instead. Mirrors `Result` in neuro/features/images/converter.py.
-const Result = union(enum) {
-    converted: struct { media_type: []const u8, body: []const u8 },
-    @"not-smaller",
-    rejected,
-    busy,
-    failed,
-    pending,
+const Result = topics.ImageResult;
 
-    /// Return for how many seconds the unconverted image is cached, if a later attempt to convert
-    /// it may succeed. Returns null if the result is final, so that the normal TTL applies.
-    fn retryAfterS(self: Result) ?i64 {
-        return switch (self) {
-            .pending => 2,
-            .busy => 10,
-            .failed => 300,
-            else => null,
-        };
-    }
-};
+/// Return for how many seconds the unconverted image is cached, if a later attempt to convert it
+/// may succeed. Returns null if the result is final, so that the normal TTL applies.
+fn findRetryDelayS(result: Result) ?i64 {
+    return switch (result) {
+        .pending => 2,
+        .busy => 10,
+        .failed => 300,
+        else => null,
+    };
+}
 
 /// What the caller must do next after a call of `Image.convert`, which converts an origin's image.
 pub const Step = union(enum) {
@@ -113,7 +104,7 @@ pub const Image = struct {
         if (result == .converted) response.body = .{ .replaced = result.converted.body };
         const entry = stored orelse return .done;
         entry.headers = try describe(scratch, entry.headers, result, true);
-        if (result.retryAfterS()) |after_s| {
+        if (findRetryDelayS(result)) |after_s| {
             entry.freshness.stale_while_revalidate_s = 0;
             const age_s = @as(i64, @intCast(input.loop().wall_s)) - entry.freshness.born_s;
             entry.freshness.lifetime_s = @min(
@@ -127,8 +118,8 @@ pub const Image = struct {
     /// Decode Python's reply with the result of an image conversion, and copy it into `arena`.
     /// `reply` is null after a timeout, which counts as the result `busy`.
     pub fn takeReply(self: *Image, arena: std.mem.Allocator, reply: ?[]const u8) Error!void {
-        var reader = binary_reader.Reader{ .bytes = try arena.dupe(u8, reply orelse "") };
-        self.result = reader.value(Result, arena) catch .busy;
+        const bytes = try arena.dupe(u8, reply orelse "");
+        self.result = topics.readReply(.image, bytes, arena) orelse .busy;
     }
 
     /// Discard the state of an image conversion, and stop counting its bytes toward the node's
@@ -166,35 +157,35 @@ pub const Image = struct {
         }
         const has_right_digest = if (self.verifier) |verifier| verifier.matches() else true;
         if (fetch.reading.has_extra_bytes or !has_right_digest) return self.skip(input, .rejected);
-        return self.submit(input, scratch, body);
+        return self.submit(input, body);
     }
 
-    fn submit(self: *Image, input: *Input, scratch: *Scratch, original: []const u8) Error!Step {
-        const settings = input.snapshot.settings;
-        const options = try scratch.print("{s} {d} {d} {d} {d} ", .{
-            variantOf(input),
-            settings.image_wait_ms,
-            settings.image_timeout_ms,
-            input.loop().shared.buffer_budget.imageBytesMax(),
-            // This identifies the site. Its hosts may be a wildcard, which lets clients vary them.
-            @intFromPtr(input.snapshot.site),
-        });
+    fn submit(self: *Image, input: *Input, original: []const u8) Step {
+        const options = input.options().images;
+        const query = topics.ImageQuery{
+            .variant = variantOf(input),
+            .wait_ms = options.wait_ms,
+            .timeout_ms = options.timeout_ms,
+            .queue_bytes_max = input.loop().shared.buffer_budget.imageBytesMax(),
+            .site = @intFromPtr(input.snapshot.site),
+            .original = original,
+        };
         const id = input.context.nextId();
-        if (!control_plane.isResponsive(input) or
-            !control_plane.send(input, "image", id, &.{ options, original }))
+        if (!python.isResponsive(input) or
+            !python.send(input, id, .{ .image = query }))
         {
             return self.skip(input, .busy);
         }
         // Python releases these bytes, because its copy can outlive the miss.
         self.charged_bytes = 0;
-        const timeout_ms = settings.image_wait_ms +| reply_margin_ms;
+        const timeout_ms = options.wait_ms +| reply_margin_ms;
         return .{ .submitted = .{ .id = id, .timeout_ms = timeout_ms } };
     }
 
     fn skip(self: *Image, input: *const Input, result: Result) Step {
         self.reset(input.loop());
         self.result = result;
-        control_plane.notify(input, "image-skipped", @tagName(result));
+        python.notify(input, .immediate, .{ .image_skipped = result });
         return .done;
     }
 };
@@ -322,7 +313,7 @@ fn describe(
             scratch,
             &.{.{ .name = "Content-Type", .value = result.converted.media_type }},
         );
-    } else if (result.retryAfterS() != null) {
+    } else if (findRetryDelayS(result) != null) {
         // With a validator, a 304 would keep the original cached indefinitely.
         headers = try headers.without(scratch, .{
             validators,

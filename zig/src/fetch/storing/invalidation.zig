@@ -11,7 +11,7 @@ const tags = @import("../../http/caching/tags.zig");
 const object_registration = @import("../../slab/object_registration.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const cache_entry = @import("cache_entry.zig");
-const control_plane = @import("../messages/control_plane.zig");
+const python = @import("../messages/python.zig");
 const cache_groups = @import("cache_groups.zig");
 const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
@@ -37,7 +37,8 @@ pub fn apply(
         if (!needs_flush or !loop.slab.arena.isFile()) return null;
         // If the file system is frozen, all threads of the pool may be blocked until it resumes.
         if (loop.slab.arena.probe.check() == .frozen) {
-            control_plane.notify(input, "invalidation-failed", "the file system is frozen");
+            const cause = "the file system is frozen";
+            python.notify(input, .immediate, .{ .invalidation_failed = cause });
             return null;
         }
     }

@@ -14,7 +14,7 @@
 //!
 //! Every function in this directory is pure: it does no I/O, reads no clock, and uses no memory but
 //! the caller's `Scratch`. Headers are untrusted, so no input may cause a panic
-//! (zig/test/caching_test.zig). Python calls the same functions through engine/caching_abi.zig.
+//! (zig/test/caching_test.zig). Python calls the same functions through interface/functions.zig.
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
@@ -175,10 +175,10 @@ fn decideStorability(
         freshness.explicitLifetimeS(response.headers, directives, response.response_time_s);
     const decision = storability.decide(.{
         .has_authorization = request.headers.has("authorization"),
-        .has_request_no_store = policy.respects_request_directives and
+        .has_request_no_store = policy.options.cache.request_directives and
             (try cache_control.ofRequest(scratch, request.headers)).has(.no_store),
         .stores_set_cookie = policy.stores_set_cookie,
-        .stores_bad_request = policy.stores_bad_request,
+        .stores_bad_request = policy.isPermissive(),
         .has_lifetime = (lifetime_s orelse 0) > 0,
     }, response.status, response.headers, directives);
     if (decision.is_allowed and response.headers.has(cache_control.rule_header)) {
@@ -203,7 +203,7 @@ fn findObstacle(
         }
     }
     if (try hasUnsafeType(scratch, request, headers, policy)) return .content_type;
-    if ((response.body_length orelse 0) > policy.object_bytes_max) return .too_large;
+    if ((response.body_length orelse 0) > policy.options.cache.object_bytes_max) return .too_large;
 
     const window_s = @max(
         entry.freshness.stale_while_revalidate_s,
@@ -232,7 +232,7 @@ fn hasUnsafeType(
     if (request.exemption == .extension) {
         return !try content_type.confirmsExtension(scratch, request.uri, media_type);
     }
-    if (!request.isPersonal() and !policy.rejects_deceptive_types) return false;
+    if (!request.isPersonal() and !policy.options.cache.check_content_type) return false;
     return content_type.isDeceptive(scratch, request.uri, media_type);
 }
 

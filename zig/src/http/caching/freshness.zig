@@ -152,18 +152,19 @@ pub fn findTerms(
 ) Scratch.Error!Terms {
     const explicit = findExplicit(response.headers, directives);
     const default_ttl_s = if (response.status >= 400)
-        policy.negative_ttl_s
+        policy.options.cache.negative_ttl_s
     else
-        policy.default_ttl_s;
+        policy.options.cache.default_ttl_s;
+    const heuristic_percent = policy.options.cache.heuristic_percent;
     var terms: Terms = if (directives.isUnqualified(.no_cache))
         .{ .source = .no_cache, .lifetime_s = 0 }
     else if (explicit) |stated|
         stated
-    else if (policy.heuristic != null and hasHeuristicBasis(response, directives))
+    else if (heuristic_percent > 0 and hasHeuristicBasis(response, directives))
         .{
             .source = .heuristic,
-            .lifetime_s = policy.heuristic.?.lifetime_s_max,
-            .percent = policy.heuristic.?.percent,
+            .lifetime_s = types.heuristic_lifetime_s_max,
+            .percent = heuristic_percent,
         }
     else if (default_ttl_s > 0 and classification.isHeuristicallyCacheable(response.status))
         .{ .source = .default, .lifetime_s = default_ttl_s }

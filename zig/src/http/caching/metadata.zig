@@ -14,8 +14,7 @@ const list_length_max = 1024;
 
 const List = []const []const u8;
 
-/// `EntryMeta` in neuro/engine/cache/entry_meta.py documents the members, and has them in the same
-/// order.
+/// What later caching decisions need to know about a response, or the list of a URL's variants.
 pub const Metadata = struct {
     request_time_s: u64 = 0,
     response_time_s: u64 = 0,
@@ -24,22 +23,34 @@ pub const Metadata = struct {
     may_serve_stale: bool = true,
     must_validate: bool = false,
     is_marker: bool = false,
+    /// For a Vary marker: a part of each variant's key, so that deleting the marker invalidates all
+    /// variants.
     nonce: u64 = 0,
+    /// The sorted, lowercase names of the headers that select a variant, and the request's
+    /// normalized values.
     vary_names: List = &.{},
     vary_values: []const ?[]const u8 = &.{},
+    /// For a Vary marker: the key suffixes of the existing variants, oldest first.
     variants: List = &.{},
     content_hash: []const u8 = "",
+    /// The origin's Surrogate-Control, kept here because the stored headers are sent to clients.
     surrogate_control: []const u8 = "",
+    /// For a stored 206: the offset of its body in the representation, and the representation's
+    /// size.
     part_offset: u64 = 0,
     complete_length: u64 = 0,
+    /// For a slice manifest: the slice size and the slice keys' nonce. slab/slice_layout.zig reads
+    /// these two and `complete_length` by position.
     slice_bytes: u64 = 0,
     slice_nonce: u64 = 0,
     groups: List = &.{},
+    /// Whether only a site rule has made the response cacheable. It came from a reduced request.
     is_shared_by_rule: bool = false,
-    /// Encoded last, as NUL-terminated strings and their total length in 2 bytes, so that
-    /// slab/purge/purge.zig finds them from the end.
+    /// Surrogate keys. They are encoded last, as NUL-terminated strings and their total length in
+    /// 2 bytes, so that slab/purge/purge.zig finds them from the end.
     tags: List = &.{},
-    /// Encoded before the tags, and omitted if empty.
+    /// Hash of the site's rules at storage time. Peers use the object only if their rules match. It
+    /// is encoded before the tags, and omitted if empty.
     rules_digest: []const u8 = "",
 };
 

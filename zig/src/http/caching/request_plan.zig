@@ -71,7 +71,7 @@ pub fn decide(
 ) Scratch.Error!Plan {
     var plan = try decideReuse(scratch, input, policy);
     plan.may_collapse = !input.request.headers.has("authorization");
-    if (plan.action.serves() or !policy.respects_request_directives) return plan;
+    if (plan.action.serves() or !policy.options.cache.request_directives) return plan;
     const directives = try cache_control.ofRequest(scratch, input.request.headers);
     if (directives.has(.only_if_cached)) return .{ .action = .reject, .reason = .only_if_cached };
     if (directives.has(.no_store)) plan.may_collapse = false;

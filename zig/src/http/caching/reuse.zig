@@ -51,11 +51,11 @@ pub fn decide(
     // a browser's reload rely on.
     const is_heuristic = isHeuristic(stored.provenance);
     const max_age_s = directives.seconds(.max_age);
-    if (policy.respects_request_directives or is_heuristic) {
+    if (policy.options.cache.request_directives or is_heuristic) {
         if (directives.has(.no_cache)) return .deny(.request_no_cache);
         if (max_age_s != null and age_s > max_age_s.?) return .deny(.request_max_age);
     }
-    if (policy.respects_request_directives) {
+    if (policy.options.cache.request_directives) {
         if (directives.seconds(.min_fresh)) |min_fresh_s| {
             if (-stale_s < min_fresh_s) return .deny(.request_min_fresh);
         }
@@ -64,7 +64,7 @@ pub fn decide(
 
     if (stale_s < 0 and !stored.must_validate) return .allow(.fresh);
     if (!stored.may_serve_stale) return .deny(.stale);
-    if (policy.respects_request_directives and acceptsStale(&directives, stale_s)) {
+    if (policy.options.cache.request_directives and acceptsStale(&directives, stale_s)) {
         return .allow(.max_stale);
     }
     if (stale_s < stored.stale_while_revalidate_s) return .allow(.stale_while_revalidate);
@@ -104,7 +104,7 @@ pub fn decideOnFailure(
         return .allow(.stale_if_error);
     }
     if ((status == null or classification.isGatewayFailure(status.?)) and
-        stale_s < policy.stale_when_disconnected_s)
+        stale_s < policy.options.cache.stale_when_disconnected_s)
     {
         return .allow(.disconnected);
     }

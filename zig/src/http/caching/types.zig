@@ -3,21 +3,19 @@
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
 const Headers = @import("../headers.zig").Headers;
+const SiteOptions = @import("../../site_options.zig").SiteOptions;
 
-/// A site's choices where RFC 9111 leaves them open. neuro/engine/cache/site_cache_settings.py
-/// documents each one, and passes them in this order.
+/// A site's choices where RFC 9111 leaves them open: its settings, and the values that
+/// neuro/edge/sites/site_policy_builder.py derives from them.
 pub const Policy = struct {
-    default_ttl_s: u32 = 0,
-    negative_ttl_s: u32 = 0,
-    /// Null disables heuristic freshness.
-    heuristic: ?Heuristic = .{},
-    object_bytes_max: u64 = 100 << 20,
-    stale_when_disconnected_s: u64 = 86_400,
-    respects_request_directives: bool = false,
+    options: SiteOptions,
+    /// Whether responses with Set-Cookie are stored.
     stores_set_cookie: bool = false,
-    stores_bad_request: bool = false,
+    /// Whether to store responses with a validator but no TTL, so that revalidation saves a
+    /// transfer.
     stores_for_validation: bool = true,
-    rejects_deceptive_types: bool = false,
+    /// s-maxage implies proxy-revalidate (RFC 9111 section 5.2.2.10). If this is false,
+    /// stale-while-revalidate and stale-if-error override it, as in some hosted CDNs.
     s_maxage_forbids_stale: bool = true,
     /// Lowercase request headers that select a variant of every URL.
     selecting_names: []const []const u8 = &.{},
@@ -27,13 +25,16 @@ pub const Policy = struct {
     implicit_vary_names: []const []const u8 = &.{},
     /// Lowercase targeted headers (RFC 9213), in order of precedence.
     targets: []const []const u8 = cache_control.default_targets,
+
+    /// Whether the site trusts its origin wherever a standard or common practice allows it; see
+    /// docs/development/decisions/0050-profiles.md.
+    pub fn isPermissive(self: *const Policy) bool {
+        return self.options.cache.profile == .permissive;
+    }
 };
 
-/// A heuristic lifetime is `percent` of the time since Last-Modified, up to a limit.
-pub const Heuristic = struct {
-    percent: u32 = 10,
-    lifetime_s_max: u32 = 3600,
-};
+/// Limits the effect of a wrong heuristic lifetime to 1 hour.
+pub const heuristic_lifetime_s_max = 3600;
 
 /// What has exempted a request from a bypass rule: a pattern such as `/static/*`, or one such as
 /// `*.css`. The origin may not treat that path as a static file.
@@ -187,7 +188,7 @@ pub const Reason = enum {
     upstream_timeout,
     upstream_closed,
     upstream_bucket,
-    upload_broken,
+    request_body_broken,
     origin_error,
     background_fetch_rejected,
 

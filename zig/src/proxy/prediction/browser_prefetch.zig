@@ -208,8 +208,7 @@ pub fn isWhole(object: *Object, type_prefix: []const u8) bool {
     return object.status() == 200 and std.ascii.startsWithIgnoreCase(media_type.value, type_prefix);
 }
 
-/// A cached response that Python has found to be public. It mirrors `CachedPage.entry` in
-/// neuro/features/learning/actions/cached_pages.py.
+/// A cached response that Python has found to be public.
 pub const Reference = struct {
     /// The hashes of its URL's key and of its own key. They differ if it is a variant.
     primary_hash: u64,

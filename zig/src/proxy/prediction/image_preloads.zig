@@ -12,7 +12,7 @@
 //! Source: HTML Standard section 4.6.8.20 (preload); RFC 8288.
 
 const std = @import("std");
-const binary_reader = @import("../../shared/binary_reader.zig");
+const encoding = @import("../../encoding.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const Exchange = @import("../exchange.zig").Exchange;
 const LoopContext = @import("../event_loop_context.zig").LoopContext;
@@ -23,19 +23,27 @@ const Site = @import("../../rules/site_table.zig").Site;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 const Writer = @import("../head_writer.zig").Writer;
 
-const path = "/.neurocache/image";
+pub const path = "/.neurocache/image";
 /// Working memory for a copy of a page's `ImageList`, and for its decoded form.
 const list_bytes_max = 16384;
 
-/// What Python publishes for a page; `ImageList` in main_images.py documents the fields.
-const ImageList = struct {
+/// The `Link` headers that the engine adds to one cached page, so that browsers preload the main
+/// images of the likely next pages.
+pub const ImageList = struct {
+    /// A checksum of the body of the page that gets the headers. If that page changes, the headers
+    /// are outdated, because it may have other links.
     digest: u64,
+    /// Whether the likely next pages may be served stale, so that their images are worth preloading
+    /// even after the pages have expired.
     may_be_stale: bool,
     links: []const Link,
 };
 
+/// A `Link` header that preloads the main image of a likely next page, with the cached page and
+/// image files that it was derived from. The engine sends it only while those are unchanged.
 const Link = struct {
     page: Reference,
+    /// A checksum of that page's body. A page that has changed may have another main image.
     digest: u64,
     images: []const Reference,
     value: []const u8,
@@ -85,8 +93,7 @@ pub fn writeLinks(loop: *const LoopContext, page: *Object, head: *Writer, bytes_
     var fixed = std.heap.FixedBufferAllocator.init(&buffer);
     const memory = fixed.allocator();
     const content = loop.shared.learned.image_lists.use(page.hash, loop.now_ms, memory) catch null;
-    var reader = binary_reader.Reader{ .bytes = content orelse return };
-    const list = reader.value(ImageList, memory) catch return;
+    const list = encoding.decode(ImageList, content orelse return, memory) catch return;
     if (list.digest != browser_prefetch.digestOf(page)) return;
     for (list.links) |*link| {
         if (head.length + "Link: \r\n".len + link.value.len > bytes_max) continue;

@@ -23,7 +23,6 @@ const pass_cookie = own_cookie_prefix ++ "pass";
 pub const Keys = struct {
     words: [count][2]std.atomic.Value(u64) = @splat(@splat(.init(0))),
 
-    /// Mirrors `_KEY_COUNT` in neuro/edge/sites/challenge_page.py.
     pub const count = 3;
 
     /// Replace the keys. A rotation moves each key back by one, and this writes the last one first,

@@ -5,7 +5,6 @@
 //! its safe side. tests/applications/test_parsers.py compares the result with real parsers.
 
 const std = @import("std");
-const binary_reader = @import("../../shared/binary_reader.zig");
 const char_scan = @import("../../http/char_scan.zig");
 const rules_path = @import("../path.zig");
 const wildcard = @import("../wildcard.zig");
@@ -62,11 +61,9 @@ fn Cookies(comptime Lines: type) type {
 pub const DecodedPattern = struct {
     pattern: Pattern,
 
-    pub fn decode(
-        reader: *binary_reader.Reader,
-        memory: std.mem.Allocator,
-    ) binary_reader.Error!DecodedPattern {
-        const written = try Pattern.decode(reader, memory);
+    pub const Wire = Pattern;
+
+    pub fn fromWire(memory: std.mem.Allocator, written: Wire) error{OutOfMemory}!DecodedPattern {
         return .{ .pattern = try written.map(memory, rules_path.decode) };
     }
 

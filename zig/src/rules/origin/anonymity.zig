@@ -86,8 +86,8 @@ pub const Basis = struct {
     /// Return the lifetime that the response would have without rules.
     pub fn findOwnLifetimeS(self: Basis, policy: *const types.Policy) u32 {
         const unmodified_s = self.unmodified_s orelse return self.declared_s;
-        const heuristic = policy.heuristic orelse return 0;
-        return @intCast(@min(heuristic.lifetime_s_max, unmodified_s * heuristic.percent / 100));
+        const percent = policy.options.cache.heuristic_percent;
+        return @intCast(@min(types.heuristic_lifetime_s_max, unmodified_s * percent / 100));
     }
 
     /// Whether any cache would share the response among requests with different Origin headers.

@@ -7,7 +7,7 @@
 //!
 //! Every function in this directory is pure, like those in http/caching. Results point into the
 //! `Scratch`, the arguments and the site table. Python calls them through
-//! engine/origin_rules_abi.zig.
+//! interface/site_functions.zig.
 
 const std = @import("std");
 const anonymity = @import("anonymity.zig");

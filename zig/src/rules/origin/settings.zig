@@ -2,7 +2,7 @@
 
 const Pattern = @import("../wildcard.zig").Pattern;
 
-/// neuro/edge/sites/site_rules.py encodes the members in this order.
+/// neuro/edge/sites/site_rules.py derives the members from the configuration.
 pub const Settings = struct {
     /// Lowercase request headers that do not affect the response, besides the built-in ones.
     ignored_headers: []const Pattern = &.{},

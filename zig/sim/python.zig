@@ -16,7 +16,9 @@ const world = @import("world.zig");
 const Address = @import("../src/upstream/dial.zig").Address;
 const Engine = @import("../src/engine/engine.zig").Engine;
 const Origin = @import("../src/upstream/origin_state.zig").Origin;
-const Reader = @import("../src/shared/binary_reader.zig").Reader;
+const encoding = @import("../src/encoding.zig");
+const engine_functions = @import("../src/interface/engine_functions.zig");
+const topics = @import("../src/fetch/messages/topics.zig");
 const Event = abi_types.Event;
 const allocator = world.allocator;
 const must = world.must;
@@ -30,11 +32,8 @@ pub var configurations: []const Configuration = &.{};
 const set_placeholders = [_]*const [8]u8{ "<set #0>", "<set #1>", "<set #2>" };
 const peer_port_base = 7000;
 
-/// The messages that need more than counting.
-const Topic = enum { @"open-site", @"slot-acquire", @"slot-release", @"serve-stale", image };
-
-pub const ControlPlane = struct {
-    task: world.Task = .of(ControlPlane, step),
+pub const Python = struct {
+    task: world.Task = .of(Python, step),
     engine: *Engine,
     id: u16,
     sets: [set_placeholders.len]*origin_set.OriginSet = undefined,
@@ -46,7 +45,7 @@ pub const ControlPlane = struct {
     claim_count: i64 = 0,
     background_count: u64 = 0,
 
-    pub fn start(self: *ControlPlane, engine: *Engine, id: u16) void {
+    pub fn start(self: *Python, engine: *Engine, id: u16) void {
         self.* = .{ .engine = engine, .id = id };
         kernel.fileOf(engine.shared.events.event_fd).owner = &self.task;
         const origins = [_]*Origin{ self.createOrigin(false), self.createOrigin(false) };
@@ -54,11 +53,11 @@ pub const ControlPlane = struct {
         if (node.all.len > 1) self.joinCluster();
     }
 
-    pub fn deinit(self: *ControlPlane) void {
+    pub fn deinit(self: *Python) void {
         for (self.postponed.items) |event| self.engine.freeEvent(event);
     }
 
-    pub fn checkIdle(self: *ControlPlane) void {
+    pub fn checkIdle(self: *Python) void {
         node.expectNone("slots in Python's queue", @abs(self.claim_count));
         node.expectNone("background fetches without a result", self.background_count);
         var next = self.engine.pools.origins;
@@ -69,51 +68,28 @@ pub const ControlPlane = struct {
         }
     }
 
-    pub fn control(
-        self: *ControlPlane,
-        operation: abi_types.ControlOperation,
-        number: u64,
-        data: []const u8,
-    ) void {
-        const code = @backingInt(operation);
-        if (origins_abi.nc_engine_control(self.engine, code, number, data.ptr, data.len) < 0) {
-            world.fail("the engine has rejected {t}", .{operation});
-        }
-    }
-
-    /// Like `control`, with a tuple in the format of shared/binary_reader.zig.
-    pub fn send(
-        self: *ControlPlane,
-        operation: abi_types.ControlOperation,
-        number: u64,
-        values: anytype,
-    ) void {
-        var out = std.Io.Writer.Allocating.init(allocator);
-        defer out.deinit();
-        inline for (values) |value| must(encode(&out.writer, value));
-        self.control(operation, number, out.written());
-    }
-
     // ------------------------------------------------------------ configuration
 
-    pub fn reload(self: *ControlPlane, configuration: Configuration) void {
+    pub fn reload(self: *Python, configuration: Configuration) void {
         must(config_publish.setSites(self.engine, configuration.table));
         self.unpublished = configuration.fetch_settings[self.id - 1];
         if (!world.oneIn(4)) self.openSite();
     }
 
-    fn openSite(self: *ControlPlane) void {
+    fn openSite(self: *Python) void {
         const settings = must(allocator.dupe(u8, self.unpublished orelse return));
         defer allocator.free(settings);
         self.unpublished = null;
         for (set_placeholders, self.sets) |placeholder, set| {
             const at = std.mem.indexOf(u8, settings, placeholder).?;
-            std.mem.writeInt(u64, settings[at..][0..8], @intFromPtr(set), .little);
+            std.mem.writeInt(u64, settings[at..][0..8], @intFromPtr(set), .big);
         }
-        self.control(.set_fetch_settings, 0, settings);
+        if (!engine_functions.set_fetch_settings(self.engine, .{ .bytes = settings })) {
+            world.fail("the engine has rejected the fetch settings", .{});
+        }
     }
 
-    fn createOrigin(self: *ControlPlane, is_peer: bool) *Origin {
+    fn createOrigin(self: *Python, is_peer: bool) *Origin {
         const origin = origins_abi.nc_origin_create(self.engine, &.{
             .connections_max = world.scenario.pickLimit(2000, 6),
             .idle_max = world.pick(u32, &.{ 1, 64 }),
@@ -143,7 +119,7 @@ pub const ControlPlane = struct {
         _ = origins_abi.nc_origin_allow(origin, quota, @intFromBool(is_scarce));
     }
 
-    fn createSet(self: *ControlPlane, origins: []const *Origin) *origin_set.OriginSet {
+    fn createSet(self: *Python, origins: []const *Origin) *origin_set.OriginSet {
         var options = origin_set.Options{
             .retries_max = 2,
             .retry_budget_percent = 20,
@@ -167,11 +143,11 @@ pub const ControlPlane = struct {
         return origins_abi.nc_origin_set_create(self.engine, &options, &members, count).?;
     }
 
-    fn peerId(self: *const ControlPlane) u16 {
+    fn peerId(self: *const Python) u16 {
         return if (self.id == 1) 2 else 1;
     }
 
-    fn joinCluster(self: *ControlPlane) void {
+    fn joinCluster(self: *Python) void {
         const table = must(cluster.Table.create(""));
         const set = self.createSet(&.{self.createOrigin(true)});
         const Peer = std.meta.Child(@FieldType(cluster.View, "peers"));
@@ -196,14 +172,14 @@ pub const ControlPlane = struct {
         var address = sys.Address.parse("10.0.0.1", peer_port_base + self.id).?;
         const listener = sys.listenOn(&address);
         defer _ = kernel.close(listener);
-        self.control(.listen_for_peers, @intCast(listener), "");
-        self.control(.set_known_position, 0, "");
-        if (world.oneIn(2)) self.control(.query_previous_owners, 0, "");
+        std.debug.assert(engine_functions.listen_for_peers(self.engine, listener));
+        engine_functions.set_known_position(self.engine, 0);
+        if (world.oneIn(2)) engine_functions.query_previous_owners(self.engine);
     }
 
     // ------------------------------------------------------------ events
 
-    fn step(self: *ControlPlane) void {
+    fn step(self: *Python) void {
         var index: usize = 0;
         while (index < self.postponed.items.len) : (index += 1) {
             if (world.oneIn(2)) self.handle(self.postponed.swapRemove(index));
@@ -223,11 +199,11 @@ pub const ControlPlane = struct {
         }
     }
 
-    fn handle(self: *ControlPlane, event: *Event) void {
+    fn handle(self: *Python, event: *Event) void {
         defer self.engine.freeEvent(event);
         switch (event.kind) {
             abi_types.EventKind.request => self.failReadinessProbe(event.request),
-            abi_types.EventKind.report => self.reply(event.payload[0..event.payload_length]),
+            abi_types.EventKind.report => self.receive(event.payload[0..event.payload_length]),
             abi_types.EventKind.fetch_event => {
                 switch (std.enums.fromInt(abi_types.FetchEvent, event.status).?) {
                     .resolve => self.resolve(event.fetch, @ptrFromInt(event.serial)),
@@ -240,7 +216,7 @@ pub const ControlPlane = struct {
         }
     }
 
-    fn failReadinessProbe(self: *ControlPlane, request: u64) void {
+    fn failReadinessProbe(self: *Python, request: u64) void {
         var response = std.mem.zeroInit(abi_types.Response, .{ .status = 503 });
         response.length = abi_types.length_unknown;
         _ = self.engine.respond(request, &response);
@@ -248,7 +224,7 @@ pub const ControlPlane = struct {
         _ = self.engine.finish(request);
     }
 
-    fn resolve(self: *ControlPlane, fetch: u64, origin: *Origin) void {
+    fn resolve(self: *Python, fetch: u64, origin: *Origin) void {
         const is_peer = origin.options.is_peer != 0;
         const port = if (is_peer) peer_port_base + self.peerId() else sim_origin.port;
         var addresses: [2]Address = @splat(@splat(0));
@@ -263,58 +239,53 @@ pub const ControlPlane = struct {
         _ = origins_abi.nc_fetch_command(self.engine, fetch, @backingInt(command), 0, null, "", 0);
     }
 
-    /// Handle a message of fetch/messages/control_plane.zig.
-    fn reply(self: *ControlPlane, message: []const u8) void {
-        var reader = Reader{ .bytes = message, .at = @sizeOf(u64) };
-        const query = must(reader.wide());
-        const name = must(reader.text());
+    /// Handle a message of fetch/messages/topics.zig.
+    fn receive(self: *Python, encoded: []const u8) void {
+        const envelope = must(encoding.decode(topics.Envelope, encoded, allocator));
+        const query = envelope.query_id;
+        const name = encoding.namesOf(std.meta.Tag(topics.Message))[@backingInt(envelope.message)];
         world.trace("node {d} gets the message {s}", .{ self.id, name });
         world.count(name, 1);
-        const topic = std.meta.stringToEnum(Topic, name) orelse {
-            return if (query != 0) world.fail("the model lacks the query {s}", .{name});
-        };
-        switch (topic) {
-            .@"open-site" => {
+        switch (envelope.message) {
+            .open_site => {
                 self.openSite();
-                self.control(.reply, query, "");
+                engine_functions.reply(self.engine, query, "");
             },
-            .@"slot-acquire" => self.grantSlot(query),
-            .@"slot-release" => self.claim_count -= 1,
-            .@"serve-stale" => self.decideOnStale(query, message[reader.at..]),
-            .image => self.convertImage(query, message[reader.at..]),
+            .slot_acquire => self.grantSlot(query),
+            .slot_release => self.claim_count -= 1,
+            .serve_stale => |key| self.decideOnStale(query, key),
+            .image => |image| self.convertImage(query, image.original),
+            else => if (query != 0) world.fail("the model lacks the query {s}", .{name}),
         }
     }
 
-    fn decideOnStale(self: *ControlPlane, query: u64, key: []const u8) void {
-        const grant = world.pickText(&.{ "", "", "spare", "scarce" });
-        if (grant.len > 0) content.Resource.find(key).?.stale_granted_us = world.now_us;
-        self.control(.reply, query, grant);
+    fn reply(self: *Python, query: u64, value: anytype) void {
+        const encoded = must(encoding.encode(allocator, value));
+        defer allocator.free(encoded);
+        engine_functions.reply(self.engine, query, encoded);
     }
 
-    fn grantSlot(self: *ControlPlane, query: u64) void {
+    fn decideOnStale(self: *Python, query: u64, key: []const u8) void {
+        const grant = world.pick(?topics.StalePermission, &.{ null, null, .spare, .scarce });
+        if (grant != null) content.Resource.find(key).?.stale_granted_us = world.now_us;
+        self.reply(query, grant);
+    }
+
+    fn grantSlot(self: *Python, query: u64) void {
         self.claim_count += 1;
-        if (world.oneIn(world.scenario.faults.python)) return self.send(.reply, query, .{"busy"});
-        self.send(.reply, query, .{"go"});
+        const is_busy = world.oneIn(world.scenario.faults.python);
+        self.reply(query, @as(topics.SlotGrant, if (is_busy) .busy else .go));
     }
 
-    fn convertImage(self: *ControlPlane, query: u64, payload: []const u8) void {
-        // The variant, three limits and the site precede the original.
-        var parts = std.mem.splitScalar(u8, payload, ' ');
-        for (0..5) |_| _ = parts.next();
-        const original = parts.rest();
-        self.control(.release_image_bytes, original.len, "");
-        if (world.oneIn(4)) {
-            const result = world.pickText(&.{ "not-smaller", "rejected", "pending", "failed" });
-            return self.send(.reply, query, .{result});
-        }
-        self.send(.reply, query, .{ "converted", "image/webp", content.convertImage(original) });
+    fn convertImage(self: *Python, query: u64, original: []const u8) void {
+        _ = engine_functions.release_image_bytes(self.engine, original.len);
+        const result: topics.ImageResult = if (world.oneIn(4))
+            world.pick(topics.ImageResult, &.{ .@"not-smaller", .rejected, .pending, .failed })
+        else
+            .{ .converted = .{
+                .media_type = "image/webp",
+                .body = content.convertImage(original),
+            } };
+        self.reply(query, result);
     }
 };
-
-/// Write an integer, a string or a list of strings.
-pub fn encode(out: *std.Io.Writer, value: anytype) std.Io.Writer.Error!void {
-    if (@TypeOf(value) == u64) return out.writeInt(u64, value, .little);
-    try out.writeInt(u32, @intCast(value.len), .little);
-    if (@TypeOf(value) != []const []const u8) return out.writeAll(value);
-    for (value) |text| try encode(out, text);
-}

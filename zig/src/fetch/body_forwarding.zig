@@ -29,9 +29,9 @@ const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Spill = @import("../upstream/spill.zig").Spill;
-const Upload = @import("forwarding/request_body.zig").Upload;
+const BodyTransfer = @import("forwarding/request_body.zig").BodyTransfer;
 
-const window_bytes = proxy_exchange.upload_window_bytes;
+const window_bytes = proxy_exchange.body_window_bytes;
 
 /// How much of a request body is buffered in memory. The rest goes to a temporary file. Nearly
 /// every form and API call is smaller.
@@ -54,7 +54,7 @@ const slow_client_bytes = 128 << 10;
 /// Add the next part of the client's request body to the buffer, and continue the miss. This may
 /// finish and free the miss, so the caller must not use it afterward.
 pub fn receive(miss: *Miss, blob: *const Blob) void {
-    const self = &miss.upload;
+    const self = &miss.request_body;
     if (self.state == .done or self.state == .broken) return;
     append(
         miss,
@@ -67,7 +67,7 @@ pub fn receive(miss: *Miss, blob: *const Blob) void {
 }
 
 fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, WrongLength }!void {
-    const self = &miss.upload;
+    const self = &miss.request_body;
     const request = &miss.input.snapshot.request;
     const total = self.received_bytes + bytes.len;
     // In HTTP/2 and HTTP/3 the end of the stream delimits the body, but the origin relies on the
@@ -93,7 +93,8 @@ fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, Wro
 /// control window. The first call also sends 100 Continue, if the client expects that.
 fn requestMore(miss: *Miss) error{OutOfMemory}!void {
     const exchange = miss.downstream.exchange.?;
-    const requested = exchange.credit + (exchange.uploaded_bytes - miss.upload.received_bytes);
+    const in_transit = exchange.request_body_bytes - miss.request_body.received_bytes;
+    const requested = exchange.credit + in_transit;
     if (requested > window_bytes / 2) return;
     const command = try miss.command(.read, "");
     command.count = window_bytes - requested;
@@ -102,8 +103,8 @@ fn requestMore(miss: *Miss) error{OutOfMemory}!void {
 
 fn onSpillProgress(owner: *anyopaque) void {
     const miss: *Miss = @ptrCast(@alignCast(owner));
-    if (miss.upload.state == .connecting) return;
-    miss.upload.waiting_since_ms = null;
+    if (miss.request_body.state == .connecting) return;
+    miss.request_body.waiting_since_ms = null;
     phases.advance(miss);
 }
 
@@ -113,7 +114,7 @@ fn onSpillProgress(owner: *anyopaque) void {
 /// Returns true once the origin may be contacted. Otherwise, the miss waits for more of the body,
 /// or has been rejected because the body is too large to buffer.
 pub fn buffer(miss: *Miss, scratch: *Scratch) Error!bool {
-    const self = &miss.upload;
+    const self = &miss.request_body;
     const request = &miss.input.snapshot.request;
     if (!request.hasBody()) self.state = .done;
     if (self.state != .buffering) return true;
@@ -141,16 +142,16 @@ pub fn buffer(miss: *Miss, scratch: *Scratch) Error!bool {
 
 const too_large = failure.Synthetic{
     .status = 413,
-    .reason = .upload_broken,
+    .reason = .request_body_broken,
     .text = "The request body is too large to be sent without Content-Length",
-    .cache_status = "fwd=miss; detail=upload_broken",
+    .cache_status = "fwd=miss; detail=request_body_broken",
     .proxy_error = "http_request_denied",
 };
 const no_space = failure.Synthetic{
     .status = 503,
-    .reason = .upload_broken,
+    .reason = .request_body_broken,
     .text = "There is no space to buffer the request body; try again later",
-    .cache_status = "fwd=miss; detail=upload_broken",
+    .cache_status = "fwd=miss; detail=request_body_broken",
     .proxy_error = "proxy_internal_error",
     .lines = "Retry-After: 5\r\n",
 };
@@ -158,7 +159,7 @@ const no_space = failure.Synthetic{
 const Progress = enum { waiting, ended, too_large, no_space };
 
 fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfMemory}!Progress {
-    const self = &miss.upload;
+    const self = &miss.request_body;
     if (self.is_complete or policy == .stream) return .ended;
     if (policy == .buffer_if_small and self.received_bytes >= memory_bytes_max) return .too_large;
     if (self.spill == null and self.memory.items.len >= findMemoryBytesMax(&miss.input)) {
@@ -198,7 +199,7 @@ fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfM
 /// Begin or continue to wait for more of the request body. Returns false once buffering has lasted
 /// for `limit_ms` in total. Unlike in `waitUpTo`, the arrival of bytes does not restart that time.
 fn bufferUpTo(miss: *Miss, limit_ms: u64) bool {
-    const self = &miss.upload;
+    const self = &miss.request_body;
     self.buffering_since_ms = self.buffering_since_ms orelse miss.loop().now_ms;
     self.waiting_since_ms = self.buffering_since_ms;
     return waitUpTo(miss, limit_ms);
@@ -215,7 +216,7 @@ fn findMemoryBytesMax(input: *const Input) u64 {
 /// origin's 100 Continue. Sets a timer for the remaining time, or returns false once the wait has
 /// lasted for `limit_ms`.
 fn waitUpTo(miss: *Miss, limit_ms: u64) bool {
-    const left_ms = limit_ms -| miss.upload.wait(miss.loop().now_ms);
+    const left_ms = limit_ms -| miss.request_body.wait(miss.loop().now_ms);
     if (left_ms > 0) miss.setTimer(left_ms);
     return left_ms > 0;
 }
@@ -225,7 +226,7 @@ fn waitUpTo(miss: *Miss, limit_ms: u64) bool {
 /// Forward the next part of the request body to the origin or peer, if the previous part has been
 /// sent. This finishes the miss with an error if the body is invalid or the client is too slow.
 pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
-    const self = &miss.upload;
+    const self = &miss.request_body;
     if (self.state == .done) return;
     if (self.state == .broken) return fail(miss, scratch, 400);
     if (miss.stage == .authorizing) return;
@@ -261,7 +262,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
 }
 
 fn writeBuffered(
-    self: *Upload,
+    self: *BodyTransfer,
     fetch: *Fetch,
     is_chunked: bool,
 ) error{ OutOfMemory, ReadFailed }!void {
@@ -289,7 +290,7 @@ fn writeBuffered(
 /// its buffers. From now on, the timeouts for the origin's response apply.
 fn end(miss: *Miss, body: enum { complete, incomplete }) void {
     const fetch = miss.fetch.?;
-    miss.upload.deinit();
+    miss.request_body.deinit();
     fetch.flags.has_more_body = false;
     fetch.is_send_aborted = body == .incomplete;
     fetch.wake();
@@ -299,16 +300,16 @@ fn end(miss: *Miss, body: enum { complete, incomplete }) void {
 /// response has already begun. The origin connection is closed, so that the origin cannot mistake
 /// the partial body for a complete one.
 fn fail(miss: *Miss, scratch: *Scratch, status: u16) Error!void {
-    miss.upload.deinit();
+    miss.request_body.deinit();
     switch (miss.stage) {
         .passing => passthrough.abort(miss),
         // The fill may be in the thread pool, so it must end by itself.
         .filling => if (miss.fetch) |fetch| fetch.fail(.closed),
         else => try failure.send(miss, scratch, .{
             .status = status,
-            .reason = .upload_broken,
+            .reason = .request_body_broken,
             .text = "The request body was incomplete or arrived too slowly",
-            .cache_status = "fwd=miss; detail=upload_broken",
+            .cache_status = "fwd=miss; detail=request_body_broken",
             .proxy_error = "http_request_error",
         }),
     }

@@ -1,0 +1,53 @@
+"""A site's settings reach `SiteOptions` by their names."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import pytest
+
+from neuro.abi.records import PeerScope, Profile
+from neuro.config.sections.cache import CacheConfig
+from neuro.config.sites.schema import SiteCacheConfig, SiteConfig
+from neuro.engine import site_options
+from neuro.engine.site_options import read_site_options
+from neuro.util.invariants import InvariantError
+
+NODE = CacheConfig(object_bytes_max=1_000, default_ttl_ms=60_000, negative_ttl_ms=5_000)
+
+
+def test_a_site_overrides_what_it_inherits_from_the_node() -> None:
+    cache = SiteCacheConfig(default_ttl_ms=0, profile="permissive")
+    options = read_site_options(SiteConfig(cache=cache, peer_scope="cluster"), NODE)
+    assert (options.cache.default_ttl_s, options.cache.negative_ttl_s) == (0, 5)
+    assert options.cache.profile is Profile.PERMISSIVE
+    assert options.peer_scope is PeerScope.CLUSTER
+
+
+class Optional(NamedTuple):
+    recipe: str | None
+
+
+class Required(NamedTuple):
+    recipe: str
+
+
+class Unknown(NamedTuple):
+    ttl_max_s: int
+
+
+def test_an_optional_field_may_be_unset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(site_options, "SiteOptions", Optional)
+    assert list(read_site_options(SiteConfig(), NODE)) == [None]
+
+
+@pytest.mark.parametrize(
+    ("record", "message"),
+    [(Required, "`recipe` .* must be optional"), (Unknown, "has no setting `ttl_max_ms`")],
+)
+def test_a_field_that_does_not_match_its_setting_is_named(
+    record: type, message: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(site_options, "SiteOptions", record)
+    with pytest.raises(InvariantError, match=message):
+        read_site_options(SiteConfig(), NODE)
