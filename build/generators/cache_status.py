@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.cache.outcome import WORDS, Outcome
+from neuro.abi.constants import Outcome
+from neuro.engine.cache.outcome import WORDS
 from neuro.features.explain.reason_codes import REASONS, Rule
 
 if TYPE_CHECKING:

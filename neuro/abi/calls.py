@@ -136,16 +136,6 @@ def suggest_for_causes(
     return None if result is None else read_suggestion(result)
 
 
-def rendezvous_score(node: int, key: bytes | str) -> int:
-    """Compute a node's rendezvous hash score for a cache key. The node with the highest score
-    fetches that key from the origin for the others.
-
-    Calls `scoreOf` in zig/src/fetch/peers/sources.zig.
-    """
-    result: int = call("rendezvous_score", node, key)
-    return result
-
-
 def parse_age(headers: Collection[tuple[bytes | str, bytes | str]]) -> int:
     """Return the first member of Age, or 0 if it is absent or invalid (RFC 9111 section 5.1).
 
@@ -434,6 +424,15 @@ def matches_wildcard(text: bytes | str, patterns: Collection[bytes | str]) -> bo
     Calls `matches_wildcard` in zig/src/interface/functions.zig.
     """
     result: bool = call("matches_wildcard", text, patterns)
+    return result
+
+
+def rendezvous_scores(nodes: Collection[int], key: bytes | str) -> tuple[int, ...]:
+    """Return the rendezvous hash score of each node for a cache key.
+
+    Calls `rendezvous_scores` in zig/src/interface/functions.zig.
+    """
+    result: tuple[int, ...] = call("rendezvous_scores", nodes, key)
     return result
 
 

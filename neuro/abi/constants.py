@@ -11,6 +11,18 @@ from typing import Final, Literal
 from neuro.abi.layout import Field, Layout
 
 CLOCK_SKEW_S_MAX: Final = 10
+DEFAULT_TARGETS: Final = (
+    b"cdn-cache-control",
+    b"surrogate-control",
+)
+BUILT_IN_REASONS: Final = (
+    b"prefetch-declined",
+    b"speculation-rules",
+    b"unknown-host",
+    b"not-encoded",
+    b"object-api",
+    b"retry-page",
+)
 TAG_BYTES_MAX: Final = 1024
 OWN_COOKIE_PREFIX: Final = b"neurocache_"
 SITE_ROW_COUNT: Final = 16384
@@ -150,6 +162,32 @@ class ImplicitVaryFlag:
     ANY_TYPE: Final = 2048
     ANY_SCRIPT: Final = 4096
     ANY_PURPOSE: Final = 8192
+
+
+class ObjectFlag:
+    """`numbers.ObjectFlag` in zig/src/interface/interface.zig."""
+
+    NO_DIRECT_HIT: Final = 1
+    AUTHORIZED_OK: Final = 2
+    PREFETCHED: Final = 8
+    VARIANTS: Final = 16
+    TAGGED: Final = 64
+    SOFT_PURGED: Final = 32
+    ANY_COOKIE: Final = 128
+
+
+class Outcome(IntEnum):
+    """`numbers.Outcome` in zig/src/interface/interface.zig."""
+
+    HIT = 0
+    MISS = 1
+    REVALIDATED = 2
+    STALE = 3
+    COLLAPSED = 4
+    BYPASS = 5
+    ERROR = 6
+    OBJECT_API = 7
+    PREFETCHED = 8
 
 
 class RequestKindFlag:

@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0x01674AF08253172F
+INTERFACE_DIGEST: Final = 0x06018FB4D8C0308B

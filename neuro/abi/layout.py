@@ -52,6 +52,11 @@ class Layout[Name: str]:
             end = field.offset + field.size
         return struct.Struct(f"{text}{self.size - end}x")
 
+    def find_index(self, name: Name) -> int:
+        """Return the index of a field's first item, in a struct whose items all have one size."""
+        field = self.fields[name]
+        return field.offset * field.item_count // field.size
+
     def describe_dtype(self) -> list[tuple[str, str, tuple[int, ...]]]:
         """Return the argument of `numpy.dtype` for a struct without padding."""
         return [

@@ -294,9 +294,8 @@ class BackgroundFetcher:
         if site is None:
             return None
         # No client request has such a key, so nothing could use the response.
-        if calls.remove_dot_segments(target) != target or sites.is_object_api(
-            request.authority, target
-        ):
+        has_dot_segments = calls.remove_dot_segments(target) != target
+        if has_dot_segments or sites.is_object_api(request.authority, target):
             return None
         url = url_of(request.key)
         if target.startswith(_NODE_PATH_PREFIX) or is_excluded(url, self._excluded):

@@ -11,7 +11,7 @@ import weakref
 from typing import TYPE_CHECKING, Final
 
 from neuro.abi import calls, topics
-from neuro.abi.constants import FetchEventKind
+from neuro.abi.constants import FetchEventKind, Outcome
 from neuro.abi.encoding import Encoded, encode
 from neuro.abi.records import (
     FetchFailure,
@@ -23,7 +23,7 @@ from neuro.abi.records import (
 )
 from neuro.edge.sites.site_identity import SiteIdentity
 from neuro.engine.background_fetches import BackgroundFetches
-from neuro.engine.cache import WORDS, Outcome
+from neuro.engine.cache import WORDS
 from neuro.engine.http.headers import Headers
 from neuro.engine.queries import Queries, Query
 from neuro.engine.request_spans import record_span

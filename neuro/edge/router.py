@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.abi import calls, topics
-from neuro.engine.cache import Outcome
+from neuro.abi.constants import Outcome
 from neuro.engine.cache.key import OBJECT_PATH
 from neuro.engine.http.headers import Headers
 from neuro.engine.synthetic_responses import send_text

@@ -111,7 +111,10 @@ class CheckedPages:
             serves_crawlers=checked.serves_crawlers,
         )
         update = CheckedUpdate(now_ms, cutoffs, checked.pages, checked.is_partial)
-        calls.set_checked_pages(self._engine, site_id, update)
+        try:
+            calls.set_checked_pages(self._engine, site_id, update)
+        except TypeError:  # A peer has sent a time that is out of range.
+            self.remove_list(site_id)
 
     def remove_list(self, site_id: int) -> None:
         """Remove the list and the cutoffs of a site."""

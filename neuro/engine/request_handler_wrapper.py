@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from neuro.engine.cache import Outcome
+from neuro.abi.constants import Outcome
 from neuro.engine.client_exchange import ClientExchange, ClientGone
 from neuro.engine.request_spans import end_request_span
 from neuro.telemetry.spans import begin_request

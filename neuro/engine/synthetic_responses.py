@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.engine.cache import Outcome
+from neuro.abi.constants import Outcome
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.http.dates import format_date
 from neuro.engine.http.headers import Headers

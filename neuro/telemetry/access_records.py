@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.abi.constants import ACCESS_TEXT
+from neuro.abi.constants import ACCESS_TEXT, BUILT_IN_REASONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -24,8 +24,7 @@ _TEXT: Final = ACCESS_TEXT.select(
     "client_address",
 )
 SYNTHETIC_REASONS: Final = (
-    *("prefetch-declined", "speculation-rules"),  # Indexed in browser_prefetch.zig.
-    *("unknown-host", "not-encoded", "object-api", "retry-page"),  # Indexed in synthetic.zig.
+    *(reason.decode() for reason in BUILT_IN_REASONS),
     *("access", "method-denied", "rate-limited", "client-denied", "client-throttled"),
     *("https-redirect", "redirect", "preflight", "password", "body-too-large", "fixed-response"),
     *("signature-missing", "signature-malformed", "signature-wrong", "signature-expired"),

@@ -22,14 +22,24 @@ if TYPE_CHECKING:
     Counts = Sequence[int]
     """nc_site_counts of zig/include/neurocache.h."""
 
-_ROW: Final = SITE_COUNTS.select(
-    "requests", "body_bytes", "hits", "lookups", "status_class", "duration_sum_us", "duration"
+_TRAFFIC: Final = (
+    "requests",
+    "body_bytes",
+    "hits",
+    "lookups",
+    "status_class",
+    "duration_sum_us",
+    "duration",
 )
+_ROW: Final = SITE_COUNTS.select(*_TRAFFIC)
 _PAGE_VIEWS: Final = SITE_COUNTS.select("page_views")
 """The traffic counters and the page views in one nc_site_counts."""
-REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 8, 9
-_VIEWS, _VIEWS_WITHOUT_WAIT = 16, 17
-"""The indexes of `page_views[0]` among the 64-bit words of nc_site_counts."""
+REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = (
+    SITE_COUNTS.find_index(name) for name in _TRAFFIC
+)
+_VIEWS: Final = SITE_COUNTS.find_index("page_views")
+_VIEWS_WITHOUT_WAIT: Final = _VIEWS + 1
+"""The indexes of the counters among the 64-bit words of nc_site_counts."""
 TIME_BOUNDS_S: Final = tuple(4**index / 1_000 for index in range(6))
 SITES_MAX: Final = 100
 """Number of sites with their own label. The rest are combined."""

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from neuro.abi import calls
 from neuro.abi.constants import ACCESS
 from neuro.abi.encoding import call, encode
-from neuro.abi.records import Metadata
+from neuro.abi.records import Metadata, Selectors
 from neuro.native import call_function
 from tests.engine.engine_driver import EngineDriver
 
@@ -72,6 +72,14 @@ def test_a_function_of_an_engine_needs_one_that_is_running() -> None:
         engine = driver.engine
         assert calls.count_background(engine) == 0
     assert calls.count_background(engine) is None
+
+
+def test_a_side_effect_happens_once_however_much_memory_the_arguments_leave() -> None:
+    # 2,048 keys take exactly the working memory of the first attempt.
+    counts = range(2_040, 2_056)
+    with EngineDriver() as driver:
+        previous = [calls.begin_purge(driver.engine, Selectors([b"key"] * each)) for each in counts]
+    assert previous == list(range(len(counts)))
 
 
 def test_a_selection_of_a_layout_skips_the_other_fields() -> None:

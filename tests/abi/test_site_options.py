@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import dataclasses
+import re
 from typing import NamedTuple
 
 import pytest
 
-from neuro.abi.records import PeerScope, Profile
+from neuro.abi.records import CacheOptions, PeerScope, Profile
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sites.schema import SiteCacheConfig, SiteConfig
+from neuro.edge.sites.cache_rules_hash import _INHERITED
 from neuro.engine import site_options
 from neuro.engine.site_options import read_site_options
 from neuro.util.invariants import InvariantError
@@ -51,3 +54,28 @@ def test_a_field_that_does_not_match_its_setting_is_named(
     monkeypatch.setattr(site_options, "SiteOptions", record)
     with pytest.raises(InvariantError, match=message):
         read_site_options(SiteConfig(), NODE)
+
+
+def test_every_inherited_setting_is_hashed_or_has_no_effect_on_stored_responses() -> None:
+    # These only decide whether and how a node stores a response, or when it uses its own copy.
+    local = {
+        "object_bytes_max",
+        "slice_bytes",
+        "stale_when_disconnected_s",
+        "request_directives",
+        "variants_max",
+    }
+    of_node = {re.sub("_ms$", "_s", each.name) for each in dataclasses.fields(CacheConfig)}
+    assert of_node.intersection(CacheOptions._fields) - local == _INHERITED.keys()
+
+
+def test_defaults_that_the_rules_digest_omits_are_unchanged() -> None:
+    # Two releases with different defaults would have the same digest, and share objects.
+    defaults = read_site_options(SiteConfig(), CacheConfig(object_bytes_max=1_000)).cache
+    assert {name: getattr(defaults, name) for name in _INHERITED} == {
+        "profile": "strict",
+        "default_ttl_s": 0,
+        "negative_ttl_s": 0,
+        "heuristic_percent": 10,
+        "check_content_type": False,
+    }

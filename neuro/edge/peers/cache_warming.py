@@ -9,16 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import struct
 from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Final, Protocol, runtime_checkable
 
+from neuro.abi.constants import ACCESS, Outcome
 from neuro.abi.records import FetchOutcome
 from neuro.cluster.coordination.call_codec import at_most
 from neuro.cluster.coordination.member_calls import Procedure
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.access_log_feed import RECORD_BYTES, isolate_failure
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.util.bounded_table import BoundedTable
@@ -41,9 +40,7 @@ COPIES_AT_ONCE: Final = 16
 """Concurrent copies: enough to hide intercontinental latency without overloading the peers."""
 POLL_S: Final = 0.25
 STALL_S: Final = scale_deadline(3.0)
-_RECORD: Final = struct.Struct(
-    "=40xQ6xB"
-)  # `object` and `outcome` of nc_access in zig/include/neurocache.h.
+_RECORD: Final = ACCESS.select("object", "outcome")
 _log = logging.getLogger("neuro.edge")
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.abi import calls, topics
+from neuro.abi.constants import Outcome
 from neuro.abi.encoding import encode
 from neuro.abi.records import (
     ClusterPeer,
@@ -44,7 +45,6 @@ from neuro.edge.peers.node_requests import (
 )
 from neuro.edge.peers.settings import SHARING_RULES
 from neuro.edge.peers.topology import Topology
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
@@ -154,9 +154,8 @@ class PeerService(Service):
         self._engine = upstreams.engine
         self._decisions = decisions
         self._origins = origins  # By the URL of each member.
-        self._routes: dict[
-            OriginSet, tuple[PeerRoute, PeerRoute]
-        ] = {}  # Those that are not the default.
+        # Only the routes that are not the default.
+        self._routes: dict[OriginSet, tuple[PeerRoute, PeerRoute]] = {}
         self._get_sites = get_sites
         self._clock = clock
         self._certificates = PeerCertificates(parts.identify, self._on_certificates_changed)

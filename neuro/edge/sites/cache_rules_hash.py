@@ -38,6 +38,7 @@ _INHERITED: Final = {
 }
 """The hashed fields of `CacheOptions` that may come from the node's `[cache]`, each with its name
 in the hash. The hash is stored with cached objects, so those names must not change.
+A test requires that each other inherited field is known not to affect stored responses.
 """
 _DEFAULTS: Final = read_site_options(
     SiteConfig(), CacheConfig(object_bytes_max=OBJECT_BYTES_MAX)

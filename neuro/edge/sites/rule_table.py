@@ -107,7 +107,7 @@ class Decision:
         return any(self.find("forward_auth"))
 
     @property
-    def rules(self) -> Evaluated:
+    def evaluated(self) -> Evaluated:
         """The decision as the functions of `neuro.abi.calls` take it. Keep `table` alive."""
         return Evaluated(self.table.site.address, self.matches, self.base_path, self.rewritten)
 
@@ -212,7 +212,8 @@ class RuleTable:
 
 
 def _describe(request: AnyRequest, headers: Iterable[Header]) -> SiteRequest:
-    scheme = Scheme(request.scheme.decode())
+    # The request for a key that belongs to no site, such as that of an upload, has no scheme.
+    scheme = Scheme.HTTPS if request.scheme == b"https" else Scheme.HTTP
     return SiteRequest(request.method, scheme, request.authority, request.target, list(headers))
 
 

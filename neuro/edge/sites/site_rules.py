@@ -159,11 +159,11 @@ class SiteRules:
 
     def find_route(self, info: AnyRequest) -> int:
         """Return which origins serve a request, as an index into the site's `origin_sets`."""
-        return calls.route_index(self.decide(info).rules) if self.config.route else 0
+        return calls.route_index(self.decide(info).evaluated) if self.config.route else 0
 
     def origin_target(self, info: AnyRequest, *, is_cached: bool) -> bytes:
         """Return the target of the origin request. If it is cached, its query is the key's."""
-        rules = self.decide(info).rules
+        rules = self.decide(info).evaluated
         return calls.origin_target(rules, info.target, info.key, info.authority, is_cached)
 
 

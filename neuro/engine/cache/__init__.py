@@ -14,7 +14,7 @@ from neuro.engine.cache.http_messages import (
     StoredResponse,
 )
 from neuro.engine.cache.key import object_key, site_key, variant_key
-from neuro.engine.cache.outcome import WORDS, Outcome
+from neuro.engine.cache.outcome import WORDS
 
 __all__ = [
     "AUTHORIZED_OK",
@@ -24,7 +24,6 @@ __all__ = [
     "CacheRequest",
     "EntryMalformed",
     "EntryMeta",
-    "Outcome",
     "StoredResponse",
     "object_key",
     "site_key",

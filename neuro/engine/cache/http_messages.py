@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.abi import calls, records
+from neuro.abi.constants import ObjectFlag
 from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.key import has_implicit_vary
 from neuro.engine.http.headers import Headers
@@ -13,14 +14,13 @@ from neuro.engine.http.headers import Headers
 if TYPE_CHECKING:
     from neuro.native import Object
 
-# Object flags of the native library; tests/engine/cache compares them with neuro._core.slab.
-NO_DIRECT_HIT: Final = 1
-AUTHORIZED_OK: Final = 2
-PREFETCHED: Final = 8
-VARIANTS: Final = 16
-TAGGED: Final = 64
-SOFT_PURGED: Final = 32
-ANY_COOKIE: Final = 128
+NO_DIRECT_HIT: Final = ObjectFlag.NO_DIRECT_HIT
+AUTHORIZED_OK: Final = ObjectFlag.AUTHORIZED_OK
+PREFETCHED: Final = ObjectFlag.PREFETCHED
+VARIANTS: Final = ObjectFlag.VARIANTS
+TAGGED: Final = ObjectFlag.TAGGED
+SOFT_PURGED: Final = ObjectFlag.SOFT_PURGED
+ANY_COOKIE: Final = ObjectFlag.ANY_COOKIE
 
 # Wall seconds fit 32 bits in the slab; the last value means "never".
 TIME_MAX_S: Final = 2**32 - 2

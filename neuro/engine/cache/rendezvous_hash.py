@@ -20,4 +20,6 @@ if TYPE_CHECKING:
 
 def rank_nodes(key: bytes, nodes: Iterable[int]) -> list[int]:
     """Sort node IDs by their rendezvous hash score for `key`. The first node owns the key."""
-    return sorted(nodes, key=lambda node: (-calls.rendezvous_score(node, key), node))
+    ids = list(nodes)
+    scores = dict(zip(ids, calls.rendezvous_scores(ids, key), strict=True))
+    return sorted(ids, key=lambda node: (-scores[node], node))

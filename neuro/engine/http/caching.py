@@ -15,7 +15,7 @@ from neuro.engine.http.headers import Headers
 
 # -- Cache directives (cache_control.zig).
 
-DEFAULT_TARGETS: Final = (b"cdn-cache-control", b"surrogate-control")
+DEFAULT_TARGETS: Final = constants.DEFAULT_TARGETS
 """Targeted headers (RFC 9213), in order of precedence."""
 RULE_FIELD: Final = b"neurocache-control"
 """The internal header in which a TTL rule states a lifetime (zig/src/rules/origin/ttl.zig)."""

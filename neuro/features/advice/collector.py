@@ -15,7 +15,7 @@ from neuro.features.advice.evidence import Evidence
 from neuro.features.advice.findings import describe_removed_cookie
 from neuro.features.advice.fixes import find_configured_cookies, find_site_veto
 from neuro.features.advice.recipe_trial import try_recipes
-from neuro.features.advice.samples import Sample, compare_samples, decode_sample
+from neuro.features.advice.samples import Sample, compare_samples, interpret_sample
 from neuro.telemetry.site_metrics import HITS
 
 if TYPE_CHECKING:
@@ -141,7 +141,7 @@ class AdviceCollector:
             return
         if site.rules.config.serves_dashboard:  # It is never cached.
             return
-        sample = decode_sample(event, query.payload, site.rules.config, self._excluded_urls)
+        sample = interpret_sample(event, query.payload, site.rules.config, self._excluded_urls)
         window = self._open_window(site, event.authority)
         window.entries.append(_Entry(now_s, sample, self._count_hits(site.rules.title)))
         window.trim(now_s)

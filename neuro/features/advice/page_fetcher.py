@@ -459,7 +459,7 @@ class PageFetcher:
             (b"X-Forwarded-Proto", info.scheme),
         ]
         options = HeaderOptions(info.key, address, is_cached=True, lacks_proxy_headers=False)
-        sent = Headers(calls.origin_headers(decision.rules, [*forwarded, *headers], options))
+        sent = Headers(calls.origin_headers(decision.evaluated, [*forwarded, *headers], options))
         target = self._rules.origin_target(info, is_cached=True)
         async with self._turn:
             await asyncio.sleep(INTERVAL_S / self._rules.config.checks.requests_per_s_max)

@@ -67,7 +67,7 @@ class Trial:
         request = CacheRequest(b"GET", info.key, Headers()).native
         response = Response(200, headers, None, self._now_s, self._now_s)
         path = info.target.partition(b"?")[0]
-        return calls.would_cache(decision.rules, request, path, response, self.policy)
+        return calls.would_cache(decision.evaluated, request, path, response, self.policy)
 
 
 def may_add_recipe(config: SiteConfig) -> bool:

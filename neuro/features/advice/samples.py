@@ -91,7 +91,7 @@ def is_private(response: Headers) -> bool:
     return b"private" in directives or b"no-store" in directives
 
 
-def decode_sample(
+def interpret_sample(
     event: RequestEvent, sampled: AdviceSample, site: SiteConfig, excluded_urls: tuple[str, ...]
 ) -> Sample:
     """Interpret a message of zig/src/fetch/learning/response_sample.zig."""
@@ -105,10 +105,8 @@ def decode_sample(
     vary = {name.lower() for name in response.list_members(b"vary")}
     selecting = [request.get_all(name) for name in sorted(vary - {b"cookie", b"accept-encoding"})]
 
-    kind, content = (
-        classify_type(response),
-        Content(sampled.status, sampled.body_hash) if sampled.body_hash else None,
-    )
+    kind = classify_type(response)
+    content = Content(sampled.status, sampled.body_hash) if sampled.body_hash else None
     cause, details = _find_cause(
         sampled.reason.decode(), sampled.header_lines, response, has_cookies=bool(names)
     )

@@ -163,7 +163,9 @@ def _describe_effect(
 
 def _describe_ttl_rule(decision: Decision, path: bytes, index: int, stored: StoredResponse) -> str:
     """Say whether the TTL rule at `index`, which matches the request, set the TTL of `stored`."""
-    position = calls.find_ttl_row(decision.rules, path, stored.status, stored.fields, stored.born_s)
+    position = calls.find_ttl_row(
+        decision.evaluated, path, stored.status, stored.fields, stored.born_s
+    )
     applied = None if position is None else decision.table.rows[position]
     if applied is None or applied.index != index:
         if calls.has_csp_nonce(stored.fields):

@@ -274,7 +274,7 @@ class Explainer:
         """Return a reason and its causes: those of this request, or else of the last fetch."""
         reason, last = decision["reason"], self._find_last_fetch(request.key)
         if causes := list_causes(
-            reason, calls.miss_causes(rules.rules, request.fields, reason.encode())
+            reason, calls.miss_causes(rules.evaluated, request.fields, reason.encode())
         ):
             return reason, causes
         if last is not None:

@@ -21,10 +21,9 @@ from dataclasses import dataclass, field
 from sys import byteorder
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from neuro.abi.constants import AccessFlag
+from neuro.abi.constants import AccessFlag, Outcome
 from neuro.abi.records import Finding
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.change_rates import PAGE, classify, read_content_type
 from neuro.engine.cache.key import primary_of
 from neuro.engine.work_budget import WorkBudget

@@ -6,9 +6,9 @@ import logging
 from typing import TYPE_CHECKING, Annotated, Final, TypedDict
 
 from neuro.abi import calls
+from neuro.abi.constants import Outcome
 from neuro.cluster.coordination.upload_moves import move_uploads
 from neuro.edge.feature import Feature
-from neuro.engine.cache import Outcome
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.synthetic_responses import text_headers
 from neuro.errors import NeuroCacheError

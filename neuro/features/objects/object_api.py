@@ -17,9 +17,9 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from neuro.abi import calls, constants
+from neuro.abi.constants import Outcome
 from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions, WriteOutcome
 from neuro.edge.peers.node_requests import parse_position
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.http_messages import TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.engine.cache.reply import Reply, build_reply
 from neuro.engine.http.bearer_auth import Tokens

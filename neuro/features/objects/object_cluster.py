@@ -22,6 +22,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
+from neuro.abi.constants import Outcome
 from neuro.abi.records import Handling
 from neuro.cluster.coordination.confirmations import Confirmations, declare_confirmation
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
@@ -29,7 +30,6 @@ from neuro.cluster.coordination.responsiveness import LASTING_S, Link
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord, WriteOutcome
 from neuro.edge.peers.node_requests import DOWNLOAD_PATH, PEER_HEADER, parse_result
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError, SlabError, UpstreamError

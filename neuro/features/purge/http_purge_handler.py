@@ -9,12 +9,12 @@ import asyncio
 import json
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi.constants import Outcome
 from neuro.abi.records import PathMode
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.config.sites.conditions import Conditions
 from neuro.config.sites.recipes import RECIPES
 from neuro.edge.sites.rule_table import ConditionList
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.purge_rule import PurgeInvalid, Selector, SelectorKind
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.http.proxying import is_proxy_header

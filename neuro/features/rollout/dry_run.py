@@ -16,12 +16,11 @@ from collections import Counter, deque
 from itertools import compress, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.abi.constants import ACCESS, AccessFlag
+from neuro.abi.constants import ACCESS, AccessFlag, Outcome
 from neuro.config.rule_sources import RuleLocator
 from neuro.edge.sites.host_routing import HostTable
 from neuro.edge.sites.site_policy_builder import make_rules
 from neuro.engine.access_log_feed import RECORD_FLAGS_OFFSET
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import primary_of, url_of
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import parse_cookies

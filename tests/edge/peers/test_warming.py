@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.abi.constants import Outcome
 from neuro.cli.main import main
 from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, hash_key
 from neuro.edge.peers.cache_warming import KEYS_MAX, RecentHits, choose_keys
-from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import variant_key
 from tests.support.node_process import ServedNode, request, served, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.recording_origin import RecordingOrigin, build_response
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 FRESH = b"Cache-Control: max-age=600"
 

@@ -8,18 +8,15 @@ import msgpack
 import pytest
 
 from neuro import native
+from neuro.abi.constants import Outcome
 from neuro.engine.cache import (
-    AUTHORIZED_OK,
-    NO_DIRECT_HIT,
-    VARIANTS,
     EntryMalformed,
     EntryMeta,
-    Outcome,
     object_key,
     site_key,
     variant_key,
 )
-from neuro.engine.cache.http_messages import PREFETCHED, TIME_MAX_S
+from neuro.engine.cache.http_messages import TIME_MAX_S
 from neuro.engine.cache.key import KEY_BYTES_MAX, all_keys
 from tests.engine.cache.decisions import variant_suffix
 from tests.support import abi
@@ -207,11 +204,7 @@ def test_meta_has_a_bound() -> None:
 # -- Constants that neuro.engine.cache shares with the native library.
 
 
-def test_object_flags_and_bounds_are_those_of_the_slab() -> None:
-    assert native.NO_DIRECT_HIT == NO_DIRECT_HIT
-    assert native.VARIANTS == VARIANTS
-    assert native.AUTHORIZED_OK == AUTHORIZED_OK
-    assert native.PREFETCHED == PREFETCHED
+def test_bounds_are_those_of_the_slab() -> None:
     assert native.KEY_BYTES_MAX == KEY_BYTES_MAX
     assert native.TIME_NEVER == TIME_MAX_S + 1
 

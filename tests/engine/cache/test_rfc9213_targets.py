@@ -121,5 +121,5 @@ def test_edge_architecture_2_2_a_capability_is_added_to_the_operators() -> None:
     request = make(("Surrogate-Capability", 'abc="Surrogate/1.0"'))
     options = HeaderOptions(b"http://h/", b"192.0.2.1", is_cached=True, lacks_proxy_headers=False)
     decision = Decision(RuleTable([]))
-    sent = Headers(calls.origin_headers(decision.rules, request, options))
+    sent = Headers(calls.origin_headers(decision.evaluated, request, options))
     assert sent.get(b"surrogate-capability") == b'abc="Surrogate/1.0", NeuroCache="Surrogate/1.0"'

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import re
+from typing import TYPE_CHECKING
 
-import pytest
-
+from neuro.abi.constants import Outcome
 from neuro.engine import access_log_feed
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, AccessFeed
-from neuro.engine.cache import Outcome
 from neuro.native import ACCESS_RECORD_BYTES
 from neuro.server.reports.stats_sampler import TopTraffic
 from tests.support.edge import run_edge
 from tests.support.node_process import running_origin
 from tests.support.waiting import wait_for
+
+if TYPE_CHECKING:
+    import pytest
 
 
 def records(first: int, count: int) -> bytes:

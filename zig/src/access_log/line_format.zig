@@ -26,7 +26,7 @@ pub const Options = struct {
 
 const protocols = [_][]const u8{ "HTTP/1.0", "HTTP/1.1", "HTTP/2.0", "HTTP/3.0" };
 /// For each outcome: the cache status, and the reason if there is no note.
-const outcomes = [abi_types.Outcome.count][2][]const u8{
+const outcomes = [abi_types.outcome_count][2][]const u8{
     .{ "HIT", "fresh" },
     .{ "MISS", "-" },
     .{ "REVALIDATED", "-" },

@@ -126,7 +126,7 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     const is_withheld = has_content and exchange.withholdsBody(command.data());
     const is_refused = is_withheld and !exchange.cookieless.?.needsOnlyHead(response.status);
     if (is_withheld) response.length, response.object = .{ 0, 0 };
-    if (is_refused) response.status, response.outcome = .{ 403, abi_types.Outcome.err };
+    if (is_refused) response.status, response.outcome = .{ 403, abi_types.Outcome.@"error" };
     exchange.move(if (exchange.decoder.isDone()) .respond else .respond_early);
     exchange.slot.trade(&worker.loop.shared.responding);
     const access = &exchange.account.access;

@@ -473,7 +473,7 @@ pub const Engine = struct {
     }
 
     pub fn respond(self: *Engine, request: u64, spec: *const abi_types.Response) abi_types.Status {
-        if (spec.status < 200 or spec.status > 599 or spec.outcome >= abi_types.Outcome.count) {
+        if (spec.status < 200 or spec.status > 599 or spec.outcome >= abi_types.outcome_count) {
             return abi_types.invalid;
         }
         if (spec.headers_length > abi_types.response_headers_bytes_max) return abi_types.invalid;

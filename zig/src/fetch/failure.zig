@@ -258,7 +258,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
         null;
     head.response = std.mem.zeroInit(abi_types.Response, .{ .status = response.status });
     head.response.length = if (has_content) body.len else abi_types.length_unknown;
-    head.response.outcome = if (is_error) abi_types.Outcome.err else abi_types.Outcome.bypass;
+    head.response.outcome = if (is_error) abi_types.Outcome.@"error" else abi_types.Outcome.bypass;
     if (rest != null) head.response.flags = abi_types.ResponseFlag.more;
     report.recordLocalResponse(miss, head, response.reason);
     miss.finish();

@@ -53,7 +53,7 @@ fn sampleForHistory(miss: *Miss, command: *const Command, reason: Reason, lines:
         if (!request_logging.belongsInHistory(exchange)) return;
     }
     const peer_reason, const peer_causes, const peer_lines = miss.peer.progress.rejection;
-    const is_peers = peer_reason.len > 0 and command.response.outcome != abi_types.Outcome.err;
+    const is_peers = peer_reason.len > 0 and command.response.outcome != abi_types.Outcome.@"error";
     var response = request_history.Response{
         .status = command.response.status,
         .outcome = command.response.outcome,

@@ -28,7 +28,7 @@ pub const Trace = struct {
     attempt: ?Span = null,
     store: ?Span = null,
     status: u16 = client_closed_request,
-    outcome: u8 = abi_types.Outcome.err,
+    outcome: u8 = abi_types.Outcome.@"error",
     reason: []const u8 = "",
 
     fn startSpan(self: *Trace) Span {

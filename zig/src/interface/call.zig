@@ -2,6 +2,9 @@
 //!
 //! The arguments and the result are converted as the function's signature requires, so a new
 //! function needs no C or Cython declaration.
+//!
+//! If the working memory is too small, Python repeats the call with more. A function with a side
+//! effect must therefore allocate before that effect, and return only a number, a bool or nothing.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -12,6 +15,9 @@ const Engine = @import("../engine/engine.zig").Engine;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 const Caller = *const fn (?*Engine, *Scratch, []const u8) encoding.Error![]const u8;
+
+/// The space that is reserved for a result before the call, so that a small one always fits.
+const small_result_bytes = 16;
 
 const callers = std.StaticStringMap(Caller).initComptime(list: {
     @setEvalBranchQuota(100_000);
@@ -32,6 +38,7 @@ fn createCaller(comptime function: anytype) std.meta.Child(Caller) {
             encoded: []const u8,
         ) encoding.Error![]const u8 {
             const memory = scratch.fixed.allocator();
+            const reserved = try memory.alloc(u8, small_result_bytes);
             var reader = msgpack.Reader{ .rest = encoded };
             _ = try reader.arrayLength();
             var arguments: std.meta.ArgsTuple(@TypeOf(function)) = undefined;
@@ -43,7 +50,10 @@ fn createCaller(comptime function: anytype) std.meta.Child(Caller) {
             if (reader.rest.len > 0) return error.Invalid;
             const result = @call(.auto, function, arguments);
             const can_fail = @typeInfo(@TypeOf(result)) == .error_union;
-            return try encoding.encode(memory, if (can_fail) try result else result);
+            const value = if (can_fail) try result else result;
+            const size = encoding.measure(value);
+            const buffer = if (size <= reserved.len) reserved else try memory.alloc(u8, size);
+            return encoding.encodeInto(buffer, value);
         }
     }.call;
 }

@@ -43,7 +43,6 @@ pub const is_static_type = sharing.isStaticType;
 pub const has_csp_nonce = content_security.hasNonce;
 pub const list_causes = causes.list;
 pub const suggest_for_causes = causes.suggest;
-pub const rendezvous_score = peers_sources.scoreOf;
 pub const parse_age = freshness.parseAge;
 pub const entity_tag_of = entity_tag.of;
 pub const not_modified_headers = validation.notModifiedHeaders;
@@ -162,4 +161,11 @@ pub fn remove_dot_segments(scratch: *Scratch, target: []const u8) ![]const u8 {
 /// Whether one of the patterns matches all of `text`.
 pub fn matches_wildcard(text: []const u8, patterns: []const wildcard.Pattern) bool {
     return wildcard.matchesAny(patterns, .exact, text);
+}
+
+/// Return the rendezvous hash score of each node for a cache key.
+pub fn rendezvous_scores(scratch: *Scratch, nodes: []const u16, key: []const u8) ![]const u64 {
+    const scores = try scratch.alloc(u64, nodes.len);
+    for (scores, nodes) |*score, node| score.* = peers_sources.scoreOf(node, key);
+    return scores;
 }

@@ -6,11 +6,14 @@
 
 const abi_types = @import("../shared/abi_types.zig");
 const access_log_ring = @import("../shared/access_log_ring.zig");
+const action = @import("../rules/action.zig");
 const actor = @import("../eviction/actor.zig");
+const cache_control = @import("../http/caching/cache_control.zig");
 const challenge = @import("../rules/access/challenge.zig");
 const checked_pages = @import("../shared/checked_pages.zig");
 const circuit_breaker = @import("../upstream/circuit_breaker.zig");
 const downloading = @import("../fetch/drivers/downloading.zig");
+const encoding = @import("../encoding.zig");
 const exploration = @import("../eviction/exploration.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const freshness = @import("../http/caching/freshness.zig");
@@ -50,6 +53,8 @@ pub const received_records = [_]type{state_background.Result};
 
 pub const constants = struct {
     pub const clock_skew_s_max = freshness.clock_skew_s_max;
+    pub const default_targets = cache_control.default_targets;
+    pub const built_in_reasons = encoding.namesOf(action.BuiltInReason);
     pub const tag_bytes_max = tags.tag_bytes_max;
     pub const own_cookie_prefix: []const u8 = forwarding.own_cookie_prefix;
     pub const site_row_count = site_response_counters.row_count;
@@ -83,6 +88,8 @@ pub const numbers = struct {
     pub const Health = origin_set.Health;
     pub const HistoryPart = request_history.Part;
     pub const ImplicitVaryFlag = implicit_vary.SiteFlag;
+    pub const ObjectFlag = abi_types.ObjectFlag;
+    pub const Outcome = abi_types.Outcome;
     pub const RequestKindFlag = miss_cost.Kind;
     pub const SiteFlag = site_table.Flag;
 };

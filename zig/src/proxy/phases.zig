@@ -367,7 +367,7 @@ fn dispatch(
         if (!mayReachOrigin(request, routed.site)) return respond(loop, exchange, request, routed);
         request_logging.sampleResponse(loop, exchange, request, .{
             .status = 503,
-            .outcome = abi_types.Outcome.err,
+            .outcome = abi_types.Outcome.@"error",
             .reason = "overloaded",
         });
         return synthetic.shed(loop, exchange, request, routed.hash, routed.serial);

@@ -66,7 +66,7 @@ pub fn recordAbort(loop: *LoopContext, exchange: *Exchange) void {
     const source = &exchange.source;
     if (exchange.state == .dispatched) {
         access.status = client_closed_request;
-        access.outcome = abi_types.Outcome.err;
+        access.outcome = abi_types.Outcome.@"error";
     } else if (!exchange.isResponding()) {
         return;
     }

@@ -8,6 +8,7 @@ const request_logging = @import("request_logging.zig");
 const head_writer = @import("head_writer.zig");
 const hit = @import("hit.zig");
 const navigation_retry = @import("../rules/access/navigation_retry.zig");
+const BuiltInReason = @import("../rules/action.zig").BuiltInReason;
 const Command = @import("../shared/python_command.zig").Command;
 const Decision = @import("../rules/rule_table.zig").Decision;
 const Exchange = @import("exchange.zig").Exchange;
@@ -134,7 +135,7 @@ const plain_text = "text/plain; charset=utf-8";
 
 const unknown_host = Template{
     .status = 404,
-    .reason = 2,
+    .reason = @backingInt(BuiltInReason.unknown_host),
     .lines = common_lines ++ "; detail=unknown-host\r\nProxy-Status: " ++ cache_name ++
         "; error=destination_not_found\r\n",
     .content = .{
@@ -157,7 +158,7 @@ const misdirected = template: {
 /// (RFC 9112 section 3).
 pub const not_encoded = Template{
     .status = 308,
-    .reason = 3,
+    .reason = @backingInt(BuiltInReason.not_encoded),
     .lines = common_lines ++ "; detail=not-encoded\r\n",
     .content = .{ .media_type = "", .body = "" },
     .accepts_page = false,
@@ -165,7 +166,7 @@ pub const not_encoded = Template{
 
 pub const missing_object = Template{
     .status = 404,
-    .reason = 4,
+    .reason = @backingInt(BuiltInReason.object_api),
     .lines = common_lines ++ "\r\n",
     .content = .{ .media_type = plain_text, .body = "No object is stored under this key\n" },
     .accepts_page = false,
@@ -182,7 +183,7 @@ pub fn makeRetryPage(
     loop.rule_scratch.response = .{
         // A service worker would try to store a successful response, and fail on `Vary: *`.
         .status = 403,
-        .reason = 5,
+        .reason = @backingInt(BuiltInReason.retry_page),
         .lines = common_lines ++ "; detail=retry-page\r\n" ++ navigation_retry.page_lines,
         .content = .{ .media_type = "text/html; charset=utf-8", .body = body.buffered() },
         .accepts_page = false,
@@ -197,7 +198,7 @@ pub fn forUnknownHost(request: *const Request) *const Template {
 /// Return the outcome of a response above or of a site rule.
 pub fn outcomeOf(template: *const Template) u8 {
     if (template == &missing_object) return abi_types.Outcome.object_api;
-    return if (template.status >= 400) abi_types.Outcome.err else abi_types.Outcome.bypass;
+    return if (template.status >= 400) abi_types.Outcome.@"error" else abi_types.Outcome.bypass;
 }
 
 /// Write the Location line of `not_encoded` to `buffer`, and return it.
@@ -240,7 +241,7 @@ pub fn rejectLogged(loop: *LoopContext, exchange: *Exchange, status: u16, serial
     abandonInput(exchange);
     const access = abi_types.Access{
         .client_hash = exchange.client.hash,
-        .outcome = abi_types.Outcome.err,
+        .outcome = abi_types.Outcome.@"error",
         .status = status,
         .serial = if (serial == 0) request_logging.recordUnparsed(loop, exchange) else serial,
     };
@@ -308,7 +309,7 @@ pub fn shed(
     const access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
-        .outcome = abi_types.Outcome.err,
+        .outcome = abi_types.Outcome.@"error",
         .status = 503,
         .flags = if (exchange.is_head_method) abi_types.AccessFlag.head else 0,
         .serial = serial,

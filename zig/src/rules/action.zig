@@ -24,10 +24,21 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Sha256 = std.crypto.hash.sha2.Sha256;
 const Error = std.Io.Writer.Error;
 
+/// Why the engine responds by itself, without a site rule. Python numbers the reasons of the rules
+/// after these.
+pub const BuiltInReason = enum(u8) {
+    prefetch_declined,
+    speculation_rules,
+    unknown_host,
+    not_encoded,
+    object_api,
+    retry_page,
+};
+
 /// A response that the engine sends without the cache or an origin.
 pub const Template = struct {
     status: u16,
-    /// Index into `SYNTHETIC_REASONS` (neuro/telemetry/access_records.py).
+    /// A `BuiltInReason`, or a later index of `SYNTHETIC_REASONS` (telemetry/access_records.py).
     reason: u8,
     /// Header lines, without Date, Content-Length and Content-Type.
     lines: []const u8,

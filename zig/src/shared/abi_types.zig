@@ -82,17 +82,27 @@ pub const Outcome = struct {
     pub const stale: u8 = c.NC_OUTCOME_STALE;
     pub const collapsed: u8 = c.NC_OUTCOME_COLLAPSED;
     pub const bypass: u8 = c.NC_OUTCOME_BYPASS;
-    pub const err: u8 = c.NC_OUTCOME_ERROR;
+    pub const @"error": u8 = c.NC_OUTCOME_ERROR;
     pub const object_api: u8 = c.NC_OUTCOME_OBJECT_API;
     pub const prefetched: u8 = c.NC_OUTCOME_PREFETCHED;
-    pub const count: comptime_int = c.NC_OUTCOME_COUNT;
 };
+pub const outcome_count: comptime_int = c.NC_OUTCOME_COUNT;
 
 pub const Response = c.nc_response;
 
 pub const ResponseFlag = struct {
     pub const close: u8 = c.NC_RESPONSE_CLOSE;
     pub const more: u8 = c.NC_RESPONSE_MORE;
+};
+
+pub const ObjectFlag = struct {
+    pub const no_direct_hit: u16 = c.NC_OBJECT_NO_DIRECT_HIT;
+    pub const authorized_ok: u16 = c.NC_OBJECT_AUTHORIZED_OK;
+    pub const prefetched: u16 = c.NC_OBJECT_PREFETCHED;
+    pub const variants: u16 = c.NC_OBJECT_VARIANTS;
+    pub const tagged: u16 = c.NC_OBJECT_TAGGED;
+    pub const soft_purged: u16 = c.NC_OBJECT_SOFT_PURGED;
+    pub const any_cookie: u16 = c.NC_OBJECT_ANY_COOKIE;
 };
 
 pub const AccessFlag = struct {

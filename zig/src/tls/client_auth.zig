@@ -3,7 +3,7 @@
 const std = @import("std");
 const c = @import("c");
 
-/// Whether client certificates are requested. The values are those that Python serializes.
+/// Whether client certificates are requested.
 pub const Mode = enum { none, optional, required };
 
 /// Whether clients must present a certificate, and the CAs that may have signed it.

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.abi import topics
 from neuro.abi.constants import AccessFlag
+from neuro.abi.constants import Outcome as CacheOutcome
 from neuro.abi.records import Finding, PageView
 from neuro.edge.browser_headers import HEADER_BYTES_MAX, find_selecting_headers, is_public_variant
 from neuro.edge.parsing.references import URL_LENGTH_MAX
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET, isolate_failure
-from neuro.engine.cache import Outcome as CacheOutcome
 from neuro.engine.cache.change_rates import DATA, PAGE, classify
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.work_budget import WorkBudget

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 PATH: Final = constants.IMAGE_PRELOAD_PATH.decode()
 """The path prefix of the image URLs in `Link: rel=preload` headers, by which the engine recognizes
-a preload. It must equal `path` in the engine's image_preloads.zig.
+a preload.
 """
 IMAGE_BYTES_MAX: Final = BUDGET_BYTES // 2
 """The largest image that browsers are advised to preload for a likely next page. The engine

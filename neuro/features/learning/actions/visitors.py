@@ -24,9 +24,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro import native
 from neuro.abi import constants
-from neuro.abi.constants import ACCESS, AccessFlag
+from neuro.abi.constants import ACCESS, AccessFlag, Outcome
 from neuro.engine.access_log_feed import RECORD_BYTES, RECORD_FLAGS_OFFSET, RECORD_HASH_OFFSET
-from neuro.engine.cache.outcome import Outcome
 from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:

@@ -13,9 +13,7 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 REQUEST: Final[np.dtype[np.void]] = np.dtype(constants.CACHE_REQUEST.describe_dtype())
-"""The NumPy type of one request in a trace for the cache simulator. Its layout must match
-`nc_cache_request` in zig/include/neurocache.h.
-"""
+"""The NumPy type of one request in a trace for the cache simulator."""
 IS_PAGE: Final = constants.RequestKindFlag.IS_PAGE
 HAS_QUERY: Final = constants.RequestKindFlag.HAS_QUERY
 """`IS_PAGE` and `HAS_QUERY` are the bits of the field `kind` in a simulated request: whether the

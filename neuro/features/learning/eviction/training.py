@@ -29,7 +29,7 @@ FEATURE_COUNT: Final = constants.EVICTION_FEATURE_COUNT
 HIDDEN_COUNT: Final = constants.EVICTION_HIDDEN_COUNT
 ACTION_COUNT: Final = constants.EVICTION_ACTION_COUNT
 """These three are the numbers of inputs, hidden units and actions of the network that decides
-eviction. They must match zig/src/eviction/actor.zig.
+eviction.
 """
 REVIEW_COST: Final = 0.0005
 """The penalty in training for each decision to keep an object cached for another period, as a
@@ -40,9 +40,7 @@ penalty, many short periods would be as cheap as one long one.
 """
 _STEPS_PER_REQUEST_MAX: Final = 6
 _STEP: Final[np.dtype[np.void]] = np.dtype(constants.SIMULATOR_STEP.describe_dtype())
-"""The NumPy type of one eviction decision that the cache simulator records for training. Its layout
-must match `nc_simulator_step` in zig/include/neurocache.h.
-"""
+"""The NumPy type of one eviction decision that the cache simulator records for training."""
 
 
 def train_actor(

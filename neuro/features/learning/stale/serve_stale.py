@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from neuro.abi import calls
+from neuro.abi.constants import Outcome
 from neuro.abi.records import BudgetCandidate, FetchReport, Finding, StalePermission
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
-from neuro.engine.cache import EntryMeta, Outcome
+from neuro.engine.cache import EntryMeta
 from neuro.engine.cache.change_rates import RECORDS_MAX, CachedCopy, classify, read_content_type
 from neuro.engine.cache.key import SITE_PREFIXES, primary_of
 from neuro.engine.work_budget import WorkBudget

@@ -15,11 +15,11 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.abi import topics
-from neuro.abi.constants import AccessFlag
+from neuro.abi.constants import AccessFlag, Outcome
 from neuro.abi.records import ExpiryDecision, FetchOutcome, FetchReport, Finding
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.background_fetches import FetchResult
-from neuro.engine.cache import EntryMeta, Outcome
+from neuro.engine.cache import EntryMeta
 from neuro.engine.cache.http_messages import VARIANTS
 from neuro.engine.cache.key import primary_of, variant_key
 from neuro.engine.checked_pages import CheckedList, hash_variant

@@ -64,7 +64,7 @@ fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
     const command = try miss.command(.respond, "");
     command.response = std.mem.zeroInit(abi_types.Response, .{
         .status = peer_requests.declined_status,
-        .outcome = abi_types.Outcome.err,
+        .outcome = abi_types.Outcome.@"error",
     });
     miss.downstream.setPeerResult(.declined);
     miss.execute(command);

@@ -21,6 +21,7 @@ const classification = @import("../../http/classification.zig");
 const head_writer = @import("../head_writer.zig");
 const http_headers = @import("../../http/headers.zig");
 const Headers = http_headers.Headers;
+const BuiltInReason = @import("../../rules/action.zig").BuiltInReason;
 const Lines = @import("../../http/response_parser.zig").Lines;
 const Hash = object_layout.Hash;
 const Object = object_layout.Object;
@@ -44,7 +45,7 @@ pub const page_bytes_max = 128 << 10;
 /// 4xx and 5xx as errors. A 300 without Location is neither, and is not followed.
 pub const declined = Template{
     .status = 300,
-    .reason = 0,
+    .reason = @backingInt(BuiltInReason.prefetch_declined),
     .lines = head_writer.never_stored ++ "Cache-Status: " ++ head_writer.cache_name ++
         "; detail=prefetch-declined\r\n",
     .content = .{ .media_type = "", .body = "" },
@@ -54,7 +55,7 @@ pub const declined = Template{
 pub const rules_path = PrefetchEdits.speculation_rules_path;
 pub const empty_rules = Template{
     .status = 200,
-    .reason = 1,
+    .reason = @backingInt(BuiltInReason.speculation_rules),
     .lines = head_writer.never_stored ++ "Cache-Status: " ++ head_writer.cache_name ++
         "; detail=speculation-rules\r\n",
     .content = .{ .media_type = "application/speculationrules+json", .body = "{}" },
