@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from generators import admin_api, cache_status, cli, configuration
+from generators import admin_api, cache_status, cli, configuration, site_settings
 from grafana import make as grafana
 from tests.support.repository import ROOT
 from tests.telemetry import log_events, samples
@@ -30,6 +30,8 @@ def render_files() -> dict[Path, str]:
 
 def main() -> None:
     """Write only the files that differ, so that the dashboard is not rebuilt needlessly."""
+    if mismatches := list(site_settings.find_mismatches()):
+        raise SystemExit("\n".join(mismatches))
     for path, text in render_files().items():
         if not path.exists() or path.read_text(encoding="utf-8") != text:
             path.write_text(text, encoding="utf-8")

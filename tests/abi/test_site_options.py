@@ -8,9 +8,12 @@ from typing import NamedTuple
 
 import pytest
 
+from generators.site_settings import find_mismatches
 from neuro.abi.records import CacheOptions, PeerScope, Profile
+from neuro.config.option_declaration import option
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sites.schema import SiteCacheConfig, SiteConfig
+from neuro.config.value_types import INTEGER
 from neuro.edge.sites.cache_rules_hash import _INHERITED
 from neuro.engine import site_options
 from neuro.engine.site_options import read_site_options
@@ -79,3 +82,20 @@ def test_defaults_that_the_rules_digest_omits_are_unchanged() -> None:
         "heuristic_percent": 10,
         "check_content_type": False,
     }
+
+
+def test_every_value_of_a_setting_fits_its_field() -> None:
+    assert list(find_mismatches()) == []
+
+
+@pytest.mark.parametrize(("kind", "maximum"), [(int, None), (int, 2**32), (float, 9), (str, None)])
+def test_a_setting_that_can_exceed_its_field_is_named(kind: type, maximum: int | None) -> None:
+    declared = option(INTEGER, "", default=1, maximum=maximum, is_public=True)
+    table = dataclasses.make_dataclass(
+        "Table",
+        [("variants_max", kind, declared)],
+        bases=(SiteCacheConfig,),
+        frozen=True,
+        kw_only=True,
+    )
+    assert next(find_mismatches(SiteConfig(cache=table()))).startswith("`variants_max` can be ")

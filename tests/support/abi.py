@@ -21,6 +21,7 @@ from neuro.abi.records import (
     Reason,
     Request,
     Response,
+    SiteOptions,
     Span,
 )
 from neuro.native import Engine
@@ -732,6 +733,14 @@ def parse_structured_dictionary(text: bytes | str) -> bytes:
     """
     result: bytes = call("parse_structured_dictionary", text)
     return result
+
+
+def accept_site_options(options: SiteOptions) -> None:
+    """Do nothing. The call fails if a value does not fit its field.
+
+    Calls `accept_site_options` in zig/src/interface/test_functions.zig.
+    """
+    call("accept_site_options", options)
 
 
 def set_saturated(engine: Engine, duration_ms: int) -> None:

@@ -29,6 +29,7 @@ const Headers = @import("../http/headers.zig").Headers;
 const IgnoredCookies = @import("../rules/ignored_cookies.zig").IgnoredCookies;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Engine = @import("../engine/engine.zig").Engine;
+const SiteOptions = @import("../site_options.zig").SiteOptions;
 
 // -- Decisions.
 
@@ -154,6 +155,11 @@ pub fn parse_structured_dictionary(scratch: *Scratch, text: []const u8) ![]const
 }
 
 // -- The engine.
+
+/// Do nothing. The call fails if a value does not fit its field.
+pub fn accept_site_options(options: SiteOptions) void {
+    _ = options;
+}
 
 /// Make the engine shed optional work for a time, as it does when it is saturated.
 pub fn set_saturated(engine: *Engine, duration_ms: u32) void {
