@@ -55,6 +55,8 @@ UNSHARED: dict[str, Responses] = {
         b"/targeted": (TEXT, ZERO, b"CDN-Cache-Control: max-age=0"),
         b"/api/time": (b"Content-Type: application/json",),
         b"/admin/": (TEXT,),
+        b"/admin": (TEXT,),
+        b"/administrator?page=users": (TEXT,),
     },
     "ghost": {
         directory + path: (TEXT, ZERO)
