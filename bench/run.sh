@@ -75,6 +75,10 @@ clicks) # time real clicks in Chromium on two links, behind a node and nginx (25
 links) # measure what a page's links add to prediction, on the clicks of Wikispeedia (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.links ${BENCH_ARGS:-}
     ;;
+demo) # time the demo's learning, fine-tuning, edit and deployment in Chromium (9 minutes)
+    make --no-print-directory program
+    $python -m bench.demo dist/neurocache
+    ;;
 sites) # measure a start, a reload and a push on 3 nodes with 10,000 sites and certificates (2 minutes)
     $python -m bench.many_sites --check ${BENCH_ARGS:-}
     ;;

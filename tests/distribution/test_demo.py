@@ -2,56 +2,39 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
-import json
-import re
 import shutil
 import signal
 import subprocess
 import time
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
-from playwright.async_api import Browser, Page, expect
 
 from neuro.testbed.cluster_state import ClusterLocation
 from neuro.testbed.demo.race import PERIOD_S
 from neuro.testbed.demo_cluster import CONFIG_NAME, Demo
 from neuro.testbed.http_client import fetch
-from tests.support.demo import RunningDemo, read_race, running_demo
+from tests.distribution.demo_viewer import (
+    compare_waits,
+    wait_until_all_cache,
+    watch_as_a_newcomer,
+    watch_the_race,
+)
+from tests.support.demo import read_race, running_demo
 from tests.support.node_process import DEADLINE_S, SLOW_POLL_S, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.program import find_single_binary
 from tests.support.programs import environment_program
-from tests.web import browser as web
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from pathlib import Path
 
 pytestmark = pytest.mark.slow
 
-POSITIVE = re.compile(r"^[1-9]")
-EDIT_S_MAX = 10
-DEPLOYMENT_S_MAX = 60
-FINE_TUNING_S_MAX = 300
-SHIFT_WINDOW_S = 30
-RECOVERY_S = 120
 CONTROL_S = 180
 CONTROL_WINDOW_S = 60
-
-
-def wait_until_all_cache(demo: RunningDemo, text: bytes) -> None:
-    """The front page's TTL is an hour, so a new text cannot appear through expiry."""
-
-    def is_cached() -> bool:
-        headers = {"Host": f"localhost:{demo.site}", "User-Agent": "Mozilla/5.0"}
-        responses = [fetch(port, "/", headers=headers, timeout_s=DEADLINE_S) for port in demo.edges]
-        return sum(each.is_hit and text in each.body for each in responses) == 3
-
-    wait_until(is_cached, f"all nodes have cached {text!r}", poll_s=SLOW_POLL_S)
 
 
 def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
@@ -117,21 +100,6 @@ def test_no_process_outlives_the_demo(tmp_path: Path, how: str) -> None:
         wait_until(lambda: not demo.list_processes(), "no process is left", poll_s=SLOW_POLL_S)
 
 
-def compare_waits(periods: Sequence[dict[str, Any]]) -> float:
-    """Return the mean wait with NeuroCache, divided by that with the plain cache."""
-    own_s, plain_s = (
-        sum(each[cache]["wait_s"] for each in periods)
-        / sum(each[cache]["clicks"] for each in periods)
-        for cache in ("neurocache", "plain")
-    )
-    print(f"mean waits: {1_000 * own_s:.1f} ms and {1_000 * plain_s:.1f} ms")
-    return own_s / plain_s
-
-
-def compare_latest_waits(demo: RunningDemo) -> float:
-    return compare_waits(read_race(demo.dashboard)[-SHIFT_WINDOW_S // PERIOD_S :])
-
-
 @pytest.mark.release
 def test_both_lines_of_the_race_agree_without_the_features(tmp_path: Path) -> None:
     """The control experiment: the demo's own nodes get the configuration of the plain cache."""
@@ -153,159 +121,11 @@ def test_both_lines_of_the_race_agree_without_the_features(tmp_path: Path) -> No
 
 @pytest.mark.release
 @pytest.mark.needs("chromium")
-async def test_the_race_shows_fine_tuning_and_a_recovery_on_one_core(tmp_path: Path) -> None:
-    async with web.open_browser() as browser:
-        started_s = time.monotonic()
-        with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
-            page = await web.open_page(browser, demo.login_link)
-            errors = web.collect_errors(page)
-            await page.get_by_role("button", name="Log out").wait_for()
-            race = page.get_by_role("region", name="Comparison with a plain cache")
-            await race.get_by_text("simulated link of 9 Mbit/s").wait_for()
-            await page.locator(".site-summary").wait_for()
-            await expect(page.get_by_role("link", name="Add a site")).to_have_count(0)
-            result = race.get_by_text("has beaten the pretrained model")
-            await result.wait_for(timeout=1_000 * FINE_TUNING_S_MAX)
-            elapsed_s = time.monotonic() - started_s
-            cores = demo.read_cpu_s() / elapsed_s
-            print(f"fine-tuned after {elapsed_s:.0f} s, with {cores:.2f} cores")
-            assert elapsed_s <= FINE_TUNING_S_MAX
-            assert cores <= 1
-            await race.get_by_text(re.compile(r"\d+% less waiting")).wait_for()
-            before = compare_latest_waits(demo)
-            await web.press(page, "Shift the traffic")
-            await asyncio.sleep(SHIFT_WINDOW_S + PERIOD_S)
-            shifted = compare_latest_waits(demo)
-            await asyncio.sleep(RECOVERY_S - SHIFT_WINDOW_S)
-            recovered = compare_latest_waits(demo)
-            assert shifted > max(before, recovered)
-            await race.get_by_text("Table").click()
-            await race.get_by_text("The traffic was shifted").wait_for()
-            assert not await web.find_accessibility_violations(page)
-            assert not errors
-
-
-async def see_learning(page: Page) -> None:
-    await page.get_by_text("Demo with simulated visitors").wait_for()
-    await page.get_by_text(re.compile(r"\b[1-9][\d,]* objects from other nodes")).wait_for()
-    await page.get_by_role("table", name="GPT-2").get_by_text("correct").first.wait_for()
-    await page.get_by_role("group", name="Graph").get_by_text("/alps/", exact=True).wait_for()
-    counts = page.get_by_role("table", name="PPO decisions").locator("tbody td:nth-child(3)")
-    await expect(counts).to_have_text([POSITIVE] * 3)
-    await expect(page.get_by_text("until the cache is full")).to_have_count(0)
-    await web.navigate(page, "Traffic")
-    avoided = page.get_by_role("table", name="Misses avoided").locator("tbody td:nth-child(2)")
-    await avoided.filter(has_text=POSITIVE).first.wait_for()
-    await web.navigate(page, "Overview")
-
-
-async def feel_a_predicted_click(browser: Browser, demo: RunningDemo) -> None:
-    """The browser has another application's cookie, and does not hover."""
-    page = await browser.new_page()
-    await page.context.add_cookies([{"name": "sid", "value": "1", "url": "http://localhost/"}])
-    await page.goto(f"http://localhost:{demo.site}/")
-    async with asyncio.timeout(DEADLINE_S):
-        while "before you clicked" not in await page.inner_text("#delivery"):
-            await asyncio.sleep(1)
-            async with page.expect_navigation():
-                await page.locator("nav a").first.dispatch_event("click")
-    await page.close()
-
-
-async def see_chart_lines(page: Page) -> None:
-    await web.navigate(page, "Traffic")
-    await expect(page.locator(".chart tbody tr:nth-child(2)")).to_have_count(5)
-    await web.navigate(page, "Learning")
-
-
-async def see_a_deployment(browser: Browser, demo: RunningDemo) -> float:
-    """Return the time from a deployment until all nodes show it, also on a rarely visited page."""
-    page = await browser.new_page()
-    await demo.deploy(page)
-    deployed_s = time.monotonic()
-    async with asyncio.timeout(2 * DEPLOYMENT_S_MAX):
-        for port, path in itertools.product(demo.edges, ["/", "/moors/"]):
-            while True:
-                await page.goto(f"http://localhost:{port}{path}")
-                if await page.inner_text(".release") == "Release 2":
-                    break
-                await asyncio.sleep(1)
-    delay_s = time.monotonic() - deployed_s
-    await page.close()
-    return delay_s
-
-
-async def see_an_edit(browser: Browser, demo: RunningDemo) -> float:
-    """Return the time from a save until all nodes serve the new front page from their caches."""
-    page = await browser.new_page()
-    for port in demo.edges:
-        await page.goto(f"http://localhost:{port}/")
-    await demo.type_headline(page, "The pass is open")
-    wait_until_all_cache(demo, b"Where will you")
-    saved_s = time.monotonic()
-    await web.press(page, "Save")
-    wait_until_all_cache(demo, b"The pass is open")
-    for port in demo.edges:
-        await page.goto(f"http://localhost:{port}/")
-        assert await page.inner_text("h1") == "The pass is open"
-    delay_s = time.monotonic() - saved_s
-    await page.close()
-    return delay_s
-
-
-async def see_an_election(page: Page, demo: RunningDemo) -> None:
-    """The leader is first moved to node 1, which serves the open dashboard and the site."""
-    status, program = demo.read("status"), demo.stop_leader.partition(" test ")[0]
-    if status["store"]["leader"] != 1:
-        nodes = json.loads(demo.paste(f"{program} test status -o json"))
-        demo.paste(f"{program} ctl members transfer 1 --endpoints {nodes[0]['client']}")
-    await page.get_by_text("node 1 elected leader").wait_for()
-    demo.paste(demo.stop_leader)
-    await page.get_by_text(re.compile("2 of 3 nodes up.*node [23] elected leader")).wait_for()
-    assert fetch(demo.site, "/").status == 200
-    hits = demo.read("analytics")["total"]["hits"]
-    wait_until(lambda: demo.read("analytics")["total"]["hits"] > hits + 100, "hits", poll_s=1)
-    assert demo.read("analytics")["total"]["status_5xx"] == 0
-    demo.paste(demo.restart)
-    await page.get_by_text("3 of 3 nodes up").wait_for()
+async def test_the_race_shows_fine_tuning_and_a_shift_of_the_traffic(tmp_path: Path) -> None:
+    print(await watch_the_race(find_single_binary(), tmp_path))
 
 
 @pytest.mark.release
 @pytest.mark.needs("chromium")
-async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path: Path) -> None:
-    async with web.open_browser() as browser:
-        started_s = time.monotonic()
-        with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
-            page = await web.open_page(browser, f"http://localhost:{demo.dashboard}/")
-            errors = web.collect_errors(page)
-            await see_chart_lines(page)
-            print(f"charts were lines after {time.monotonic() - started_s:.0f} s")
-            await see_learning(page)
-            learned_s, cpu_s = time.monotonic(), demo.read_cpu_s()
-            assert not await web.find_accessibility_violations(page)
-            await feel_a_predicted_click(browser, demo)
-            await asyncio.sleep(20)
-            cores = (demo.read_cpu_s() - cpu_s) / (time.monotonic() - learned_s)
-            print(f"learned after {learned_s - started_s:.0f} s, with {cores:.2f} cores")
-            await page.locator(".site-summary h2 a").click()
-            await page.get_by_text("Nothing to fix").wait_for()
-            changes = page.get_by_role("table", name="Last changes").locator("tbody tr")
-            # The deployment comes first, because a save would cause checks that find it.
-            deployment_s = await see_a_deployment(browser, demo)
-            print(f"every node served the deployment after {deployment_s:.1f} s")
-            await expect(changes).to_contain_text(["Scripts or stylesheets"])
-            edit_s = await see_an_edit(browser, demo)
-            print(f"every node served the edit after {edit_s:.1f} s")
-            # A visitor's request may show the edit before the sitemap does.
-            # Its count of pages includes those that the deployment's sweep had not yet reached.
-            edit = re.compile(rf"(or feed|of a page)http://localhost:{demo.site}/[1-9]\d*$")
-            await expect(changes).to_contain_text([edit, "Scripts or stylesheets"])
-            assert deployment_s <= DEPLOYMENT_S_MAX
-            assert edit_s <= EDIT_S_MAX
-            assert learned_s - started_s <= 60
-            assert cores <= 0.5
-            await see_an_election(page, demo)
-            assert not errors
-            demo.process.send_signal(signal.SIGINT)
-            assert demo.process.wait(DEADLINE_S) == 0
-            assert not demo.list_processes()
+async def test_a_newcomer_sees_learning_changes_and_an_election(tmp_path: Path) -> None:
+    print(await watch_as_a_newcomer(find_single_binary(), tmp_path))
