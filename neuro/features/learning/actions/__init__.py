@@ -14,5 +14,6 @@ they may use.
 `speculation_rules` computes the list of pages that a browser should prefetch. It names only public,
 cached pages, which `cached_pages` finds. The engine caches that list as a `rule_file`, and
 `visitors` learns which of the prefetched pages were opened. `main_images` makes browsers load the
-main images of the likeliest pages too.
+main images of the likeliest pages too. `page_rules` keeps both from revealing a page that a site
+rule denies to some clients.
 """

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.abi.records import Reference
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED
 from neuro.engine.cache.key import primary_of, to_reference
+from neuro.features.learning.actions.page_rules import may_add_header
 from neuro.features.learning.sessions.object_reader import is_html, is_image
 from neuro.util.bounded_table import BoundedTable
 
@@ -58,6 +59,7 @@ class CachedPage:
     reference_bytes: int
     """The bytes that the page's URL takes in the JSON list of pages for a browser to prefetch."""
     is_page: bool
+    """Whether the response is an HTML page that works the same if the browser has prefetched it."""
     is_cached_by_browsers: bool
     is_confirmed: bool
     """Whether the engine has confirmed, with a simulated request, that it would serve this response
@@ -211,6 +213,7 @@ class CachedPages:
         self, key: bytes, stored: Object, primary_handle: int, *, serves: bool
     ) -> CachedPage:
         reference = encode_basestring_ascii(to_reference(key.decode("latin-1")))
+        is_page = stored.status == HTTPStatus.OK and is_html(stored.headers)
         page = self._results[key, self._variant] = CachedPage(
             primary_handle=primary_handle,
             stored_key=stored.key,
@@ -218,13 +221,24 @@ class CachedPages:
             entry=self._make_reference(key, primary_handle, stored, reference),
             digest=(stored.body_length or 0) << 32 | stored.body_crc32c,
             reference_bytes=len(reference) - len('""'),
-            is_page=stored.status == HTTPStatus.OK and is_html(stored.headers),
+            is_page=is_page and not self._clears_site_data(key, stored),
             is_cached_by_browsers=bool(_BROWSER_TTL.search(b"\n" + stored.headers.lower())),
             is_confirmed=serves,
             is_hit=serves,
             is_expired=stored.expires <= self._clock.wall_s() and _had_ttl(stored),
         )
         return page
+
+    def _clears_site_data(self, key: bytes, stored: Object) -> bool:
+        """Whether a page is sent with `Clear-Site-Data`, as a logout page may be.
+
+        Chromium ignores that header in a prefetched page, even after the click. The visitor would
+        see the logout page, but keep the credentials in the browser's storage.
+        """
+        if b"\nclear-site-data:" in b"\n" + stored.headers.lower():
+            return True
+        site = self._fetcher.find_public_site(key)
+        return site is not None and may_add_header(site.rules.config, key, "clear-site-data")
 
     def _make_reference(
         self, key: bytes, primary_handle: int, stored: Object, url: str

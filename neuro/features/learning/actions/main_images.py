@@ -15,10 +15,8 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import unquote
 
 from neuro import native
 from neuro.abi import constants
@@ -29,6 +27,7 @@ from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFS
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cpu_budget import Level
+from neuro.features.learning.actions.page_rules import may_be_denied
 from neuro.features.learning.actions.rule_file import choose_validity
 from neuro.features.learning.actions.visitors import BUDGET_BYTES
 from neuro.util.bounded_table import BoundedTable
@@ -245,11 +244,12 @@ class MainImages:
 
     def _list_next_pages(self, view: _View, links: Links) -> list[tuple[Url, CachedPage]]:
         """Return the pages that are likeliest to follow a viewed page, of those that it links to
-        and that are cached and open to all clients.
+        and that are cached and open to all of its visitors.
         """
+        config = view.site.rules.config
         pages = []
         for url, _ in view.next_pages.rank(native.SENT_PROBABILITY_MIN):
-            if url.key not in links or _may_be_restricted(url.key, view.site):
+            if url.key not in links or may_be_denied(config, url.key, view.url.key):
                 continue
             page = self._cached.find(url.key, view.headers, may_be_stale=view.may_be_stale)
             if page is not None:
@@ -307,20 +307,6 @@ class MainImages:
         if known is None or not known.variant:
             return IMAGE_ACCEPT
         return objects.variants.get_headers(known.variant).get(b"accept") or IMAGE_ACCEPT
-
-
-def _may_be_restricted(key: bytes, site: Site) -> bool:
-    """Whether an access, client or challenge rule may deny some clients the page with this key.
-
-    The main image of such a page is not preloaded, because the `Link` header would reveal its URL
-    to those clients. A rule for all paths does not count, because it also protects the page that
-    carries the header.
-    """
-    config = site.rules.config
-    path = unquote(split_key(key).target.partition(b"?")[0]).lower()
-    rules = (*config.access, *config.client, *config.challenge)
-    patterns = (each for rule in rules for each in rule.path_patterns if each not in ("*", "/*"))
-    return any(fnmatchcase(path, unquote(each).lower().replace("[", "[[]")) for each in patterns)
 
 
 def format_link(image: MainImage, cached_urls: Container[str]) -> str:

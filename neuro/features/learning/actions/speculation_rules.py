@@ -29,6 +29,7 @@ from neuro import native
 from neuro.abi.records import RuleFile, RulesRequest, Validity
 from neuro.edge.background_fetcher import name_of
 from neuro.engine.cpu_budget import Level
+from neuro.features.learning.actions.page_rules import may_be_denied
 from neuro.features.learning.actions.rule_file import choose_validity
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
 from neuro.util.key_parts import split_key
@@ -79,6 +80,7 @@ MODEL_WAIT_S: Final = 3.0
 """How long requests for speculation rules wait while the prediction model is being loaded. This
 must be less than the 5 s for which the engine waits for the reply.
 """
+_RULES_PATH: Final = b"/.neurocache/next/"
 
 type _Query = Query[RulesRequest, RuleFile]
 
@@ -286,7 +288,7 @@ class SpeculationRules(Service):
             return None
 
         site = self._fetcher.find_public_site(key)
-        if site is None:
+        if site is None or _may_be_denied(site, key):
             return None
         variant = page.variant if page else 0
         variants = predictor.objects.variants
@@ -456,9 +458,16 @@ class SpeculationRules(Service):
         for key in (*keys, split_key(view.page.key).base + b"/"):
             page = self._cached.find(key, view.headers)
             links = self._get_links(page) if page else None
-            if page is not None and links is not None and link in links:
+            if page and links and link in links and not _may_be_denied(view.site, key):
                 return _Source(page, links)
         return None
+
+
+def _may_be_denied(site: Site, key: bytes) -> bool:
+    """Whether a client that may request speculation rules may be denied a page. Any client can
+    request the rules of any page, so they must not reveal the links of such a page.
+    """
+    return may_be_denied(site.rules.config, key, split_key(key).base + _RULES_PATH)
 
 
 def _pop_batch[Item](queue: deque[Item]) -> list[Item]:

@@ -153,17 +153,18 @@ async def test_header_outlasts_a_revalidation_and_a_busy_site_gets_it(
     assert await wait_for_links(edge) == [LINK]
 
 
+@pytest.mark.parametrize("condition", ['path = ["/b*"]', 'unless = { path = ["/a", "/c*"] }'])
 async def test_image_of_a_page_that_some_clients_may_not_see_is_not_named(
-    origin: ScriptedOrigin, edge: Edge
+    origin: ScriptedOrigin, edge: Edge, condition: str
 ) -> None:
-    await reload_site(edge, SITE + 'access = [{ path = ["/b*"], deny = ["192.0.2.0/24"] }]')
+    await reload_site(edge, SITE + f'access = [{{ {condition}, deny = ["192.0.2.0/24"] }}]')
     origin.gives(b"/a", b"<a href=/b></a><a href=/c>", *PAGE)
     origin.gives(b"/c", b"<img src=/c.jpg fetchpriority=high>", *PAGE)
     origin.gives(b"/c.jpg", b"image", *IMAGE)
     await purge(edge, "/a")
     for address in range(10, 16):
         async with open_browser(edge, address) as browser:
-            for path in ("/a", "/c", "/c.jpg"):
+            for path in ("/a", "/c", "/c.jpg", "/a", "/b", "/b.jpg"):
                 await browser.client.get(path)
     assert "/b.jpg" not in "".join(await wait_for_links(edge, "/c.jpg"))
 

@@ -203,6 +203,63 @@ async def test_rules_do_not_reveal_restricted_pages(origin: ScriptedOrigin, edge
     assert await get_rules(edge, 9, b"/internal") == {}
 
 
+@pytest.mark.parametrize(
+    ("rule", "is_hidden"),
+    [
+        ('access = [{ path = ["/members"], deny = ["127.9.0.0/16"] }]', True),
+        ('client = [{ path = ["/mem*"], networks = ["127.9.0.0/16"] }]', True),
+        ('client = [{ query = ["part"], networks = ["127.9.0.0/16"] }]', True),
+        ('client = [{ path = ["/.*"], action = "allow" }, { networks = ["127.9.0.0/16"] }]', True),
+        ('challenge = [{ path = ["/members"] }]', True),
+        ('access = [{ deny = ["127.9.0.0/16"], unless = { path = ["/.*"] } }]', True),
+        ('access = [{ deny = ["127.8.0.0/16"], unless = { path = ["/feed"] } }]', False),
+        ('client = [{ query = ["other"], networks = ["127.9.0.0/16"] }]', False),
+        ('challenge = [{ path = ["/members"], applies_to = "misses" }]', False),
+    ],
+)
+async def test_rules_do_not_reveal_the_links_of_a_page_that_is_denied_to_the_client(
+    origin: ScriptedOrigin, start_edge: StartEdge, rule: str, *, is_hidden: bool
+) -> None:
+    site, page = "predictive_delivery = true\n", b"/members?part=1"
+    origin.gives(b"/members", b"<a href=/b>", HTML, CACHED)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(site)) as edge:
+        await cache_linked_pages(origin, edge)
+        await get(edge, 1, page)
+        assert "/b" in str(await get_rules(edge, 9, page))
+        await reload_site(edge, site + rule)
+        assert (await get(edge, 9, page)).status == (403 if is_hidden else 200)
+        assert ("/b" in str(await get_rules(edge, 9, page))) != is_hidden
+
+
+async def test_links_of_a_denied_home_page_permit_no_prediction(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
+    await cache_linked_pages(origin, edge)
+    assert await get_rules(edge, 1, b"/")
+    origin.gives(b"/a", b"no links", HTML, CACHED)
+    for visitor, page in itertools.product((1, 2, 3), (b"/a", b"/b")):
+        await get(edge, visitor, page)
+    assert await wait_for_prediction(edge, b"/a") == ["/b"]
+    await reload_site(edge, SITE + 'client = [{ path = ["/"], networks = ["127.9.0.0/16"] }]')
+    assert await get_rules(edge, 9, b"/a") == {}
+
+
+async def test_page_that_clears_the_browsers_data_is_not_prefetched(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
+    """Chromium ignores Clear-Site-Data in a prefetched page, even after the click."""
+    rule = """[{ path = ["/leave"], set = { Clear-Site-Data = '"storage"' } }]"""
+    await reload_site(edge, f"{SITE}response_headers = {rule}")
+    origin.gives(b"/logout", b"page", HTML, CACHED, b'Clear-Site-Data: "storage"')
+    origin.gives(b"/leave", b"page", HTML, CACHED)
+    origin.gives(b"/b", b"page", HTML, CACHED)
+    origin.gives(b"/a", b"<a href=/logout></a><a href=/leave></a><a href=/b>", HTML, CACHED)
+    for page in (b"/logout", b"/leave", b"/b", b"/a"):
+        await get(edge, 1, page)
+    rules = await get_rules(edge, 2, b"/a")
+    assert {url for urls in rules.values() for url in urls} == {"/b"}
+
+
 async def test_forward_authentication_hides_learned_rules(
     origin: ScriptedOrigin, edge: Edge
 ) -> None:
