@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from neuro.abi.encoding import Topic
     from neuro.engine.queries import Query
     from tests.support.edge import Edge
-    from tests.support.scripted_origin import ScriptedOrigin
+    from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 SESSION, CREDENTIALS = b"Cookie: session=1", b"Authorization: Basic YTpi"
 PRIVATE = (PAGE[0], b"Cache-Control: private")
@@ -48,6 +48,33 @@ async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: Scrip
     assert sorted(each.request.method for each in hints) == [b"DELETE", b"GET", b"POST"]
     assert {(each.request.authority, each.payload) for each in hints} == {(b"site.test", None)}
     assert not opened
+
+
+async def test_write_of_a_session_is_a_hint_if_its_client_leaves_before_the_response(
+    origin: ScriptedOrigin,
+) -> None:
+    is_released = asyncio.Event()
+
+    @origin.on(b"/slow")
+    async def respond(_: OriginRequest) -> None:
+        await is_released.wait()
+
+    async with run_edge(origin.url) as edge:
+        hints = collect(edge, topics.HINT)
+
+        async def abandon(method: bytes, *lines: bytes) -> None:
+            count = origin.counts[b"/slow"]
+            client = await edge.connect()
+            client.send(method, b"/slow", lines, b"")
+            await wait_for(lambda: origin.counts[b"/slow"] > count)
+            client.close()
+
+        await abandon(b"PUT")
+        await abandon(b"GET", SESSION)
+        await abandon(b"POST", SESSION)
+        await wait_for(lambda: hints)
+        is_released.set()
+    assert [each.request.method for each in hints] == [b"POST"]
 
 
 async def test_ignored_cookie_is_a_session_if_a_bypass_rule_names_it(

@@ -66,8 +66,12 @@ pub fn findFullMembers(set: *const origin_set.OriginSet) origin_set.Mask {
 /// but has not responded yet. The origin is then still working on it.
 pub fn mustKeepSlot(miss: *const Miss) bool {
     if (miss.admission.slot == null) return false;
+    return isOriginWorking(miss) and miss.fetch.?.origin.hasConfiguredLimit();
+}
+
+/// Whether the origin has been sent the whole request of a miss, and has not responded yet.
+pub fn isOriginWorking(miss: *const Miss) bool {
     const fetch = miss.fetch orelse return false;
-    if (!fetch.origin.hasConfiguredLimit()) return false;
     return fetch.phase == .exchanging and fetch.hasSentRequest() and !fetch.hasHead();
 }
 

@@ -24,6 +24,7 @@ const adaptive_ttl = @import("learning/adaptive_ttl.zig");
 const admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const client_response = @import("client_response.zig");
+const hints = @import("learning/hints.zig");
 const long_lived = @import("long_lived.zig");
 const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
@@ -240,6 +241,9 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
         else if (miss.slices.transfer) |transfer|
             slicing.onWritable(miss, transfer),
         else => {
+            if (miss.stage == .fetching and admission.isOriginWorking(miss)) {
+                hints.notifyAbandoned(&miss.input);
+            }
             // Other requests may be waiting for this fetch, or reading this fill.
             if (!miss.isStoring()) {
                 if (miss.cache.lock != null) collapsing.orphan(miss) else admission.abort(miss);

@@ -7,7 +7,8 @@
 //! are two topics:
 //!
 //! - `hint`, without a payload: the origin has accepted an unsafe request, or has redirected a GET.
-//!   All sites send it, because a headless CMS is another site than the one that it changes.
+//!   An unsafe request also counts if its client has left before the response. All sites send it,
+//!   because a headless CMS is another site than the one that it changes.
 //! - `opened`, with the client's hash: a logged-in user has opened a page of a site with checks.
 //!   The cache key in the message is the one that an anonymous visitor has for that page.
 //!
@@ -33,15 +34,25 @@ pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
     // For a peer's request, the node to which the client is connected sends the notifications.
     if (input.is_background or input.isForPeer() or !hasSession(input)) return;
     const request = &input.snapshot.request;
-    if (isHint(request, status) and
-        python.admit(input, &message_budgets.hints(input.owner())))
-    {
-        python.notify(input, .immediate, .hint);
-    }
+    if (isHint(request, status)) sendHint(input);
     if (input.snapshot.settings.has_checks and isPage(request, status, header_lines) and
         python.admit(input, &message_budgets.openedPages(input.owner())))
     {
         notifyOfPage(input, .{ .opened = .{ .client_hash = hashClient(input) } });
+    }
+}
+
+/// Notify Python of a logged-in user's write request that the origin has received, but whose client
+/// has left before the response. For example, an editor closes the tab during a slow save. The
+/// origin usually completes such a request, although the node will not see its status.
+pub fn notifyAbandoned(input: *const Input) void {
+    if (input.isForPeer() or classification.isSafe(input.snapshot.request.head.method)) return;
+    if (hasSession(input)) sendHint(input);
+}
+
+fn sendHint(input: *const Input) void {
+    if (python.admit(input, &message_budgets.hints(input.owner()))) {
+        python.notify(input, .immediate, .hint);
     }
 }
 
