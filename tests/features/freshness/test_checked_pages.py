@@ -202,6 +202,7 @@ async def test_cutoff_makes_each_kind_of_response_revalidate_once(origin: Script
         b"/tag/": PAGE,
         b"/feed": (b"Content-Type: application/rss+xml", PAGE[1]),
         b"/a.css": FILE,
+        b"/linking.css": (*FILE, b"Link: </_app/immutable/a.woff2>; rel=preload"),
         b"/upstream-cache.css": (*FILE, b"Age: 100"),
         b"/slow-clock.css": (*FILE, late_date),
         b"/regenerated/": (PAGE[0], b"Cache-Control: max-age=0, stale-while-revalidate=600"),
@@ -407,6 +408,27 @@ async def test_checked_page_is_decoded_until_its_uncompressed_variant_is_stored(
         await wait_for(lambda: origin.counts[b"/a"] == 2)
         assert (await edge.get(b"/a", PLAIN)).body == b"plain"
         assert origin.counts[b"/a"] == 2
+
+
+@pytest.mark.parametrize("is_page_outdated", [False, True])
+async def test_outdated_uncompressed_variant_is_treated_as_missing(
+    origin: ScriptedOrigin, is_page_outdated: bool
+) -> None:
+    async with run_site(origin) as edge:
+        origin.gives(b"/a", gzip.compress(TEXT), *PAGE, b"Content-Encoding: gzip", VARY)
+        await edge.get(b"/a", b"Accept-Encoding: gzip")
+        checked = edge.slab.pin((await edge.next_fetched()).report.handle)
+        assert checked is not None
+        variant = hash_variant(checked.key)
+        checked.release()
+        origin.gives(b"/a", b"old", *PAGE, VARY)
+        assert (await edge.get(b"/a", PLAIN)).body == b"old"
+        await change_site(edge, list_pages(b"/a", variant=variant, is_outdated=is_page_outdated))
+        origin.gives(b"/a", b"new", *PAGE, VARY)
+        assert (await edge.get(b"/a", PLAIN)).body == (b"new" if is_page_outdated else TEXT)
+        await wait_for(lambda: origin.counts[b"/a"] == 3)
+        assert (await edge.get(b"/a", PLAIN)).body in (b"new", TEXT)
+        assert origin.counts[b"/a"] == 3
 
 
 @pytest.mark.parametrize(

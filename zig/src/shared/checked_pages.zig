@@ -18,6 +18,7 @@ const metadata = @import("../http/caching/metadata.zig");
 const object_layout = @import("../arena/object_layout.zig");
 const purge = @import("../slab/purge/purge.zig");
 const Lines = @import("../http/response_parser.zig").Lines;
+const ListIterator = @import("../http/headers.zig").ListIterator;
 const Mutex = @import("../threads.zig").Mutex;
 const Object = object_layout.Object;
 
@@ -107,7 +108,7 @@ pub const Copy = struct {
         const media_type = if (line) |found| found.value else "";
         if (std.ascii.startsWithIgnoreCase(media_type, "text/html")) return .document;
         if (self.flags & object_layout.flag_no_direct_hit != 0) return .permanent;
-        if (std.mem.indexOf(u8, self.header_lines, "immutable") != null) return .permanent;
+        if (self.isImmutable()) return .permanent;
         for ([_][]const u8{ "text/css", "text/javascript", "image/" }) |start| {
             if (std.ascii.startsWithIgnoreCase(media_type, start)) return .file;
         }
@@ -115,6 +116,18 @@ pub const Copy = struct {
             if (std.ascii.findIgnoreCase(media_type, part) != null) return .document;
         }
         return .file;
+    }
+
+    fn isImmutable(self: Copy) bool {
+        var lines = Lines{ .rest = self.header_lines };
+        while (lines.next()) |line| {
+            if (!line.is("cache-control") and !line.is("cdn-cache-control")) continue;
+            var directives = ListIterator{ .rest = line.value };
+            while (directives.next()) |directive| {
+                if (std.ascii.eqlIgnoreCase(directive, "immutable")) return true;
+            }
+        }
+        return false;
     }
 };
 

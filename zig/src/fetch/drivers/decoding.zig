@@ -6,6 +6,9 @@
 //! request then stores the uncompressed variant, so that later requests are ordinary hits. That
 //! request may fail, so a copy is decoded at most once a second. Another request within that second
 //! is an ordinary miss.
+//!
+//! The checks do not refresh the uncompressed variant, so it becomes outdated at each sweep, as
+//! after a restart or an editor's save. It is then treated as if it were missing.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -44,13 +47,17 @@ const kept_names = [_][]const u8{ "accept", "accept-language", "user-agent" };
 
 /// For a client that accepts no compression, return the cached variant for browsers, so that it can
 /// be decompressed. `own` is the result of the client's own lookup. Returns null if that has found
-/// a variant, or if the copy for browsers is missing, not current, or unsuitable.
+/// a variant that is not outdated, or if the copy for browsers is missing, not current, or
+/// unsuitable.
 pub fn findCopy(
     input: *const Input,
     scratch: *Scratch,
     own: *const lookup.Found,
 ) Scratch.Error!?lookup.Decided {
-    if (own.object != null or own.marker == null or !isEligible(input)) return null;
+    if (own.marker == null or !isEligible(input)) return null;
+    if (own.object) |object| {
+        if (own.isFilling() or !input.loop().isOutdated(object)) return null;
+    }
     var request = input.request.message;
     request.headers = try request.headers.extend(
         scratch,
