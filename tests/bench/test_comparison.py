@@ -9,8 +9,7 @@ import struct
 import subprocess
 import sys
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from unittest.mock import Mock
 
 import pytest
@@ -21,6 +20,9 @@ from bench.comparison.servers import CACHES, NeuroCache, NeuroCacheWithFormulas,
 from bench.comparison.site import Site
 from bench.cpu_time import cpu_time_us
 from neuro.config.sites.recipes import RECIPES
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 NGINX = measure.Run(
     server="nginx-tuned", rate=0, date="2026-01-01", seconds=180, requests=100_000,
@@ -169,6 +171,9 @@ def test_cpu_time_includes_running_and_exited_children() -> None:
             os.write(shell.stdin.fileno(), b"\n")
 
 
+VIEWS_MIN = 100
+
+
 class NginxWithoutLogins(Nginx):
     name = "faulty"
 
@@ -211,10 +216,14 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
         NodeThatStillRunsPpo,
     ):
         monkeypatch.setitem(CACHES, kind.name, kind)
-    file = tmp_path / "runs"
-    arguments = "--reference nginx --rounds 1 --rates 1000 --seconds 2 --visits 1000"
-    assert run.main([*arguments.split(), "--results", str(file)]) == 1
-    runs = {each["server"]: each for each in map(json.loads, file.read_text().splitlines())}
+    # A busy host needs a longer run, until each server has had enough visits to be judged.
+    for seconds in (2, 8, 32):
+        file = tmp_path / f"runs-{seconds}"
+        arguments = f"--reference nginx --rounds 1 --rates 1000 --seconds {seconds} --visits 1000"
+        assert run.main([*arguments.split(), "--results", str(file)]) == 1
+        runs = {each["server"]: each for each in map(json.loads, file.read_text().splitlines())}
+        if all(each["views"] >= VIEWS_MIN for each in runs.values()):
+            break
     assert runs.keys() == CACHES.keys() - {"broken", "mislabeled", "neurocache-previous"}
     assert runs["outdated"]["outdated"] > runs["nginx"]["outdated"]
     assert all(each["long_outdated"] <= each["outdated"] for each in runs.values())

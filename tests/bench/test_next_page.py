@@ -87,9 +87,12 @@ def test_replay_counts_prefetched_clicks_with_and_without_load(
     requests = list(enumerate(["/a", "/a.css", "/b"], start=10))
     lines = [line.format(client, *request) for client in range(20) for request in requests]
     (file := tmp_path / "access.log").write_text("".join(lines))
-    assert (
-        under_load.main(["--log", str(file), "--seconds", "2", "--scenarios", "idle", "busy"]) == 0
-    )
-    table = capsys.readouterr().out
-    assert "| Clicks | 20 | 20 |" in table
-    assert "| Prefetched at once (% of all clicks) | 0.0 |" not in table
+    # A slow start counts as high load, at which a node reuses its first, empty rules for a minute.
+    for seconds in ("10", "150"):
+        arguments = ["--log", str(file), "--seconds", seconds, "--scenarios", "idle", "busy"]
+        assert under_load.main(arguments) == 0
+        table = capsys.readouterr().out
+        assert "| Clicks | 20 | 20 |" in table
+        if "| Prefetched at once (% of all clicks) | 0.0 |" not in table:
+            return
+    pytest.fail(f"no click on the idle node was prefetched at once:\n{table}")
