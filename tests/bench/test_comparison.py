@@ -216,6 +216,7 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
         NodeThatStillRunsPpo,
     ):
         monkeypatch.setitem(CACHES, kind.name, kind)
+    runs: dict[str, Any] = {}
     # A busy host needs a longer run, until each server has had enough visits to be judged.
     for seconds in (2, 8, 32):
         file = tmp_path / f"runs-{seconds}"

@@ -95,4 +95,4 @@ def test_replay_counts_prefetched_clicks_with_and_without_load(
         assert "| Clicks | 20 | 20 |" in table
         if "| Prefetched at once (% of all clicks) | 0.0 |" not in table:
             return
-    pytest.fail(f"no click on the idle node was prefetched at once:\n{table}")
+    pytest.fail("no click on the idle node was prefetched at once")
