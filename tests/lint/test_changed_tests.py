@@ -7,6 +7,7 @@ import pytest
 from changed_tests import AREAS, select_tests
 from tests.support.repository import ROOT
 
+ENGINE_TESTS = ["tests/abi", "tests/engine", "tests/edge"]
 ENGINE_FEATURES = [f"tests/features/{name}" for name in ("images", "objects", "purge")]
 
 
@@ -25,7 +26,7 @@ def test_every_package_has_an_area_whose_tests_exist() -> None:
         ("tests/engine/test_deleted.py", {"tests/lint"}),
         ("tests/engine/test_sites.py", {"tests/lint", "tests/engine/test_sites.py"}),
         ("tests/conftest.py", {"tests"}),
-        ("zig/src/root.zig", {"tests/lint", "tests/engine", "tests/edge", "zig", *ENGINE_FEATURES}),
+        ("zig/src/root.zig", {"tests/lint", "zig", *ENGINE_TESTS, *ENGINE_FEATURES}),
     ],
 )
 @pytest.mark.slow
