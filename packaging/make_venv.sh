@@ -50,6 +50,11 @@ if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
     else
         use_host_python
     fi
+fi
+
+# micromamba may have installed pip. Unpacking another over it would leave files behind at its
+# upgrade, and those hide the new version from other tools.
+if ! "$venv/bin/python" -c 'import pip' 2>/dev/null; then
     # Equivalent to `ensurepip`, but avoids compiling all of pip twice.
     "$venv/bin/python" - <<'PY'
 import ensurepip, pathlib, sysconfig, zipfile
