@@ -173,6 +173,10 @@ async def measure(
             clients = Clients(node.edge.port, solver, crawler_lines)
             waits_s, crawler_count = await _flood(clients, seconds)
     is_over.set()
+    # asyncio leaks a connection that it is still accepting when the server closes. The node has
+    # exited, so a few iterations of the event loop accept the last ones.
+    for _ in range(5):
+        await asyncio.sleep(0)
     await origin.stop()
     await origin.wait_until_idle()
     crawled_count = sum(each.target.startswith(b"/crawler") for each in origin.requests)
