@@ -188,3 +188,25 @@ async def test_policy_without_an_update_is_not_shown_as_learned(tmp_path: Path) 
                 await expect(rewards.get_by_role("row", name="Refresh")).to_contain_text(
                     "untrained"
                 )
+
+
+@pytest.mark.needs("chromium")
+async def test_open_dashboard_recovers_from_an_outage_without_a_reload(tmp_path: Path) -> None:
+    """A reload would discard unsaved input, and an upgrade renames the dashboard's files."""
+    with running_origin() as origin:
+        (tmp_path / "neurocache.toml").write_text(site_table(origin, host=OTHER))
+        with served(tmp_path) as node:
+            async with web.open_browser() as browser:
+                page = await web.open_page(browser, web.make_login_link(node))
+                errors = web.collect_errors(page)
+                await page.route("**/assets/*.js", lambda route: route.abort())
+                await page.route("**/api/v1/config/schema", lambda route: route.abort())
+                await page.get_by_role("link", name=OTHER, exact=True).first.click()
+                await page.get_by_role("alert").first.wait_for()
+
+                await page.unroute("**/api/v1/config/schema")
+                await page.get_by_role("link", name="TTLs").click()
+                await page.locator(".site-form").get_by_role("textbox").first.wait_for()
+                await web.navigate(page, "Configuration")
+                await page.locator(".cm-content").wait_for()
+                assert not errors

@@ -1,11 +1,10 @@
 // The paths that visitors take through a site, and the choice of their first page.
 
-import { lazy, Suspense, useMemo } from "react";
+import { useMemo } from "react";
 import type { NodeLearning } from "../../logic/api_types.ts";
 import { setQuery } from "../../logic/hash_router.ts";
 import { mergeLinks, selectPaths } from "../../logic/learning_report.ts";
-
-const NavigationGraph = lazy(() => import("./navigation_graph.tsx"));
+import { NavigationGraph } from "./navigation_graph.tsx";
 
 export function NavigationCard({ nodes, from }: { nodes: NodeLearning[]; from: string }) {
   const starts = [...new Set([from, ...nodes.flatMap((node) => node.starts)])].filter(Boolean);
@@ -24,7 +23,7 @@ export function NavigationCard({ nodes, from }: { nodes: NodeLearning[]; from: s
       </div>
       <div className="scroll">
         {links.length > 0
-          ? <Suspense><NavigationGraph start={start} links={links} /></Suspense>
+          ? <NavigationGraph start={start} links={links} />
           : <p className="muted">The graph appears when two visitors have followed the same link.</p>}
       </div>
     </section>

@@ -1,6 +1,6 @@
 // The forms of an existing site. All tabs edit one draft, which becomes one revision.
 
-import { lazy, Suspense, useEffect, useState } from "react";
+import { useEffect, useState } from "react";
 import { callApi } from "../../logic/admin_api_client.ts";
 import type { RecipeRow, SiteTable } from "../../logic/api_types.ts";
 import { parseFieldErrors } from "../../logic/config_errors.ts";
@@ -10,11 +10,11 @@ import { Diff } from "../config_diff.tsx";
 import { ErrorNotice } from "../prose.tsx";
 import { FormContext } from "./field.tsx";
 import { RecipeRules } from "./recipes.tsx";
+import { SchemaForm } from "./schema_form.tsx";
 import { ErrorSummary, isConflict, useSubmission } from "./submission.tsx";
 import { Switches } from "./switches.tsx";
 import { useDraft } from "./use_draft.ts";
 
-const SchemaForm = lazy(() => import("./schema_form.tsx"));
 /** The last tab offers every key of the schema that no other tab has. */
 const TABS = [
   { name: "", title: "General", keys: ["hosts", "origins", "recipe", "public_url", "public_paths"] },
@@ -103,9 +103,7 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
         <fieldset className="card form site-form" disabled={isBusy}>
           {current === TABS[0] && <Switches value={draft.value} saved={draft.base.site} recipe={recipe} onChange={setValue} />}
           {keys.length < current.keys.length && <p className="muted">This site serves all other hosts from the origin in <code>--origin</code> or <code>origin.url</code>.</p>}
-          <Suspense fallback={<p className="muted">Loading…</p>}>
-            <SchemaForm key={current.name} schema={schema} keys={keys} moreKeys={moreKeys} value={draft.value} onChange={setValue} />
-          </Suspense>
+          <SchemaForm key={current.name} schema={schema} keys={keys} moreKeys={moreKeys} value={draft.value} onChange={setValue} />
         </fieldset>
         <RecipeRules recipe={recipe} />
       </div>
