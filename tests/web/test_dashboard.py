@@ -33,6 +33,8 @@ origins = ["http://127.0.0.1:{port}"]
 """
 SHOP_HOSTS = ("b.test", "www.b.test", "x.img.test")
 OTHER = "ab.test"  # contains the shop's first host as a substring
+HAS_LOADED_EDITORS = """() => ["toml_editor", "schema_form"].every(
+    (part) => performance.getEntriesByType("resource").some(({ name }) => name.includes(part)))"""
 
 
 @contextlib.contextmanager
@@ -199,6 +201,7 @@ async def test_open_dashboard_recovers_from_an_outage_without_a_reload(tmp_path:
             async with web.open_browser() as browser:
                 page = await web.open_page(browser, web.make_login_link(node))
                 errors = web.collect_errors(page)
+                await page.wait_for_function(HAS_LOADED_EDITORS)
                 await page.route("**/assets/*.js", lambda route: route.abort())
                 await page.route("**/api/v1/config/schema", lambda route: route.abort())
                 await page.get_by_role("link", name=OTHER, exact=True).first.click()
@@ -210,3 +213,21 @@ async def test_open_dashboard_recovers_from_an_outage_without_a_reload(tmp_path:
                 await web.navigate(page, "Configuration")
                 await page.locator(".cm-content").wait_for()
                 assert not errors
+
+
+@pytest.mark.needs("chromium")
+async def test_editor_that_fails_to_load_offers_a_reload(tmp_path: Path) -> None:
+    with running_origin() as origin:
+        (tmp_path / "neurocache.toml").write_text(site_table(origin, host=OTHER))
+        with served(tmp_path) as node:
+            async with web.open_browser() as browser:
+                page = await web.open_page(browser, web.make_login_link(node))
+                await web.navigate(page, "Configuration")
+                await page.route("**/assets/toml_editor-*.js", lambda route: route.abort())
+                await page.reload()
+                await page.get_by_text("could not be loaded").wait_for()
+                await page.locator(".badge.live").wait_for()
+
+                await page.unroute("**/assets/toml_editor-*.js")
+                await web.press(page, "Reload")
+                await page.locator(".cm-content").wait_for()

@@ -1,15 +1,16 @@
 // Editor of the cluster configuration. The node validates the text while the operator types, and
 // returns the errors or the diff.
 
-import { useEffect, useState } from "react";
+import { Suspense, useEffect, useState } from "react";
 import { callApi } from "../../logic/admin_api_client.ts";
 import type { Pushed, Revisions, RevisionText } from "../../logic/api_types.ts";
 import { type ConfigError, parseErrors } from "../../logic/config_errors.ts";
+import { fromImport } from "../background_import.tsx";
 import { Diff } from "../config_diff.tsx";
 import { ErrorNotice, Prose } from "../prose.tsx";
 import { useIsSingleNode } from "../rollout_status.tsx";
-import { TomlEditor } from "./toml_editor.tsx";
 
+const TomlEditor = fromImport(import("./toml_editor.tsx"));
 const FILE_NAME = "editor";
 const DEBOUNCE_MS = 400;
 const CANARY_CHOICES: [number, string][] = [[30, "30 seconds"], [120, "2 minutes"], [600, "10 minutes"], [0, "None"]];
@@ -76,7 +77,9 @@ export function ConfigEditor({ revisions: { stable, next } }: { revisions: Revis
         </span>
       </div>
       <div className="form">
-        <TomlEditor text={text} errors={current?.errors ?? NO_ERRORS} onChange={setText} />
+        <Suspense fallback={<p className="muted">Loading…</p>}>
+          <TomlEditor text={text} errors={current?.errors ?? NO_ERRORS} onChange={setText} />
+        </Suspense>
         {draft.base.files.length > 0 && <p className="muted">The files of this revision stay unchanged. To change them, use <code>neurocache ctl config push</code>.</p>}
         {isEdited && !current && <p className="muted">{next > 0 ? `Revision ${next} is rolling out. The next push has to wait for it.` : "Checking…"}</p>}
         {current && current.errors.length > 0 && (

@@ -1,4 +1,4 @@
-// A CodeMirror editor for TOML that marks errors in the text.
+// A CodeMirror editor for TOML that marks errors in the text. It loads in the background.
 //
 // The editor is in a shadow root, where CodeMirror uses constructed style sheets. Elsewhere it adds
 // a <style> element, which the Content-Security-Policy does not allow.
@@ -33,7 +33,7 @@ interface Props {
   onChange: (text: string) => void;
 }
 
-export function TomlEditor({ text, errors, onChange }: Props) {
+export default function TomlEditor({ text, errors, onChange }: Props) {
   const host = useRef<HTMLDivElement>(null);
   const editor = useRef<EditorView | null>(null);
   const notify = useEffectEvent(onChange);

@@ -1,10 +1,12 @@
 // The paths that visitors take through a site, and the choice of their first page.
 
-import { useMemo } from "react";
+import { Suspense, useMemo } from "react";
 import type { NodeLearning } from "../../logic/api_types.ts";
 import { setQuery } from "../../logic/hash_router.ts";
 import { mergeLinks, selectPaths } from "../../logic/learning_report.ts";
-import { NavigationGraph } from "./navigation_graph.tsx";
+import { fromImport } from "../background_import.tsx";
+
+const NavigationGraph = fromImport(import("./navigation_graph.tsx"));
 
 export function NavigationCard({ nodes, from }: { nodes: NodeLearning[]; from: string }) {
   const starts = [...new Set([from, ...nodes.flatMap((node) => node.starts)])].filter(Boolean);
@@ -23,7 +25,7 @@ export function NavigationCard({ nodes, from }: { nodes: NodeLearning[]; from: s
       </div>
       <div className="scroll">
         {links.length > 0
-          ? <NavigationGraph start={start} links={links} />
+          ? <Suspense><NavigationGraph start={start} links={links} /></Suspense>
           : <p className="muted">The graph appears when two visitors have followed the same link.</p>}
       </div>
     </section>

@@ -1,5 +1,5 @@
-// Draws navigation paths. dagre computes the layout. The nodes are ordinary SVG links, so
-// the keyboard, screen readers and both color schemes work.
+// Draws navigation paths. dagre computes the layout, and is loaded with this module. The nodes are
+// ordinary SVG links, so the keyboard, screen readers and both color schemes work.
 
 import { Graph, layout } from "@dagrejs/dagre";
 import { useMemo } from "react";
@@ -12,7 +12,7 @@ const LABEL_CHARS_MAX = 24;
 const CHAR_WIDTH = 7.3;
 const BOX_HEIGHT = 26;
 
-export function NavigationGraph({ start, links }: { start: string; links: NavigationLink[] }) {
+export default function NavigationGraph({ start, links }: { start: string; links: NavigationLink[] }) {
   const graph = useMemo(() => arrange(start, links), [start, links]);
   const { width, height } = graph.graph();
   return (

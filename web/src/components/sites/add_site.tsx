@@ -1,19 +1,20 @@
 // The form for a new site: its hosts, its origin with a test, and a recipe.
 
-import { useEffect, useState } from "react";
+import { Suspense, useEffect, useState } from "react";
 import { callApi } from "../../logic/admin_api_client.ts";
 import type { RecipeRow, Revisions, SiteTest } from "../../logic/api_types.ts";
 import { parseFieldErrors } from "../../logic/config_errors.ts";
 import { makeHref, setQuery } from "../../logic/hash_router.ts";
 import { fromForm, getSiteName, type Schema, type Table } from "../../logic/site_table.ts";
+import { fromImport } from "../background_import.tsx";
 import { ErrorNotice } from "../prose.tsx";
 import { Field, FormContext } from "./field.tsx";
 import { RecipeChoice, RecipeRules } from "./recipes.tsx";
-import { SchemaForm } from "./schema_form.tsx";
 import { RULE_NOTE, SiteTestResult, useSiteTests } from "./site_test.tsx";
 import { ErrorSummary, isConflict, useSubmission } from "./submission.tsx";
 import { useDraft } from "./use_draft.ts";
 
+const SchemaForm = fromImport(import("./schema_form.tsx"));
 const GENERAL_RECIPE = "website";
 const TYPING_PAUSE_MS = 800;
 /** An origin that is tested without leaving its field. A half-typed name could be a stranger's. */
@@ -105,10 +106,10 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
           {!recipe && <p className="notice warning">{NO_RECIPE_NOTE}</p>}
           <RecipeChoice recipes={recipes} value={recipe} first={recommended} isRecommended={Boolean(first?.recipe && !first.error)} onChange={chooseRecipe} />
           {starterKeys.length > 0 && (
-            <>
+            <Suspense>
               <p>This recipe needs the following settings. Replace the sample values with yours.</p>
               <SchemaForm key={recipe} schema={schema} keys={starterKeys} value={getStarter(recipe)} onChange={(starter) => change({ starter })} />
-            </>
+            </Suspense>
           )}
         </fieldset>
         <RecipeRules recipe={findRecipe(recipe)} />

@@ -1,20 +1,21 @@
 // The forms of an existing site. All tabs edit one draft, which becomes one revision.
 
-import { useEffect, useState } from "react";
+import { Suspense, useEffect, useState } from "react";
 import { callApi } from "../../logic/admin_api_client.ts";
 import type { RecipeRow, SiteTable } from "../../logic/api_types.ts";
 import { parseFieldErrors } from "../../logic/config_errors.ts";
 import { makeHref, setQuery } from "../../logic/hash_router.ts";
 import { type Clash, fromForm, getSiteName, isEqual, merge, type Schema, type Table, toForm } from "../../logic/site_table.ts";
+import { fromImport } from "../background_import.tsx";
 import { Diff } from "../config_diff.tsx";
 import { ErrorNotice } from "../prose.tsx";
 import { FormContext } from "./field.tsx";
 import { RecipeRules } from "./recipes.tsx";
-import { SchemaForm } from "./schema_form.tsx";
 import { ErrorSummary, isConflict, useSubmission } from "./submission.tsx";
 import { Switches } from "./switches.tsx";
 import { useDraft } from "./use_draft.ts";
 
+const SchemaForm = fromImport(import("./schema_form.tsx"));
 /** The last tab offers every key of the schema that no other tab has. */
 const TABS = [
   { name: "", title: "General", keys: ["hosts", "origins", "recipe", "public_url", "public_paths"] },
@@ -103,7 +104,9 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
         <fieldset className="card form site-form" disabled={isBusy}>
           {current === TABS[0] && <Switches value={draft.value} saved={draft.base.site} recipe={recipe} onChange={setValue} />}
           {keys.length < current.keys.length && <p className="muted">This site serves all other hosts from the origin in <code>--origin</code> or <code>origin.url</code>.</p>}
-          <SchemaForm key={current.name} schema={schema} keys={keys} moreKeys={moreKeys} value={draft.value} onChange={setValue} />
+          <Suspense fallback={<p className="muted">Loading…</p>}>
+            <SchemaForm key={current.name} schema={schema} keys={keys} moreKeys={moreKeys} value={draft.value} onChange={setValue} />
+          </Suspense>
         </fieldset>
         <RecipeRules recipe={recipe} />
       </div>
