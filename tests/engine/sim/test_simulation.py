@@ -48,10 +48,12 @@ def test_short_runs_pass_and_repeat_exactly(program: Path) -> None:
     assert not [name for name in REACHED if not totals[name]]
 
 
+# As one test, the 80 seeds would exceed the time limit for a test on a busy host.
+@pytest.mark.parametrize("usual_seed", [100, 120, 140, 160])
 @pytest.mark.slow
-def test_more_seeds_pass(program: Path) -> None:
-    first = choose_seed(100)
-    check_seeds(program, range(first, first + 80), 400)
+def test_more_seeds_pass(program: Path, usual_seed: int) -> None:
+    first = choose_seed(usual_seed)
+    check_seeds(program, range(first, first + 20), 400)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
