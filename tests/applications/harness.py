@@ -48,6 +48,7 @@ DEBIAN = FETCHED / "debian"
 ENCODINGS = ("gzip, deflate, br, zstd", "gzip, deflate, br", "gzip, deflate", "identity")
 PASSWORD = "wonderland"
 LONG_S = 280
+REVALIDATIONS_MAX = 3
 """Timeout for a build or an installation on a busy host."""
 
 _NGINX = """
@@ -219,15 +220,25 @@ class Site(Installation):
         """Send one request for each `Accept-Encoding` value that browsers use."""
         return [self.fetch(path, accept_encoding=value, **headers) for value in ENCODINGS]
 
+    def fetch_hit(self, path: str, **headers: str) -> httpx.Response:
+        """Request a cached page, and check that the response is a hit.
+
+        Some seconds after a save, the background checks can expire all pages of the site. A few
+        revalidations are therefore tolerated before the hit, but no miss and no bypass.
+        """
+        response = self.fetch(path, **headers)
+        for _ in range(REVALIDATIONS_MAX):
+            if "fwd=stale" in response.headers["cache-status"]:
+                response = self.fetch(path, **headers)
+        assert (response.status_code, is_hit(response)) == (200, True), response.headers
+        return response
+
     def cached(self, path: str, **headers: str) -> set[str]:
         """Return the bodies that clients get, and check that repeated requests are hits."""
         # The second visit waits for any copy that the first has caused the node to fetch.
         self.visit(path, **headers)
         self.visit(path, **headers)
-        responses = self.visit(path, **headers)
-        for response in responses:
-            assert (response.status_code, is_hit(response)) == (200, True), response.headers
-        return {response.text for response in responses}
+        return {self.fetch_hit(path, accept_encoding=value, **headers).text for value in ENCODINGS}
 
     def shared(self, path: str, **headers: str) -> str:
         """Return the one body that all clients get from the cache."""

@@ -47,6 +47,8 @@ pip=("${PYTHON:?}" -m pip install --quiet --no-compile --target)
 "${pip[@]}" "$folder/plone" Plone==6.2.2
 "${pip[@]}" "$folder/djangocms" django-cms==5.1.3 djangocms-text==1.0.2 djangocms-versioning==2.8.0
 "${pip[@]}" "$folder/trac" Trac==1.6 setuptools==80.9.0 # Trac imports pkg_resources.
+# Python 3.14 has removed this constant, which Trac only displays.
+sed -i 's/= sqlite.version_info/= (2, 6, 0)/' "$folder/trac/trac/db/sqlite_backend.py"
 
 echo "test-applications: fetching Ghost"
 rm -rf "$folder/ghost"

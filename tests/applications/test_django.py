@@ -44,7 +44,7 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
         assert "hello alice" in await read(alice, path)
         assert "anonymous: first words" in site.shared(path)
         assert "hello bob" in await read(bob, path)
-    assert is_hit(site.fetch("/news/?utm_source=mail", cookie="_ga=1"))
+    site.fetch_hit("/news/?utm_source=mail", cookie="_ga=1")
     assert "Ja, hello" in site.shared("/news/", cookie="django_language=de")
     assert "Oui, hello" in site.shared("/news/", accept_language="fr")
     assert "csrfmiddlewaretoken" in site.unshared("/form/", cookie="csrftoken=" + "a" * 32)

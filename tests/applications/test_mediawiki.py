@@ -116,7 +116,7 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
     assert styles is not None
     for path in (styles[1].replace("&amp;", "&"), "/resources/assets/change-your-logo.svg"):
         site.cached(path)
-        assert is_hit(site.fetch(path, cookie="my_wiki_session=unknown1"))
+        site.fetch_hit(path, cookie="my_wiki_session=unknown1")
 
     await alice.goto("/wiki/Special:UserLogout")
     async with alice.expect_navigation():

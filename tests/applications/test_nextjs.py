@@ -130,6 +130,6 @@ async def test_members_get_private_pages_and_anonymous_clients_share_the_cache(
 
     script = await people["bob"].get_attribute("script[src^='/_next/static/']", "src") or ""
     site.shared(script)
-    assert is_hit(site.fetch(script, cookie="who=bob"))
+    site.fetch_hit(script, cookie="who=bob")
     site.purge_by_hand()
     assert not is_hit(site.fetch(script))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.applications.harness import Site, is_hit, read, upload
+from tests.applications.harness import Site, read, upload
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
@@ -74,12 +75,13 @@ async def test_sessions_are_isolated_and_anonymous_clients_share_the_cache(
 
     await send(people["alice"], "leave", "now")
     response = await people["alice"].goto("/?page=1")
-    assert response is not None and "; hit" in response.headers["cache-status"]
+    # The request uses the cache again, although the background checks may have expired the page.
+    assert response is not None and re.search("; (hit|fwd=stale)", response.headers["cache-status"])
     assert "anonymous: second words" in await response.text()
     assert "bob: second words" in await read(people["bob"], "/?page=1")
 
     site.shared("/assets/site.css")
-    assert is_hit(site.fetch("/assets/site.css", cookie="PHPSESSID=unknown1"))
+    site.fetch_hit("/assets/site.css", cookie="PHPSESSID=unknown1")
     site.write("www/assets/site.css", "p { margin: 1em }")
     site.purge_by_hand()
     assert site.shared("/assets/site.css") == "p { margin: 1em }"
