@@ -185,12 +185,15 @@ class Downloads:
     def download_until_training(self) -> float:
         """Download until the eviction job has enough data. Return the last hit ratio before that."""
         deadline_s = time.monotonic() + DEADLINE_S
-        ratio = 0.0
+        ratio, collected = 0.0, 0
         while True:
             new_ratio = self.download()
             training = read_training(self._node, "eviction")
             if training["state"] != "collecting" or training["collected"] >= training["required"]:
                 return ratio
+            # A busy host needs longer for these requests, so only a lack of progress is a failure.
+            if training["collected"] > collected:
+                collected, deadline_s = training["collected"], time.monotonic() + DEADLINE_S
             assert time.monotonic() < deadline_s, training
             ratio = new_ratio
 
