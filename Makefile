@@ -173,7 +173,7 @@ test-release: ## run the tests that only a release needs: reproducibility, porta
 
 test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe in docs/recipes against the real application; downloads 2 GB into build/out; needs micromamba
 	@packaging/test_programs.sh applications
-	@NEUROCACHE_REQUIRE_ALL=1 $(PYTHON) -m pytest tests/applications/test_*.py $(PYTEST_ARGS)
+	@NEUROCACHE_REQUIRE_ALL=1 $(PYTHON) -m pytest --workers $(TEST_PROCESSES) tests/applications/test_*.py $(PYTEST_ARGS)
 
 $(APPLICATIONS_STAMP): tests/applications/install.sh $(wildcard tests/applications/*/package-lock.json) | $(NODE_STAMP)
 	@PYTHON=$(PYTHON) tests/applications/install.sh $(@D)

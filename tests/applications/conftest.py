@@ -24,8 +24,10 @@ collect_ignore = [
     for name in (
         "added_sites",
         "caching_advice",
+        "forged_saves",
         "fragments",
         "freshness",
+        "freshness_in_clusters",
         "mediawiki",
         "nextjs",
         "oauth2_proxy",
