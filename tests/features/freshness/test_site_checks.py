@@ -644,13 +644,17 @@ def test_status_explanation_and_log_describe_the_checks(tmp_path: Path, blog: Bl
     assert ("site change found", f"http://site.test{PATHS[0]}") in events
 
 
+def make_site_for_any_host(blog: Blog) -> str:
+    site = CONFIG.replace('hosts = ["site.test"]', 'name = "site.test"\nhosts = ["*"]') % blog.url
+    return f"{site}{COMPRESSION}"
+
+
 @pytest.mark.slow
 def test_site_for_any_host_is_warmed_without_a_visitor_and_serves_plain_curl(
     tmp_path: Path, blog: Blog
 ) -> None:
     blog.listed_host, blog.head = None, " text" * 1_000
-    site = CONFIG.replace('hosts = ["site.test"]', 'name = "site.test"\nhosts = ["*"]') % blog.url
-    with run_nodes(tmp_path, blog, more=f"{site}{COMPRESSION}", has_site=False) as [node]:
+    with run_nodes(tmp_path, blog, more=make_site_for_any_host(blog), has_site=False) as [node]:
         wait_until_cached(node, len(PATHS))
         curl = {"Host": f"localhost:{node.edge.port}", "User-Agent": "curl/8"}
         compressed = request(node.edge, "GET", PATHS[2], headers=curl | {"Accept-Encoding": "gzip"})
@@ -658,7 +662,16 @@ def test_site_for_any_host_is_warmed_without_a_visitor_and_serves_plain_curl(
         _, headers, body = request(node.edge, "GET", PATHS[2], headers=curl)
         assert "; hit" in headers["cache-status"] and "content-encoding" not in headers
         assert body == gzip.decompress(compressed[2])
-        # The first visitor with another host shows the real one.
+
+
+@pytest.mark.slow
+def test_first_visitor_replaces_the_guessed_host_of_a_site_for_any_host(
+    tmp_path: Path, blog: Blog
+) -> None:
+    """No client may view a page before, because it would count as a visitor of `localhost`."""
+    blog.listed_host, blog.head = None, " text" * 1_000
+    with run_nodes(tmp_path, blog, more=make_site_for_any_host(blog), has_site=False) as [node]:
+        wait_until_cached(node, len(PATHS))
         blog.checked.clear()
         view(node, PATHS[0])
         wait_until_checked(blog)

@@ -137,7 +137,7 @@ def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path
             b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 2\r\n\r\na"
         )
         has_begun.wait(60)  # The node does not count the time until it reads the head.
-        time.sleep(1)
+        time.sleep(3)
         released_s.append(time.monotonic())
         received.send(b"b")
 
@@ -167,7 +167,7 @@ def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path
             assert slow.result() == b"ab"
             (_, slow_ms), (count, queued_ms) = explain("/slow"), explain("/queued")
     assert count == 2
-    assert slow_ms > 950
+    assert slow_ms > 950  # Less than 3 s, because the node subtracts its stalls on a busy host.
     assert queued_ms < 1.1 * since_release_ms + 1  # Fetch times are rounded.
 
 
