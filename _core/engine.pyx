@@ -286,7 +286,8 @@ cdef class Engine:
     def accepts_certificates(self, certificates, clients=None):
         """Whether `set_certificates` would succeed. Changes nothing."""
         wanted = replace_certificates(self.credentials, certificates, clients)
-        return bool(calls.check_credentials(self, encode(wanted._replace(challenges=[]))))
+        # A stopped engine returns None. It ignores new certificates, so they cause no error.
+        return calls.check_credentials(self, encode(wanted._replace(challenges=[]))) is not False
 
     def set_ticket_keys(self, keys):
         """Replace the 48-byte TLS session ticket keys. The first encrypts, and all decrypt."""

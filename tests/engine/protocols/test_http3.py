@@ -424,6 +424,13 @@ def test_a_stopped_engine_releases_its_udp_port() -> None:
         assert connect(driver).get("/a").body == b"hello"
 
 
+def test_a_stopped_engine_does_not_call_a_valid_certificate_unsupported() -> None:
+    """A reload can still be running while the node stops."""
+    with EngineDriver() as driver:
+        driver.engine.stop()
+        assert driver.engine.accepts_certificates([OWN])
+
+
 @pytest.mark.parametrize("reuses_port", [False, True])
 def test_a_udp_port_in_use_is_reported_and_opened_once_it_is_free(reuses_port: bool) -> None:
     with EngineDriver(port=reserve_port()) as driver:
