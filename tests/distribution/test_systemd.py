@@ -84,19 +84,23 @@ class Cluster:
                 return response.headers["Cache-Status"]
 
     @contextlib.contextmanager
-    def under_traffic(self) -> Iterator[None]:
-        """Request cached and new pages from all nodes during the block. None may fail."""
+    def under_traffic(self) -> Iterator[list[str]]:
+        """Request cached and new pages from all nodes during the block. None may fail.
+
+        Yields a list that receives each `Cache-Status` of the cached page.
+        """
         is_done = threading.Event()
+        statuses: list[str] = []
 
         def visit(host: SystemdHost) -> None:
             while not is_done.wait(0.05):
-                self.get(host, "/about/")
+                statuses.append(self.get(host, "/about/"))
                 self.get(host, f"/{os.urandom(8).hex()}/")
 
         with ThreadPoolExecutor(len(self.hosts)) as pool:
             visitors = [pool.submit(visit, host) for host in self.hosts]
             try:
-                yield
+                yield statuses
             finally:
                 is_done.set()
             for visitor in visitors:
@@ -291,14 +295,20 @@ def test_services_share_the_certificate_the_cache_and_the_recipe(cluster: Cluste
 
 
 def test_rolling_upgrade_fails_no_request_and_keeps_the_cache(cluster: Cluster) -> None:
-    fetch_count = count_misses(cluster, b"/about/")
-    with cluster.under_traffic():
+    wait_until(
+        lambda: all("; hit" in cluster.get(host, "/about/") for host in cluster.hosts),
+        "each node has the page",
+    )
+    with cluster.under_traffic() as statuses:
         for host in cluster.hosts:
             shutil.copy(find_single_binary(), host.root / "opt")
             host.run("install -m 755 /opt/neurocache /usr/local/bin/neurocache")
             assert __version__ in host.run("neurocache ctl restart")
             assert host.read_property("NRestarts") == "0"
-    assert count_misses(cluster, b"/about/") == fetch_count
+    # Until a new watcher has read the sitemap, a visitor may have to revalidate the stored page.
+    # That can happen once on each node for each restart.
+    assert not [each for each in statuses if "; hit" not in each and "fwd=stale" not in each]
+    assert sum("fwd=stale" in each for each in statuses) <= len(cluster.hosts) ** 2, statuses
 
 
 def test_killed_worker_is_replaced_without_a_refused_connection(cluster: Cluster) -> None:
