@@ -187,12 +187,13 @@ def main(arguments: list[str] | None = None) -> int:
             if isinstance(run, str):
                 errors.append(run)
                 print_progress(run)
+            elif not run.views:
+                # Most results are per page view. Saving this round would break a later `--append`.
+                print_progress(f"{run.server} had no page view in a round: raise --seconds")
+                return 1
             else:
                 runs.append(run)
                 print(json.dumps(asdict(run)), file=file, flush=True)
-                if not run.views:  # Most results are per page view.
-                    print_progress(f"{run.server} had no page view in a round: raise --seconds")
-                    return 1
                 print_progress(report.summarize(run))
     errors += report.list_errors(runs)
     missed, text = [*report.list_missed_targets(runs)], report.render_tables(runs)

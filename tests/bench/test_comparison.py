@@ -171,6 +171,18 @@ def test_cpu_time_includes_running_and_exited_children() -> None:
             os.write(shell.stdin.fileno(), b"\n")
 
 
+def test_round_without_a_page_view_ends_the_run_and_is_not_saved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(run, "run_all", lambda _: iter([NGINX, replace(NGINX, views=0)]))
+    monkeypatch.setattr(run, "list_pairs", lambda _: [])
+    monkeypatch.setattr("resource.setrlimit", Mock())  # Later tests share this process.
+    file = tmp_path / "runs"
+    assert run.main(["--results", str(file)]) == 1
+    assert len(file.read_text().splitlines()) == 1
+    assert "no page view" in capsys.readouterr().err
+
+
 VIEWS_MIN = 100
 
 
@@ -217,15 +229,16 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     ):
         monkeypatch.setitem(CACHES, kind.name, kind)
     runs: dict[str, Any] = {}
+    measured = CACHES.keys() - {"broken", "mislabeled", "neurocache-previous"}
     # A busy host needs a longer run, until each server has had enough visits to be judged.
     for seconds in (2, 8, 32):
         file = tmp_path / f"runs-{seconds}"
         arguments = f"--reference nginx --rounds 1 --rates 1000 --seconds {seconds} --visits 1000"
         assert run.main([*arguments.split(), "--results", str(file)]) == 1
         runs = {each["server"]: each for each in map(json.loads, file.read_text().splitlines())}
-        if all(each["views"] >= VIEWS_MIN for each in runs.values()):
+        if runs.keys() == measured and all(each["views"] >= VIEWS_MIN for each in runs.values()):
             break
-    assert runs.keys() == CACHES.keys() - {"broken", "mislabeled", "neurocache-previous"}
+    assert runs.keys() == measured
     assert runs["outdated"]["outdated"] > runs["nginx"]["outdated"]
     assert all(each["long_outdated"] <= each["outdated"] for each in runs.values())
     speculating = ("neurocache", "neurocache-hand-rule", "neurocache-formulas", "nginx-tuned")
