@@ -228,7 +228,7 @@ def check_cluster_log(cluster: Cluster) -> None:
         output, errors = follower.communicate()
     entries = [json.loads(line) for line in output.splitlines()]
     assert [(entry["node"], entry["client"]) for entry in entries] == [(1, "127.0.0.9")] * 5, errors
-    # On a busy host, the interval can end before node 2 has tried to reach node 3.
+    # On a busy host, the interval can end before the warning arrives.
     top = ("ctl", "site", "top", "--cluster", "--once", "--interval", "1s")
     wait_until(lambda: "node 3 is not included" in run(cluster, 2, *top), "the warning")
 

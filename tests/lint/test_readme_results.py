@@ -1,6 +1,6 @@
-"""The README's figures are the current results of the benchmarks.
+"""The README's results are the current ones from the benchmarks.
 
-A benchmark rewrites the README's table and chart, but not its sentences. A figure in a sentence must
+A benchmark rewrites the README's table and chart, but not its sentences. A result in a sentence must
 therefore be the text of a link to its benchmark page, and be in a table that the benchmark writes.
 That is the page's summary, unless the link has an anchor or the page has no summary. The sentences
 of the page do not count, because they are written by hand too.
@@ -21,7 +21,7 @@ CODE = re.compile(r"```.*?```|`[^`\n]*`", re.DOTALL)
 BENCHMARK_LINK = re.compile(r"\[([^\]]*)\]\(docs/benchmarks/([\w-]+\.md)(#[^)]*)?\)")
 NUMBER = re.compile(r"(?<![\w./-])\d+(?:[,.]\d+)*")
 VALUE = re.compile(r"[+-]?([\d,.]+)%?(?: \(.*\))?")
-FIGURE = re.compile(r"\d[\d,.]*(?:%|\s+(?:[µm]?s|[kMG]i?B|times|minutes|requests|writes)\b)")
+QUANTITY = re.compile(r"\d[\d,.]*(?:%|\s+(?:[µm]?s|[kMG]i?B|times|minutes|requests|writes)\b)")
 
 
 def read_values(row: list[str]) -> set[str]:
@@ -29,10 +29,10 @@ def read_values(row: list[str]) -> set[str]:
     return {found[1] for cell in row[1:] if (found := VALUE.fullmatch(cell))}
 
 
-def list_unsupported_figures(readme: str) -> list[str]:
-    """Return the figures without a link, and the links whose numbers no single table row has."""
+def list_unsupported_results(readme: str) -> list[str]:
+    """Return the results without a link, and the links whose numbers no single table row has."""
     prose = CODE.sub("", GENERATED.sub("", readme))
-    unsupported: list[str] = FIGURE.findall(BENCHMARK_LINK.sub("", prose))
+    unsupported: list[str] = QUANTITY.findall(BENCHMARK_LINK.sub("", prose))
     for text, page, anchor in BENCHMARK_LINK.findall(prose):
         sections = dict(GENERATED.findall((PAGES / page).read_text()))
         # Among all detailed results, a small number such as 8 would match by chance.
@@ -44,8 +44,8 @@ def list_unsupported_figures(readme: str) -> list[str]:
     return unsupported
 
 
-def test_each_figure_is_in_a_generated_table_of_the_page_that_it_links_to() -> None:
-    assert not list_unsupported_figures(README.read_text())
+def test_each_result_is_in_a_generated_table_of_the_page_that_it_links_to() -> None:
+    assert not list_unsupported_results(README.read_text())
 
 
 @pytest.mark.parametrize(
@@ -57,10 +57,10 @@ def test_each_figure_is_in_a_generated_table_of_the_page_that_it_links_to() -> N
         "It commits [{writes} instead of {reads}](docs/benchmarks/kv-store.md).",
     ],
 )
-def test_unlinked_outdated_or_mixed_figures_are_found(sentence: str) -> None:
+def test_unlinked_outdated_or_mixed_results_are_found(sentence: str) -> None:
     writes, reads = (row.own_value for row in results.read_summary("kv-store.md"))
-    assert not list_unsupported_figures(f"[{writes} writes](docs/benchmarks/kv-store.md#results)")
-    assert len(list_unsupported_figures(sentence.format(writes=writes, reads=reads))) == 1
+    assert not list_unsupported_results(f"[{writes} writes](docs/benchmarks/kv-store.md#results)")
+    assert len(list_unsupported_results(sentence.format(writes=writes, reads=reads))) == 1
 
 
 def test_tables_and_chart_are_generated_from_the_current_summaries() -> None:
