@@ -64,7 +64,7 @@ def _request(target: str, headers: str = _BROWSER, method: str = "GET") -> str:
 
 
 def _view(path: str) -> str:
-    rules = "/.neurocache/next/" + path.replace("/", "%2F")
+    rules = "/.well-known/neurocache/next/" + path.replace("/", "%2F")
     return _request(path, _BROWSER + 'If-None-Match: "1"\r\n') + _request(rules)
 
 

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from neuro.native import Engine, Slab
     from neuro.util.clock import Clock
 
-_NODE_PATH_PREFIX: Final = b"/.neurocache/"
+_NODE_PATH_PREFIX: Final = b"/.well-known/neurocache/"
 """Prefix of the paths that the node serves itself; they never reach an origin."""
 PUBLIC_KEYS_MAX: Final = 8_192
 PUBLIC_KEY_BYTES_MAX: Final = 256

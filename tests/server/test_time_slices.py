@@ -93,7 +93,7 @@ async def test_queries_for_rules_are_served_in_slices(
         meter.watch(queries, "dispatch")
     else:
         meter.watch(edge.prediction.speculation, name)
-    target = b"/.neurocache/next/%%2Fpage%%3F%d"
+    target = b"/.well-known/neurocache/next/%%2Fpage%%3F%d"
     connections = send_while_blocking(edge.service.port, target, AGENT, waits=False)
     try:
         assert await meter.find_longest_run(COUNT) <= run_max

@@ -80,8 +80,8 @@ def test_quiet_site_has_exact_lists_and_totals_without_own_responses(tmp_path: P
     views = {"/": 120, "/a": 60, "/b": 30, "/c": 1}
     prefetch = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
     own = [
-        ("/.neurocache/next/%2F", {"User-Agent": "Mozilla/5.0"}, 200),
-        ("/.neurocache/next/%2Fdenied", {}, 200),
+        ("/.well-known/neurocache/next/%2F", {"User-Agent": "Mozilla/5.0"}, 200),
+        ("/.well-known/neurocache/next/%2Fdenied", {}, 200),
         ("/uncached", prefetch, 300),
         ("/denied", prefetch, 300),
         ("/.well-known/neurocache-ready", {}, 200),

@@ -72,7 +72,7 @@ async def test_a_browser_uses_what_the_node_hints_at(
                     client = f"127.0.1.{visitor}"
                     status, *_ = request(node.edge, "GET", path, headers=headers, client=client)
                     assert status == HTTPStatus.OK
-            target = "/.neurocache/next/%2Fpage"
+            target = "/.well-known/neurocache/next/%2Fpage"
             rules = request(node.edge, "GET", target, headers=headers, client="127.0.1.3")
             return b"immediate" in rules[2]
 

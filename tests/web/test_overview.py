@@ -96,7 +96,7 @@ class Visitor:
 
     def request_rules(self, page: str) -> None:
         """Request a page's speculation rules, as a browser does when it displays the page."""
-        assert self.send(f"/.neurocache/next/{quote(page, '')}")[0] == 200
+        assert self.send(f"/.well-known/neurocache/next/{quote(page, '')}")[0] == 200
 
     def prefetch(self, path: str, headers: dict[str, str]) -> None:
         """Load a cached response before a click, which does not count yet."""
@@ -104,7 +104,7 @@ class Visitor:
 
     def preload(self, image: str) -> None:
         """Follow the node's `Link` header to an image, which never counts."""
-        assert self.send(f"/.neurocache/image{image}", IMAGE)[0] == 307
+        assert self.send(f"/.well-known/neurocache/image{image}", IMAGE)[0] == 307
         self.prefetch(image, IMAGE)
 
     def display_prefetched(self, page: str) -> None:

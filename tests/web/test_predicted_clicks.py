@@ -108,7 +108,7 @@ async def test_next_pages_and_their_images_are_loaded_without_running_a_script(
     async with open_first_page(origin, tmp_path, "true") as (node, tab):
         hits_before = count_hits(node)
         for count, path in enumerate(PAGES[1:], 1):
-            preload = f"location.origin + '/.neurocache/image{path}.jpg'"
+            preload = f"location.origin + '/.well-known/neurocache/image{path}.jpg'"
             await tab.wait_for(f"performance.getEntriesByName({preload})[0]?.encodedBodySize")
             await poll_until(lambda: read_counts(node)["prefetched"] >= count)  # noqa: B023
             assert await tab.evaluate(f"localStorage.getItem('{path}')") is None

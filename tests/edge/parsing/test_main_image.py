@@ -69,9 +69,10 @@ def test_header_has_the_attributes_that_select_the_file() -> None:
     )
     assert image is not None
     assert format_link(image, {f"{SITE}/w_300,q_80/a.avif", f"{SITE}/a.avif"}) == (
-        "</.neurocache/image/>; rel=preload; as=image; fetchpriority=low; "
-        'imagesrcset="/.neurocache/image/w_300,q_80/a.avif 300w, /.neurocache/image/a.avif 900w, '
-        '/.neurocache/image/ 2000w"; imagesizes="(max-width: 600px) 100vw, 600px"; '
+        "</.well-known/neurocache/image/>; rel=preload; as=image; fetchpriority=low; "
+        'imagesrcset="/.well-known/neurocache/image/w_300,q_80/a.avif 300w, '
+        "/.well-known/neurocache/image/a.avif 900w, "
+        '/.well-known/neurocache/image/ 2000w"; imagesizes="(max-width: 600px) 100vw, 600px"; '
         'type="image/avif"; crossorigin=anonymous'
     )
 
@@ -87,11 +88,11 @@ def test_no_attribute_can_add_a_parameter_or_a_header(
     if (image := find(f"<img fetchpriority=high {attributes}>")) is None:
         return
     quoted = r'"[ !#-\[\]-~]*"'
-    candidate = r"/\.neurocache/image/(\S*[^\s,])?( [\d.]+[wx])?"
+    candidate = r"/\.well-known/neurocache/image/(\S*[^\s,])?( [\d.]+[wx])?"
     for value in re.findall('imagesrcset="(.*?)"', format_link(image, image.list_urls())):
         assert re.fullmatch(f"{candidate}(, {candidate})*", value)
     assert re.fullmatch(
-        r"</\.neurocache/image/[!#-;=?-~]*>; rel=preload; as=image; fetchpriority=low"
+        r"</\.well-known/neurocache/image/[!#-;=?-~]*>; rel=preload; as=image; fetchpriority=low"
         rf"(; (imagesrcset|imagesizes|type)={quoted})*",
         format_link(image, image.list_urls()),
     )

@@ -363,7 +363,7 @@ async def test_url_denied_to_clients_is_not_prefetched(
 
 
 @pytest.mark.parametrize(
-    "url", [b"localhost/cache/a", b"site.test/.neurocache/next/a", b"site.test/x/../a"]
+    "url", [b"localhost/cache/a", b"site.test/.well-known/neurocache/next/a", b"site.test/x/../a"]
 )
 async def test_synthetic_responses_are_not_prefetched(
     start_edge: StartEdge, origin: ScriptedOrigin, url: bytes

@@ -299,7 +299,7 @@ async def test_unusable_sitemap_lists_nothing_and_says_why(files: Files) -> None
 
 async def test_denied_sitemap_is_missing(origin: ScriptedOrigin) -> None:
     origin.gives(b"/robots.txt", b"", status=b"404 Not Found")
-    origin.gives(b"/sitemap.xml", b"", b"Location: /.neurocache/x", status=b"302 Found")
+    origin.gives(b"/sitemap.xml", b"", b"Location: /.well-known/neurocache/x", status=b"302 Found")
     origin.gives(b"/", b"<html></html>", b"Content-Type: text/html")
     async with run_checked_edge(origin.url, checks=ChecksConfig()) as edge:
         found = await edge.make_sitemap_reader().read(is_complete=True, time_s_max=0)

@@ -201,7 +201,7 @@ async def test_speculation_rules_path_of_an_unopened_site(
         site_table(origin, host=f"s{number}.test") for number in range(EAGER_SITES_MAX + 1)
     )
     rules = "predictive_delivery = true\n" if is_enabled else ""
-    target = b"/.neurocache/next/a"
+    target = b"/.well-known/neurocache/next/a"
     async with run_edge(None) as edge:
         await edge.service.reload(make(many + site_table(origin, rules, HOST)))
         assert (await edge.get(target)).body == (b"{}\n" if is_enabled else target)

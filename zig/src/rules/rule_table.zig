@@ -110,7 +110,7 @@ pub const PrefetchEdits = packed struct {
     /// The value of `Clear-Site-Data` that discards prefetched pages.
     const prefetch_cache = "\"prefetchCache\"";
     /// Followed by the escaped target of a page.
-    pub const speculation_rules_path = "/.neurocache/next/";
+    pub const speculation_rules_path = "/.well-known/neurocache/next/";
 
     /// Return the value of `Clear-Site-Data`.
     pub fn clearedTypes(self: PrefetchEdits) []const u8 {

@@ -80,7 +80,7 @@ MODEL_WAIT_S: Final = 3.0
 """How long requests for speculation rules wait while the prediction model is being loaded. This
 must be less than the 5 s for which the engine waits for the reply.
 """
-_RULES_PATH: Final = b"/.neurocache/next/"
+_RULES_PATH: Final = b"/.well-known/neurocache/next/"
 
 type _Query = Query[RulesRequest, RuleFile]
 

@@ -30,7 +30,7 @@ class Browser:
         rules = []
         for path in paths:
             assert (await self.client.get(path)).status_code == 200
-            response = await self.client.get("/.neurocache/next/" + quote(path, ""))
+            response = await self.client.get("/.well-known/neurocache/next/" + quote(path, ""))
             rules = json.loads(response.text)["prefetch"]
         by_eagerness = {each["eagerness"]: each["urls"] for each in rules}
         return list(by_eagerness.get("immediate", ()))

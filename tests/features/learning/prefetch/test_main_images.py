@@ -246,14 +246,14 @@ async def test_preload_is_charged_and_is_neither_learned_nor_a_view(edge: Edge) 
     records = edge.service.access.subscribe()
     async with open_browser(edge, 60) as browser:
         get = browser.client.get
-        await get("/.neurocache/next/%2Fa")
+        await get("/.well-known/neurocache/next/%2Fa")
         await get("/b", headers=SPECULATIVE)
         redirect = await get(f"{PREFIX}/b.jpg", headers=IMAGE_REQUEST)
         assert (redirect.status_code, redirect.headers["location"]) == (307, "/b.jpg")
         assert redirect.headers["cache-control"] == "no-store"
         assert len((await get("/b.jpg", headers=IMAGE_REQUEST)).content) == IMAGE_BYTES
         await poll_until(lambda: counts["images"] == 1)
-        await get("/.neurocache/next/%2Fb")
+        await get("/.well-known/neurocache/next/%2Fb")
         await poll_until(lambda: counts["used_images"] == 1)
         await get("/b.jpg", headers=IMAGE_REQUEST)
     assert counts["image_bytes"] == IMAGE_BYTES

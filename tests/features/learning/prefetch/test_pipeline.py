@@ -197,13 +197,15 @@ async def test_unused_prefetches_exhaust_only_their_visitors_budget(
         # The prediction ends first, and then the hover rule.
         for rule_count, prefetch_count in ((2, BUDGET_BYTES // 100_000), (1, 1), (0, 1)):
             for browser in (wasteful, thrifty, proxied):
-                rules = (await browser.client.get("/.neurocache/next/%2Fa")).json()["prefetch"]
+                rules = (await browser.client.get("/.well-known/neurocache/next/%2Fa")).json()[
+                    "prefetch"
+                ]
                 assert len(rules) == (2 if browser is thrifty else rule_count)
                 for _ in range(1 if browser is thrifty else prefetch_count):
                     assert (await browser.client.get("/b", headers=speculative)).status_code == 200
                 # A shared budget gets no refund, which others could see.
                 if browser is not wasteful:
-                    await browser.client.get("/.neurocache/next/%2Fb")
+                    await browser.client.get("/.well-known/neurocache/next/%2Fb")
 
 
 @pytest.mark.parametrize("level", [Level.LOW, Level.HIGH])
@@ -234,7 +236,9 @@ async def test_links_of_a_personal_variant_are_not_used(
         await view(edge, 1, "/seen")
         await view(edge, 2, "/a", **{name: "http://site.test/seen"})
         async with open_browser(edge, 3) as browser:
-            assert "/seen" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
+            assert (
+                "/seen" not in (await browser.client.get("/.well-known/neurocache/next/%2Fa")).text
+            )
 
 
 async def test_links_of_a_withdrawn_page_are_not_used(
@@ -246,9 +250,11 @@ async def test_links_of_a_withdrawn_page_are_not_used(
         await view(edge, 1, "/draft")
         async with open_browser(edge, 2) as browser:
             await browser.client.get("/a")
-            assert "/draft" in (await browser.client.get("/.neurocache/next/%2Fa")).text
+            assert "/draft" in (await browser.client.get("/.well-known/neurocache/next/%2Fa")).text
             edge.slab.delete(b"http://site.test/a")
-            assert "/draft" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
+            assert (
+                "/draft" not in (await browser.client.get("/.well-known/neurocache/next/%2Fa")).text
+            )
 
 
 STAFF = BROWSER_HEADERS.without(b"accept-encoding").extend(

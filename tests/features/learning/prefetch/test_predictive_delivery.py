@@ -60,7 +60,9 @@ async def get(edge: Edge, visitor: int, target: bytes, *lines: bytes) -> Any:
 
 async def get_rules(edge: Edge, visitor: int, page: bytes, *lines: bytes) -> dict[str, list[str]]:
     """Return the URLs in the rules of a page, by eagerness."""
-    reply = await get(edge, visitor, b"/.neurocache/next/" + quote(page, "").encode(), *lines)
+    reply = await get(
+        edge, visitor, b"/.well-known/neurocache/next/" + quote(page, "").encode(), *lines
+    )
     rules = json.loads(reply.body).get("prefetch", [])
     assert all(rule["tag"] == "neurocache" for rule in rules)
     assert reply.get(b"vary") == b"*"
@@ -152,7 +154,7 @@ async def test_each_node_of_a_cluster_declines_an_uncached_prefetch(
 async def test_prerender_rules_have_the_same_conditions(origin: ScriptedOrigin, edge: Edge) -> None:
     await reload_site(edge, 'predictive_delivery = "prerender"')
     await cache_linked_pages(origin, edge)
-    target = b"/.neurocache/next/%2F"
+    target = b"/.well-known/neurocache/next/%2F"
     rules = json.loads((await get(edge, 1, target)).body)
     assert ([rule["urls"] for rule in rules["prerender"]][-1], rules["prefetch"]) == (["/b"], [])
     prerendering = (b"Sec-Purpose: prefetch;prerender", b"Sec-Fetch-Dest: speculationrules")

@@ -110,10 +110,13 @@ async def test_speculation_rules_list_pages_of_several_clients(
             targets = [b"/a", b"/b", b"/a"] if visitor < 3 else [b"/a", b"/alone", b"/a"]
             await request_many(edge, f"127.0.1.{visitor}", targets, 1)
         page = await edge.get(b"/a", AGENT)
-        assert page.get(b"speculation-rules") == b'"/.neurocache/next/%2Fa"'
+        assert page.get(b"speculation-rules") == b'"/.well-known/neurocache/next/%2Fa"'
         assert (await edge.get(b"/own?token=1", AGENT)).get(b"speculation-rules") is None
         async with asyncio.timeout(DEADLINE_S):
-            while b"urls" not in (rules := await edge.get(b"/.neurocache/next/%2Fa", AGENT)).body:
+            while (
+                b"urls"
+                not in (rules := await edge.get(b"/.well-known/neurocache/next/%2Fa", AGENT)).body
+            ):
                 await asyncio.sleep(0.05)
     assert rules.get(b"content-type") == b"application/speculationrules+json"
     for rule in json.loads(rules.body)["prefetch"]:

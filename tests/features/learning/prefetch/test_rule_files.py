@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from tests.support.scripted_origin import ScriptedOrigin
 
-RULES_OF_A = "/.neurocache/next/%2Fa"
+RULES_OF_A = "/.well-known/neurocache/next/%2Fa"
 SPECULATIVE = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
 VISITOR_COUNT = 8
 PAGE_BYTES = 120_000
@@ -188,7 +188,7 @@ async def test_cached_rules_show_a_used_prefetch_and_keep_to_the_budget(edge: Ed
     async with open_browser(edge, 60) as browser:
         await browser.view("/a")
         await browser.client.get("/b", headers=SPECULATIVE)
-        await browser.client.get("/.neurocache/next/%2Fb")
+        await browser.client.get("/.well-known/neurocache/next/%2Fb")
         await poll_until(lambda: counts["used"] == 1)
         assert await browser.view("/a") == ["/b"]
         unused_count = BUDGET_BYTES // PAGE_BYTES

@@ -2,9 +2,10 @@
 //! requests that those headers cause.
 //!
 //! A browser's preload looks like any other request for an image. The header therefore names
-//! `/.neurocache/image/TARGET` instead of `/TARGET`. The node can delay or decline that request
-//! without affecting a page that shows the same image. Otherwise it redirects the browser to the
-//! image itself (fetch/drivers/image_redirect.zig), which the next page finds in the HTTP cache.
+//! `/.well-known/neurocache/image/TARGET` instead of `/TARGET`. The node can delay or decline that
+//! request without affecting a page that shows the same image. Otherwise it redirects the browser
+//! to the image itself (fetch/drivers/image_redirect.zig), which the next page finds in the HTTP
+//! cache.
 //!
 //! neuro/features/learning/actions/main_images.py publishes the headers of each page. Before a
 //! header is sent, everything that it was derived from is looked up, so a purge need not change it.
@@ -23,7 +24,7 @@ const Site = @import("../../rules/site_table.zig").Site;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 const Writer = @import("../head_writer.zig").Writer;
 
-pub const path = "/.neurocache/image";
+pub const path = "/.well-known/neurocache/image";
 /// Working memory for a copy of a page's `ImageList`, and for its decoded form.
 const list_bytes_max = 16384;
 
