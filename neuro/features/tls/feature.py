@@ -218,8 +218,8 @@ class TlsFeature(Feature):
         rows = list(_check_https(https)) if (https := status["https"]) else []
         if replaced := self._certificates.replaced_ca:
             text = (
-                "the built-in CA was about to expire, and has been replaced: make your clients "
-                f"trust the new `ca.pem`, then delete `{replaced}` and reload"
+                "the built-in CA has a new certificate, because the one that your clients trust "
+                f"expires soon: install the new `ca.pem` there, then delete `{replaced}` and reload"
             )
             rows.append(("warning", text, "neurocache ctl config reload"))
         return make_alerts("configuration", rows)

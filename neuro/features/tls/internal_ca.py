@@ -1,8 +1,9 @@
 """Node-local certificate authority, for HTTPS without an external CA.
 
-The CA is created in the data directory, and is replaced in the last 90 days before it expires.
-Server keys stay in memory, and each start generates a new one. Trusting the CA means trusting only
-those who can read its key.
+The CA is created in the data directory, and its certificate is renewed in the last 90 days before
+it expires. The key and the name stay the same, so clients can verify the node with either
+certificate. Server keys stay in memory, and each start generates a new one. Trusting the CA means
+trusting only those who can read its key.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from neuro.cluster.pki import ca
@@ -23,6 +25,7 @@ from neuro.config.sections.https import LOCAL_CA_FILE
 from neuro.features.tls.pem import ServerCertificate, make_server_certificate
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.util import file_status
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -75,8 +78,7 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
     issuer, issuer_key = _read_ca(ca_file.parent)
     # Clients reject a certificate from the day on which its CA expires.
     if issuer.not_valid_after_utc < datetime.now(UTC) + timedelta(days=DAYS):
-        _retire_ca(ca_file, issuer)
-        issuer, issuer_key = _read_ca(ensure_local_ca(data_dir).parent)
+        issuer = _renew_ca(ca_file, issuer, issuer_key)
     hosts = tuple(dict.fromkeys((*_LOOPBACK, *_get_host_names(), *names)))[:NAMES_MAX]
     key = ec.generate_private_key(ec.SECP256R1())
     title = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "NeuroCache edge")])
@@ -94,7 +96,7 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
 
 
 def find_replaced_ca(data_dir: Path) -> Path | None:
-    """Return the directory of a replaced CA that is still valid, so that clients may trust it."""
+    """Return the CA's previous certificate while it is valid, so that clients may rely on it."""
     directory = get_local_ca_path(data_dir).parent
     prefix, now = directory.name + _RETIRED_INFIX, f"{datetime.now(UTC):{_EXPIRY_FORMAT}}"
     replaced = directory.parent.glob(f"{prefix}*")
@@ -109,22 +111,33 @@ def _read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivate
         raise CertificateError(f"{error.message}; {fix}", path=str(directory)) from error
 
 
-def _retire_ca(ca_file: Path, issuer: x509.Certificate) -> None:
-    """Move the CA's files aside. They are kept, because this host's clock may be wrong."""
+def _renew_ca(
+    ca_file: Path, old: x509.Certificate, key: ec.EllipticCurvePrivateKey
+) -> x509.Certificate:
+    """Replace the CA's certificate with one that expires later, and keep a copy of the old one."""
+    renewed = x509.CertificateBuilder(
+        issuer_name=old.subject,
+        subject_name=old.subject,
+        public_key=key.public_key(),
+        serial_number=x509.random_serial_number(),
+        not_valid_before=old.not_valid_before_utc,  # This host's clock may be far ahead.
+        not_valid_after=datetime.now(UTC) + timedelta(days=ca.CA_DAYS),
+        extensions=list(old.extensions),
+    ).sign(key, hashes.SHA256())
     directory = ca_file.parent
-    expiry = issuer.not_valid_after_utc
-    kept = directory.with_name(f"{directory.name}{_RETIRED_INFIX}{expiry:{_EXPIRY_FORMAT}}")
+    expiry = f"{old.not_valid_after_utc:{_EXPIRY_FORMAT}}"
+    kept = directory.with_name(f"{directory.name}{_RETIRED_INFIX}{expiry}.pem")
     try:
-        directory.rename(kept)
+        replace_file(kept, old.public_bytes(Encoding.PEM), mode=0o644)
+        replace_file(ca_file, renewed.public_bytes(Encoding.PEM), mode=0o644)
     except OSError as error:
         raise CertificateError(
-            f"cannot replace the expiring CA in `{directory}`: {error.strerror}",
+            f"cannot renew the expiring CA in `{directory}`: {error.strerror}",
             path=str(directory),
         ) from error
-    _log.warning(
-        "built-in CA replaced",
-        extra={"old_ca": str(kept), "fix": f"make your clients trust the new `{ca_file}`"},
-    )
+    fix = f"install the new `{ca_file}` on your clients before their copy expires"
+    _log.warning("built-in CA renewed", extra={"old_ca": str(kept), "fix": fix})
+    return renewed
 
 
 def _get_host_names() -> list[str]:

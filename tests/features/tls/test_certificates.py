@@ -214,14 +214,19 @@ def test_local_ca_is_created_again_after_a_full_disk(tmp_path: Path) -> None:
     assert authority.read_bytes()
 
 
-def test_local_ca_that_would_expire_before_its_certificate_is_replaced(tmp_path: Path) -> None:
+def test_renewed_local_ca_is_accepted_with_its_old_and_its_new_certificate(tmp_path: Path) -> None:
     authority = internal_ca.get_local_ca_path(tmp_path)
     old = init_ca(authority.parent, days=internal_ca.DAYS - 1).read_bytes()
+    before = write(tmp_path / "trusted.pem", old)
     issued = internal_ca.issue_local(tmp_path, ())
-    assert authority.read_bytes() != old
-    _handshake(issued.served, authority, "localhost", tmp_path)
+    renewed = authority.read_bytes()
+    assert renewed != old
+    for trusted in (before, authority):
+        _handshake(issued.served, trusted, "localhost", tmp_path)
     replaced = internal_ca.find_replaced_ca(tmp_path)
-    assert replaced is not None and (replaced / "ca.pem").read_bytes() == old
+    assert replaced is not None and replaced.read_bytes() == old
+    _handshake(internal_ca.issue_local(tmp_path, ()).served, before, "localhost", tmp_path)
+    assert authority.read_bytes() == renewed
 
 
 def test_local_ca_with_an_empty_key_is_an_error_with_a_fix(tmp_path: Path) -> None:
