@@ -57,7 +57,7 @@ from neuro.server.supervisor.inherited_sockets import InheritedSockets
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
-from neuro.util.clock import SystemClock
+from neuro.util.clock import SystemClock, read_boot_time_s
 from neuro.util.deadlines import scale_deadline
 from neuro.util.listener import describe_bind_error
 from neuro.util.service import Commit, Service, run_tasks
@@ -382,7 +382,8 @@ class Node(Service):
 
     def _make_session_store(self, control: Control | None) -> session_store.SessionStore:
         if control is not None:
-            return session_store.SessionStore(control.plane.system, self._clock)
+            measure_lag_s = partial(self._measure_cluster_lag_s, control)
+            return session_store.SessionStore(control.plane.system, self._clock, measure_lag_s)
         try:
             table = LocalTable(self._config.node.data_dir, session_store.DIRECTORY_NAME)
         except OSError as error:
@@ -391,6 +392,14 @@ class Node(Service):
                 hint="give the node's user access, or delete them to end all sessions",
             ) from error
         return session_store.SessionStore(table, self._clock)
+
+    def _measure_cluster_lag_s(self, control: Control) -> float:
+        """Return the time since this node last had all that its cluster had committed."""
+        # A member that was removed from a cluster of two has no peers, but is not the cluster.
+        is_only_member = set(control.list_members()) == {self._config.node.id}
+        if is_only_member and not control.plane.has_peers:
+            return 0.0
+        return read_boot_time_s() - control.plane.purges.synced_at_boot_s
 
     def _make_identity(self, admin_port: int) -> Identity:
         return Identity(

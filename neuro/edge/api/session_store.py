@@ -9,8 +9,9 @@ All logins are one entry of the system table, so they survive a restart and are 
 The entry has only hashes of the secrets, and each change is a compare-and-swap. Only a caller with
 a token, a code or a session causes a write.
 
-An operator also needs the dashboard when the table cannot be written, as without a quorum. A new
-login is then kept in this node's memory.
+A node accepts those logins only while it is in contact with its cluster, because it would otherwise
+miss a revocation. An operator also needs the dashboard without a quorum, or when the table cannot
+be written. A new login is then kept in this node's memory.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from neuro.cluster.metadata.owners import DASHBOARD_LOGINS
 from neuro.errors import NeuroCacheError
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping
@@ -44,6 +46,8 @@ SESSIONS_MAX: Final = 256
 """With the codes, these take less than half of the size limit of an entry."""
 WRITE_TIMEOUT_S: Final = scale_deadline(3.0)
 """Shorter than the default timeout of `ctl`, so that it gets a link without a quorum too."""
+LAG_S_MAX: Final = scale_deadline(15.0)
+"""How long a node that is cut off accepts stored logins. A leader election takes less."""
 _ENTRY: Final = DASHBOARD_LOGINS.prefix
 _CODE_BYTES: Final = 32
 _HALF_BYTES: Final = 24
@@ -79,11 +83,19 @@ class LoginsUnavailable(Exception):
 
 
 class SessionStore(Service):
-    """The bounded set of dashboard sessions and login codes."""
+    """The bounded set of dashboard sessions and login codes.
 
-    def __init__(self, table: LoginTable, clock: Clock) -> None:
+    Args:
+        measure_lag_s: Returns the time since the table was last known to have all changes that
+            other nodes have made.
+    """
+
+    def __init__(
+        self, table: LoginTable, clock: Clock, measure_lag_s: Callable[[], float] = lambda: 0.0
+    ) -> None:
         self._table = table
         self._clock = clock
+        self._measure_lag_s = measure_lag_s
         self._in_memory: _Logins = {}
         self._is_current = asyncio.Event()
 
@@ -107,10 +119,11 @@ class SessionStore(Service):
             this node, until that restarts.
         """
         login = Login(self._clock.wall_s() + CODE_TTL_S, True, may_purge, may_operate)
-        with contextlib.suppress(LoginsUnavailable):
-            code = secrets.token_urlsafe(_CODE_BYTES)
-            await self._change_table(lambda logins: self._add(logins, _hash_code(code), login))
-            return code, True
+        with contextlib.suppress(LoginsUnavailable, TimeoutError):
+            async with asyncio.timeout(WRITE_TIMEOUT_S):
+                # Until then, this node would reject its own code.
+                if await wait_until(self._knows_revocations, WRITE_TIMEOUT_S):
+                    return await self._store_code(login), True
         # The write may still take effect, and its code must not work twice.
         code = secrets.token_urlsafe(_CODE_BYTES)
         self._add(self._in_memory, _hash_code(code), login)
@@ -156,10 +169,18 @@ class SessionStore(Service):
         self._in_memory.clear()
         await self._change_table(lambda logins: logins.clear())
 
+    async def _store_code(self, login: Login) -> str:
+        code = secrets.token_urlsafe(_CODE_BYTES)
+        await self._change_table(lambda logins: self._add(logins, _hash_code(code), login))
+        return code
+
+    def _knows_revocations(self) -> bool:
+        """Whether the table has caught up after the start, and has not fallen behind since."""
+        return self._is_current.is_set() and self._measure_lag_s() <= LAG_S_MAX
+
     def _find(self, digest: str) -> Login | None:
         login = self._in_memory.get(digest)
-        # Until a replica has caught up after a start, it may have sessions that are revoked.
-        if login is None and self._is_current.is_set():
+        if login is None and self._knows_revocations():
             login = _decode(self._table.get(_ENTRY)).get(digest)
         if login is None or login.expires_at_s < self._clock.wall_s():
             return None

@@ -202,6 +202,23 @@ async def test_concurrent_logins_lose_no_session_and_use_a_code_once() -> None:
         assert [bool(each and one.find(*each)) for each in opened] == [True, False, True]
 
 
+async def test_lagging_node_accepts_only_its_local_logins(monkeypatch: pytest.MonkeyPatch) -> None:
+    lag_s = 0.0
+    async with SessionStore(MemoryTable(), ManualClock(), lambda: lag_s) as sessions:
+        stored = await sessions.open(await create_code(sessions))
+        assert stored is not None
+        unused = await create_code(sessions)
+        lag_s = session_store.LAG_S_MAX + 1
+        assert sessions.find(*stored) is None
+        assert await sessions.open(unused) is None
+        monkeypatch.setattr(session_store, "WRITE_TIMEOUT_S", 0.01)
+        code, is_stored = await sessions.create_code(may_purge=True, may_operate=True)
+        assert not is_stored
+        assert await sessions.open(code) is not None
+        lag_s = 0.0
+        assert sessions.find(*stored) is not None
+
+
 async def test_guessed_code_causes_no_write() -> None:
     table = MemoryTable()
     async with SessionStore(table, ManualClock()) as sessions:

@@ -71,3 +71,22 @@ def test_cluster_shares_sessions_and_allows_a_login_without_a_quorum(
             with connect(nodes[3]) as rescuer:
                 assert log_in(rescuer, output.out.strip().partition("#code=")[2]).is_success
                 assert can_read(rescuer, nodes[3])
+
+
+@pytest.mark.real_deadlines
+def test_node_that_is_cut_off_ends_stored_sessions_and_their_streams(tmp_path: Path) -> None:
+    with revision_cluster(tmp_path, 2) as cluster:
+        # The limit for sessions does not depend on the one for purges.
+        start_with_revision(cluster, f'cluster.purge_lag_max = "0s"\n{SITE}')
+        node = cluster.nodes[1]
+        with connect(node) as browser, connect(node) as rescuer:
+            assert log_in(browser, create_code(node)).is_success
+            with browser.stream("GET", "/api/v1/live") as events:
+                assert events.is_success
+                cluster.kill(2)
+                wait_until(lambda: not can_read(browser, node), "the session is rejected")
+                events.read()
+            assert log_in(rescuer, create_code(node)).is_success
+            assert can_read(rescuer, node)
+            cluster.spawn(2)
+            wait_until(lambda: can_read(browser, node), "the session is accepted again")
