@@ -19,7 +19,7 @@ from neuro.config.file_snapshot import config_files
 from neuro.config.revision import is_placeholder
 from neuro.config.secret import SECRET_BYTES_MIN, read_secret
 from neuro.config.sections.https import ACME, find_wildcard_errors
-from neuro.config.sites.access import PASSWORD_BYTES_MIN
+from neuro.config.sites.access import PASSWORD_BYTES_MIN, read_password_file
 from neuro.config.sites.bucket import read_credentials
 from neuro.config.sites.conditions import GEO_SETTINGS, find_geo_conditions
 from neuro.config.sites.rules import ERROR_PAGE_BYTES_MAX
@@ -169,9 +169,7 @@ def _check_secret(file: Path, bytes_min: int = SECRET_BYTES_MIN) -> None:
 
 
 def _check_password(file: Path) -> None:
-    name, _, password = read_secret(file, bytes_min=PASSWORD_BYTES_MIN).reveal().partition(":")
-    if not name or not password:
-        raise ConfigError(f"`{file}` must contain one line `NAME:PASSWORD`")
+    read_password_file(file)
     _check_secret(file, PASSWORD_BYTES_MIN)
 
 

@@ -17,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.errors import NeuroCacheError
+from neuro.util.units import unmap_network
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
@@ -109,7 +110,7 @@ def parse_filter(
     host, path = parameters.get("host", "").lower(), parameters.get("path", "")
     client = parameters.get("client", "")
     try:
-        clients = ipaddress.ip_network(client, strict=False) if client else None
+        clients = unmap_network(ipaddress.ip_network(client, strict=False)) if client else None
     except ValueError:
         raise TapInvalid(
             "invalid filter `client`: expected an IP address or a network such as 192.0.2.0/24, "

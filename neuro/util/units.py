@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from ipaddress import IPv4Network, IPv6Network
 from typing import NamedTuple
 
 from neuro.errors import UnitError
@@ -197,6 +198,16 @@ def complete_address(text: str) -> Address:
 def unmap_ipv4(host: str) -> str:
     """Return `192.0.2.1` for `::ffff:192.0.2.1`, as a dual-stack socket reports an IPv4 client."""
     return host.removeprefix("::ffff:") if "." in host else host
+
+
+def unmap_network(network: IPv4Network | IPv6Network) -> IPv4Network | IPv6Network:
+    """Return `192.0.2.0/24` for `::ffff:192.0.2.0/120`, and any other network unchanged.
+
+    The engine knows an IPv4 client only by its IPv4 address (RFC 4291 section 2.5.5.2).
+    """
+    if isinstance(network, IPv4Network) or (first := network.network_address.ipv4_mapped) is None:
+        return network
+    return IPv4Network((first, network.prefixlen - (ipaddress.IPV6LENGTH - ipaddress.IPV4LENGTH)))
 
 
 def format_address(host: str, port: int) -> str:

@@ -11,7 +11,7 @@ from neuro.config.option_declaration import option
 from neuro.config.sites.site_value_types import NETWORK, Network
 from neuro.config.value_types import ADDRESSES, DURATION, INTEGER, NAME, ValueType
 from neuro.errors import UnitError
-from neuro.util.units import Address
+from neuro.util.units import Address, unmap_ipv4
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,7 +46,7 @@ def _parse_hosts(text: str) -> tuple[str, ...]:
         raise error from None
     if "%" in text or any(address.is_unspecified for address in found):
         raise error
-    return tuple(map(str, found))
+    return tuple(unmap_ipv4(str(address)) for address in found)
 
 
 def _regions_by(metavar: str, parse_key: Callable[[str], Any]) -> ValueType:

@@ -3,11 +3,13 @@
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.config.option_declaration import FileUse, option, tables
+from neuro.config.secret import Secret, read_secret
 from neuro.config.sites.conditions import (
     METHODS,
     NETWORKS,
@@ -18,14 +20,31 @@ from neuro.config.sites.conditions import (
 )
 from neuro.config.sites.site_value_types import RATE, Network, Rate
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE, choice
+from neuro.errors import ConfigError
 
 PAGE_LOAD_BURST = 300
 """Requests that a browser may send at once for a large page, such as a gallery."""
+SITE_BURST = 2 * PAGE_LOAD_BURST
+"""Requests that a site admits at once by default: two such pages."""
 PAGE_LOAD_RATE_PER_S = 5
 """A rule with a lower rate is taken to protect one action, such as a login or a search."""
 STRICT_BURST = 5
 """Attempts at such an action that a user needs in quick succession."""
 PASSWORD_BYTES_MIN = 8
+_PASSWORD_HASH = re.compile(
+    r"""
+    \$+[\w-]+[$,].*\$                               # crypt: $apr1$, $2y$, $6$, $argon2id$
+    | \$[PHS]\$                                     # phpass and Drupal
+    | \{[\w.-]+\}.                                  # RFC 2307: {SHA}, {SSHA}, {PLAIN}
+    | [./0-9A-Za-z]{12}[.26AEIMQUYcgkosw](:|$)      # DES crypt, whose last 2 bits are 0
+    | _[./0-9A-Za-z]{19}(:|$)                       # extended DES crypt
+    | (argon2|bcrypt|pbkdf2|scrypt)[\w:]*\$.*\$     # Django and Werkzeug
+    | JDJ[hi5]J[\w+/]{75}                           # bcrypt in Base64, for Caddy
+    | [^:]+:[0-9a-f]{32}$                           # htdigest: REALM:MD5
+    """,
+    re.VERBOSE,
+)
+"""Matches the start of what other servers have after `NAME:` in their password files."""
 _HOUR_MS = 3_600_000
 _APPLIES_TO = choice("all", "misses")
 
@@ -61,11 +80,42 @@ class AccessRule(RequestRule):
     password_file: Path | None = option(
         PATH,
         "File with one line `NAME:PASSWORD` that enables basic auth, for example for a staging "
-        "site. Requests without these credentials get a 401. The `Authorization` header is not "
-        "forwarded to the origin",
+        "site. It has the password itself, not a hash. Requests without these credentials get a "
+        "401. The `Authorization` header is not forwarded to the origin",
         file=FileUse("rules", is_secret=True),
         is_public=True,
     )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) if the rule would admit every request."""
+        if not (self.allow or self.deny or self.allow_methods or self.password_file):
+            yield (
+                "allow",
+                (
+                    "the rule restricts nothing; list addresses in `allow` or `deny`, or set "
+                    "`allow_methods` or `password_file`"
+                ),
+            )
+
+
+def read_password_file(file: Path) -> Secret:
+    """Read the line `NAME:PASSWORD` of an access rule.
+
+    Raises:
+        ConfigError: The file is unusable, or has a hash, which would itself become the password.
+    """
+    line = read_secret(file, bytes_min=PASSWORD_BYTES_MIN)
+    name, _, password = line.reveal().partition(":")
+    if not name or not password:
+        reason = f"`{file}` must contain one line `NAME:PASSWORD`"
+        raise ConfigError(reason, faults=(reason,))
+    if _PASSWORD_HASH.match(password):
+        reason = (
+            f"`{file}` seems to contain a password hash, as an htpasswd file does; write "
+            "`NAME:PASSWORD` with the password itself, and choose one that does not resemble a hash"
+        )
+        raise ConfigError(reason, faults=(reason,))
+    return line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,14 +235,14 @@ class SignedConfig:
     key: tuple[SigningKey, ...] = tables(SigningKey)
 
     def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if `paths` is set without a key, or key IDs are not unique."""
+        """Yield (key, message) if `paths` or a key is missing, or key IDs are not unique."""
         if self.paths and not self.key:
             yield (
                 "paths",
                 "no signing key is configured; add a `[[site.signed.key]]` with `id` and `file`",
             )
-        if (self.when or self.unless) and not self.paths:
-            yield "paths", "required with `when` or `unless`; write `/*` for all paths"
+        if (self.key or self.when or self.unless) and not self.paths:
+            yield "paths", "required with `key`, `when` or `unless`; write `/*` for all paths"
         names = [key.id for key in self.key]
         if len(set(names)) != len(names):
             yield "key", "two keys have the same `id`; give each key a unique one"
@@ -235,7 +285,7 @@ class LimitsConfig:
         INTEGER,
         "Number of requests that all clients together may send in a burst before `site_rate` "
         "applies",
-        default=2 * PAGE_LOAD_BURST,
+        default=SITE_BURST,
         minimum=1,
         maximum=10_000_000,
         is_public=True,
@@ -252,6 +302,13 @@ class LimitsConfig:
         default=(),
         is_public=True,
     )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) for a burst without a rate, which would limit nothing."""
+        if self.client_rate is None and self.client_burst != PAGE_LOAD_BURST:
+            yield "client_burst", 'limits nothing without a rate; add `client_rate = "10/s"`'
+        if self.site_rate is None and self.site_burst != SITE_BURST:
+            yield "site_burst", 'limits nothing without a rate; add `site_rate = "100/s"`'
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -317,9 +374,17 @@ class BodyLimitRule(RequestRule):
 
     bytes_max: int = option(
         SIZE,
-        "Maximum size of the request body",
+        "Maximum size of the request body, at least 1 byte",
         default=0,
         is_required=True,
         minimum=0,
         is_public=True,
     )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) for a limit of 0, which means no limit in nginx and Apache."""
+        if self.bytes_max == 0:
+            yield (
+                "bytes_max",
+                '0 would reject every body; for no limit, remove the rule or write `"1TiB"`',
+            )

@@ -22,6 +22,7 @@ from neuro.config.value_types import (
     directory_of,
 )
 from neuro.errors import UnitError
+from neuro.util.units import unmap_network
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
@@ -258,14 +259,16 @@ def _parse_networks(text: str) -> tuple[Network, ...]:
 
 def _parse_network(text: str) -> Network:
     try:
-        return ipaddress.ip_network(text)
+        return unmap_network(ipaddress.ip_network(text))
     except ValueError:
         try:
             wider = ipaddress.ip_network(text, strict=False)
         except ValueError:
             hint = "expected an IP address or a CIDR network, like `192.0.2.7` or `10.0.0.0/8`"
         else:
-            hint = f"host bits are set; write `{wider}`"
+            hint = f"host bits are set; write `{unmap_network(wider)}`"
+            if wider.network_address.is_unspecified and text.lower().startswith("::ffff:"):
+                hint = "the prefix length is that of an IPv4 network; remove `::ffff:`"
         raise UnitError(f"invalid network `{text}`: {hint}", text=text) from None
 
 

@@ -1,7 +1,8 @@
 """Value kinds that accept the wildcard `*`, and checks for syntax that other proxies expand.
 
 `*` is the only pattern syntax. A regular expression or a variable such as `$host` would be
-compared or sent literally, so it is rejected wherever it can be told from an ordinary value.
+compared or sent literally, so it is rejected wherever it can be told from an ordinary value. So are
+several values in one string, with which a rule would never match.
 """
 
 from __future__ import annotations
@@ -19,9 +20,16 @@ _REGEX_IN_AGENT: Final = re.compile(_REGEX_IN_NAME.pattern + r"|\[[A-Za-z]{2}\]"
 _REGEX_IN_PATH: Final = re.compile(
     r"\$$|\\[.dw]|\.\+|\w/\.\*$|\(\.\*\)|\(.*\|.*\)|\{.*,.*\}|\[(\^|\w-\w)"
 )
+_JOINED_PATHS: Final = re.compile(r"[,;|](/(?!\*$)|\*.|$)")
+"""A separator that another pattern follows, or nothing. `*;*` and `*;/*` describe one path."""
+_JOINED_AGENTS: Final = re.compile(r"^[^ ,]+(, ?[^ ,]+)+$")
+"""A list of names. A real `User-Agent` has commas only between phrases."""
+_JOINED_PARAMETERS: Final = re.compile(r"^\?|^[^=]*[,&]|&[^=]+=")
+"""A list of names, or a query string."""
+_PATH_WITH_HOST: Final = re.compile(r"(\*|/https?)://|\*\.?([\w-]+\.)+(com|net|org)/")
 CLIENT_ADDRESS_VARIABLE: Final = "$remote_addr"
 """The one supported variable, as the whole value of a request header."""
-_PLACEHOLDER: Final = re.compile(r"(?<=/):[a-z_]\w*(?=[/*?]|$)|\{\w+\}")
+_PLACEHOLDER: Final = re.compile(r"(?<=/):[a-z_]\w*(?=[/*?]|$)|\{\w+\}|(?<=/)<[\w:]+>")
 _OTHER_REFERENCE: Final = re.compile(_PLACEHOLDER.pattern + r"|\$0|\\\d")
 _VARIABLE: Final = re.compile(
     r"^\$([a-z_]+|\d)$|\$\{\w+\}|%\{[\w:-]+\}|%\[[a-z][\w.(),-]*\]"  # shell, Apache, HAProxy
@@ -77,12 +85,33 @@ def _wildcard(kind: ValueType, regex_syntax: re.Pattern[str], *, widens: bool = 
     return replace(kind, parse=parse)
 
 
+def _single(kind: ValueType, joined_syntax: re.Pattern[str]) -> ValueType:
+    """Derive a kind that rejects several values in one string."""
+
+    def parse(text: str) -> str:
+        pattern: str = kind.parse(text)
+        if joined_syntax.search(pattern):
+            raise UnitError(
+                f"`{text}` would be compared literally, with its separators: use one list item "
+                "for each value, or `*` in place of a separator that is part of the value",
+                text=text,
+            )
+        return pattern
+
+    return replace(kind, parse=parse)
+
+
 def _parse_path(text: str) -> str:
     pattern: str = _wildcard(site_value_types.PATH_PATTERN, _REGEX_IN_PATH).parse(text)
     if (found := _PLACEHOLDER.search(pattern)) is not None:
         raise UnitError(
             f"`{text}`: the placeholder `{found[0]}` is not supported; use `*`, "
-            "or percent-encode a literal `:` or `{`",
+            "or percent-encode a literal `:`, `{` or `<`",
+            text=text,
+        )
+    if _PATH_WITH_HOST.match(pattern):
+        raise UnitError(
+            f"`{text}` looks like a URL, but would be compared with the path; remove the host",
             text=text,
         )
     return pattern
@@ -116,13 +145,17 @@ def _with_value(name: ValueType, separator: str) -> ValueType:
 
 COOKIE_PATTERN: Final = _wildcard(site_value_types.COOKIE_NAME, _REGEX_IN_NAME, widens=True)
 HEADER_PATTERN: Final = _wildcard(site_value_types.HEADER_NAME, _REGEX_IN_NAME, widens=True)
-AGENT_PATTERN: Final = _wildcard(site_value_types.HEADER_VALUE, _REGEX_IN_AGENT, widens=True)
+AGENT_PATTERN: Final = _single(
+    _wildcard(site_value_types.HEADER_VALUE, _REGEX_IN_AGENT, widens=True), _JOINED_AGENTS
+)
 ALLOWED_COOKIE_PATTERN: Final = _wildcard(site_value_types.COOKIE_NAME, _REGEX_IN_NAME)
 ALLOWED_HEADER_PATTERN: Final = _wildcard(site_value_types.HEADER_NAME, _REGEX_IN_NAME)
 PARAMETER_PATTERN: Final = _wildcard(site_value_types.PARAMETER, _REGEX_IN_NAME)
 COOKIE_CONDITION: Final = _with_value(COOKIE_PATTERN, "=")
 HEADER_CONDITION: Final = _with_value(HEADER_PATTERN, ":")
-QUERY_CONDITION: Final = _with_value(PARAMETER_PATTERN, "=")
-PATH_PATTERN: Final = replace(site_value_types.PATH_PATTERN, parse=_parse_path)
+QUERY_CONDITION: Final = _single(_with_value(PARAMETER_PATTERN, "="), _JOINED_PARAMETERS)
+PATH_PATTERN: Final = _single(
+    replace(site_value_types.PATH_PATTERN, parse=_parse_path), _JOINED_PATHS
+)
 EXACT_HEADER: Final = replace(site_value_types.HEADER_NAME, parse=_parse_exact_header)
 CONSTANT_VALUE: Final = replace(site_value_types.HEADER_VALUE, parse=_parse_constant)

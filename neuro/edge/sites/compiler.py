@@ -22,8 +22,8 @@ from neuro.config.secret import read_secret
 from neuro.config.sites.access import (
     PAGE_LOAD_BURST,
     PAGE_LOAD_RATE_PER_S,
-    PASSWORD_BYTES_MIN,
     STRICT_BURST,
+    read_password_file,
 )
 from neuro.config.sites.conditions import Conditions, RequestRule, ResponseConditions, ResponseRule
 from neuro.config.sites.rules import RESERVED_HEADERS, STORAGE_HEADERS
@@ -515,7 +515,7 @@ def _passwords(site: SiteConfig) -> Iterator[Row]:
     guesses = _limit("password", PASSWORD_GUESSES, PASSWORD_GUESSES.events, is_per_client=True)
     for index, rule in enumerate(site.access):
         if rule.password_file is not None:
-            secret = read_secret(rule.password_file, bytes_min=PASSWORD_BYTES_MIN).reveal()
+            secret = read_password_file(rule.password_file).reveal()
             digest = hashlib.sha256(base64.b64encode(secret.encode("ascii"))).digest()
             action: Action = (
                 "password",

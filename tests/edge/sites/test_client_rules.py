@@ -1,4 +1,4 @@
-"""Tests of client rules and site passwords."""
+"""Tests of client rules, access rules and site passwords."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 
 from neuro.config import load_config
 from neuro.config.site_edits import add_site
+from neuro.config.sites.access import read_password_file
 from neuro.edge.sites.compiler import PASSWORD_GUESSES as GUESSES
 from neuro.edge.sites.compiler import THROTTLE_BURST as BURST
 from neuro.engine.explain_query import parse_explain_query
@@ -149,6 +150,13 @@ async def test_throttled_password_guesser_cannot_detect_a_correct_guess(
         ({"client": [{"user_agents": ["a"], "rate": "1/s"}]}, 'action = "throttle"'),
         ({"access": {"password_file": "nameless"}}, "NAME:PASSWORD"),
         ({"access": {"password_file": "open"}}, "chmod 600"),
+        ({"access": {"path": ["/admin/*"], "allow": []}}, "restricts nothing"),
+        ({"access": {"path": ["/admin/*"], "networks": ["192.0.2.0/24"]}}, "restricts nothing"),
+        ({"access": {"deny": ["::ffff:10.0.0.0/8"]}}, "remove `::ffff:`"),
+        ({"signed": {"key": [{"id": "a", "file": "open"}]}}, "write `/*` for all paths"),
+        ({"limits": {"client_burst": 5}}, "client_rate"),
+        ({"limits": {"site_burst": 5}}, "site_rate"),
+        ({"body_limit": [{"bytes_max": 0}]}, "for no limit"),
     ],
 )
 def test_a_rule_that_cannot_work_names_its_fix(tmp_path: Path, tables: Any, fix: str) -> None:
@@ -161,3 +169,69 @@ def test_a_rule_that_cannot_work_names_its_fix(tmp_path: Path, tables: Any, fix:
         load_config({}, {}, directory=tmp_path)
     (fault,) = raised.value.faults
     assert fix in fault
+
+
+@pytest.mark.parametrize(
+    "hashed",
+    [
+        "$apr1$Xq3vT9bn$JArnJltirOXLSuMqU/GMO1",
+        "$$apr1$$Xq3vT9bn$$JArnJltirOXLSuMqU/GMO1",  # As escaped for Docker Compose.
+        "$1$salt$qJH7.N4xYta3aEG/dfqo/0",
+        "$2y$05$" + "a" * 53,
+        "$6$rounds=5000$salt$" + "a" * 86,
+        "$y$j9T$salt$" + "a" * 43,
+        "$argon2id$v=19$m=65536,t=3,p=4$c2FsdA$aGFzaA",
+        "$P$B" + "a" * 30,
+        "{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=",
+        "{SSHA}W6ph5Mm5Pz8GgiULbPgzG37mj9hzYWx0",
+        "{PLAIN}open-sesame",
+        "rqXexS6ZhobKA",
+        "rqXexS6ZhobKA:comment",
+        "_J9..rasmBYk8r9AiWNc",
+        "pbkdf2_sha256$600000$salt$aGFzaA==",
+        base64.b64encode(b"$2a$14$" + b"a" * 53).decode(),
+        "realm:" + "0f" * 16,
+    ],
+)
+def test_password_hash_is_rejected_without_being_shown(tmp_path: Path, hashed: str) -> None:
+    (tmp_path / "users").write_text(f"team:{hashed}\n")
+    (tmp_path / "users").chmod(0o600)
+    site = {"hosts": ["*"], "origins": ["http://localhost"], "access": {"password_file": "users"}}
+    (tmp_path / "neurocache.toml").write_text(add_site("", site))
+    with pytest.raises(ConfigError) as raised:
+        load_config({}, {}, directory=tmp_path)
+    (fault,) = raised.value.faults
+    assert "password hash" in fault and hashed not in fault
+
+
+@pytest.mark.parametrize("text", ["pa$$word", "$ecret$auce", "correct-horse", "a:b:c", "0f" * 16])
+def test_password_with_unusual_characters_is_accepted(tmp_path: Path, text: str) -> None:
+    (tmp_path / "users").write_text(f"team:{text}\n")
+    assert read_password_file(tmp_path / "users").reveal() == f"team:{text}"
+
+
+@pytest.mark.parametrize("network", ["::ffff:192.0.2.7", "::FFFF:c000:207", "::ffff:192.0.2.0/120"])
+@pytest.mark.parametrize(
+    ("table", "key", "expected"),
+    [
+        ("access", "deny", [403, 200]),
+        ("access", "allow", [200, 403]),
+        ("client", "networks", [403, 200]),
+    ],
+)
+async def test_ipv4_mapped_network_matches_the_ipv4_client(
+    *,
+    origin: ScriptedOrigin,
+    tmp_path: Path,
+    network: str,
+    table: str,
+    key: str,
+    expected: list[int],
+) -> None:
+    """RFC 4291 section 2.5.5.2."""
+    origin.gives(b"/page", b"page")
+    rules: dict[str, Any] = {table: [{"path": ["/page"], key: [network]}]}
+    async with open_crowded_site(origin, tmp_path, **rules) as site:
+        clients = ("192.0.2.7", "198.51.100.7")
+        replies = [await site.start_request(b"/page", client=client) for client in clients]
+    assert [reply.status for reply in replies] == expected

@@ -133,6 +133,18 @@ async def test_cors_patterns_are_expanded_in_a_preflight(
         ('bypass = [{ path = ["*.(php|asp)"] }]', "path"),
         ('bypass = [{ path = ["*.{php,asp}"] }]', "path"),
         ('bypass = [{ path = ["/account/.*"] }]', "path"),
+        *(
+            (f'access = [{{ path = ["{path}"], allow = ["192.0.2.1"] }}]', "path")
+            for path in (
+                *("/a/*,/b/*", "/a,/b", "/a/*;/b/*", "/a|/b", "*.php,*.asp", "/a/*,", "/a,/"),
+                *("/users/<id>/edit", "*://a.test/admin/*", "*.example.org/admin/*"),
+            )
+        ),
+        ('signed.paths = ["/a/*,/b/*"]', "paths"),
+        ('client = [{ query = ["debug,preview"] }]', "query"),
+        ('client = [{ query = ["a=1&b=2"] }]', "query"),
+        ('client = [{ query = ["?debug"] }]', "query"),
+        ('client = [{ user_agents = ["GPTBot, CCBot"] }]', "user_agents"),
         ('client = [{ user_agents = ["GPTBot|CCBot"] }]', "user_agents"),
         ('client = [{ user_agents = ["[Bb]ot"] }]', "user_agents"),
         ('request_headers = [{ set = { "X-*" = "1" } }]', "set"),
@@ -157,6 +169,8 @@ def test_values_that_only_resemble_patterns_are_accepted() -> None:
         'client = [{ user_agents = ["[FBAN/", "(compatible; +http://a.test)"] }]\n'
         'request_headers = [{ set = { A = "$2y$10$abc", B = "pa$word", C = \'{"a":1}\' } }]\n'
         'bypass = [{ path = ["/.*", "/odata/$metadata", "/a(1)"] }]\n'
+        'challenge = [{ path = ["*;*", "*/..;/*", "/w_300,q_80/*", "/w_300,*"] },\n'
+        '  { query = ["ids=1,2"], user_agents = ["(KHTML, like Gecko)"] }]\n'
         'cors = { origins = ["*"], expose = ["*"] }'
     )
 

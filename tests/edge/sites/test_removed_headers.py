@@ -102,7 +102,7 @@ async def test_override_cannot_affect_a_cached_response(origin: ScriptedOrigin) 
         ('respond = [{ unless.methods = ["POST"], status = 403 }]', 403),
         ('client = [{ methods = ["POST"], action = "allow" }, { path = ["/a"] }]', 403),
         ('rate_limit = [{ methods = ["DELETE"], rate = "1/h", burst = 1 }]', 429),
-        ('body_limit = [{ methods = ["POST"], bytes_max = 9 }, { bytes_max = 0 }]', 413),
+        ('body_limit = [{ methods = ["POST"], bytes_max = 9 }, { bytes_max = 1 }]', 413),
     ],
 )
 async def test_rule_against_a_method_applies_to_its_overrides(
@@ -112,7 +112,7 @@ async def test_rule_against_a_method_applies_to_its_overrides(
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
         await edge.request(b"DELETE", b"/a")
         for target, lines in DELETIONS:
-            reply = await edge.request(b"POST", target, *lines, body=b"x")
+            reply = await edge.request(b"POST", target, *lines, body=b"xy")
             assert reply.status == status, (target, lines)
         for lines in ((), (b"X-HTTP-Method: post",), (b"X-HTTP-Method:",)):
             reply = await edge.request(b"POST", b"/a?payment_method=delete", *lines, body=b"x")
@@ -125,8 +125,8 @@ async def test_rule_against_a_method_applies_to_its_overrides(
         ('access.allow_methods = ["POST", "DELETE"]', 200),
         ('access.allow_methods = ["DELETE"]', 405),
         ('client = [{ methods = ["POST"] }]', 403),
-        ('body_limit = [{ methods = ["DELETE"], bytes_max = 9 }, { bytes_max = 0 }]', 413),
-        ('body_limit = [{ unless.methods = ["POST"], bytes_max = 9 }, { bytes_max = 0 }]', 413),
+        ('body_limit = [{ methods = ["DELETE"], bytes_max = 9 }, { bytes_max = 1 }]', 413),
+        ('body_limit = [{ unless.methods = ["POST"], bytes_max = 9 }, { bytes_max = 1 }]', 413),
     ],
 )
 async def test_override_does_not_hide_the_real_method(
@@ -134,7 +134,7 @@ async def test_override_does_not_hide_the_real_method(
 ) -> None:
     origin.gives(b"/a", b"")
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
-        assert (await edge.request(b"POST", b"/a", OVERRIDE, body=b"x")).status == status
+        assert (await edge.request(b"POST", b"/a", OVERRIDE, body=b"xy")).status == status
 
 
 @pytest.mark.parametrize("name", [b"If-Match", b"If-Unmodified-Since"])
