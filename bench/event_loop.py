@@ -31,7 +31,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 BUSY_S_MAX: Final = 0.1
-_BROWSER: Final = "User-Agent: Mozilla/5.0\r\nAccept: text/html\r\n"
+_BROWSER: Final = (
+    "User-Agent: Mozilla/5.0 AppleWebKit/537.36 Chrome/140.0.0.0\r\nAccept: text/html\r\n"
+)
 _LINKS: Final = "".join(f'<a href="../t/Topic_({n})">{"text " * 40}</a>' for n in range(1_000))
 _BODIES: Final = {
     "page": ("text/html", f"<link rel=stylesheet href=/a.css>{_LINKS}"),

@@ -16,7 +16,12 @@ if TYPE_CHECKING:
     from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cpu_budget import Load
 
-AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
+CHROMIUM = (
+    "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 "
+    "Safari/537.36"
+)
+"""The `User-Agent` of a browser that gets speculation rules."""
+AGENT = b"User-Agent: " + CHROMIUM.encode()
 TTL_S = 1
 GENEROUS = PredictionSettings()
 

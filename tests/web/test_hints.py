@@ -11,6 +11,7 @@ from playwright.async_api import expect
 
 from tests.support.edge import poll_until
 from tests.support.node_process import request, served, wait_until
+from tests.support.prefetch import CHROMIUM
 from tests.support.recording_origin import RecordingOrigin, build_response
 from tests.web.browser import NEAR, find_key_digest, make_login_link, open_browser, open_page
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-AGENT = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 PAGE = b"<!doctype html><link rel=stylesheet href=/a.css><a id=next href=/next>next</a>"
 NEXT = b"<!doctype html><p>next"
 CONFIGURATION = """
@@ -63,7 +63,7 @@ async def test_a_browser_uses_what_the_node_hints_at(
     file = tmp_path / "neurocache.toml"
     file.write_text(CONFIGURATION.format(port=origin.port))
     with served(tmp_path, "--no-cluster", "--config", str(file)) as node:
-        headers = {"User-Agent": AGENT, "Host": f"localhost:{node.edge.port}"}
+        headers = {"User-Agent": CHROMIUM, "Host": f"localhost:{node.edge.port}"}
         headers["Accept-Encoding"] = "gzip, deflate, br, zstd"
 
         def knows_the_way() -> bool:

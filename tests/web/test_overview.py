@@ -13,6 +13,7 @@ import pytest
 from playwright.async_api import expect
 
 from tests.support.node_process import DEADLINE_S, request, served, wait_until
+from tests.support.prefetch import CHROMIUM
 from tests.support.recording_origin import RecordingOrigin
 from tests.web import browser as web
 
@@ -38,7 +39,7 @@ origins = ["{url}"]
 """
 PUBLIC = ["/", *(f"/post-{letter}/" for letter in "abcde")]
 WITH_FORM = [f"/form-{letter}/" for letter in "abcd"]
-BROWSER = {"User-Agent": "Mozilla/5.0", "Accept": "text/html", "Accept-Encoding": "gzip"}
+BROWSER = {"User-Agent": CHROMIUM, "Accept": "text/html", "Accept-Encoding": "gzip"}
 PREFETCH = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
 PHOTO = "/photo.jpg"
 IMAGE = {"Accept": "*/*", "Sec-Fetch-Dest": "image"}

@@ -12,6 +12,7 @@ import pyvips
 
 from tests.support.edge import poll_until
 from tests.support.node_process import request, served, wait_until
+from tests.support.prefetch import CHROMIUM
 from tests.support.recording_origin import RecordingOrigin, build_response
 from tests.web.browser import NEAR, find_key_digest
 from tests.web.devtools import open_chromium
@@ -64,7 +65,7 @@ async def open_first_page(
     file.write_text(CONFIGURATION.format(port=origin.port, value=value))
     with served(directory, "--no-cluster", "--config", str(file)) as node:
         host = f"localhost:{node.edge.port}"
-        common = {"User-Agent": "Mozilla/5.0", "Host": host}
+        common = {"User-Agent": CHROMIUM, "Host": host}
         common["Accept-Encoding"] = "gzip, deflate, br, zstd"
         addresses = iter(range(1, 250))
 

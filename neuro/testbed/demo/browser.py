@@ -33,7 +33,8 @@ ROUND_TRIP_S: Final = 0.1
 TIMEOUT_S: Final = 5.0
 _READ_BYTES: Final = 1 << 18
 _COMMON: Final = {
-    "User-Agent": "Mozilla/5.0 (simulated visitor of the NeuroCache demo)",
+    "User-Agent": "Mozilla/5.0 (simulated visitor of the NeuroCache demo) AppleWebKit/537.36 "
+    "Chrome/140.0.0.0",
     "Accept-Encoding": "gzip, deflate, br, zstd",
 }
 _NAVIGATION: Final = {

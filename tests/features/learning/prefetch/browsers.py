@@ -11,6 +11,7 @@ import httpx
 
 from tests.support.edge import Edge
 from tests.support.http_client import make_http_client
+from tests.support.prefetch import CHROMIUM
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -43,7 +44,7 @@ async def open_browser(
     transport = httpx.AsyncHTTPTransport(
         verify=False, http1=not has_http2, http2=has_http2, local_address=f"127.0.1.{address}"
     )
-    headers = {"Host": "site.test", "User-Agent": "Mozilla/5.0"} | {
+    headers = {"Host": "site.test", "User-Agent": CHROMIUM} | {
         name.replace("_", "-"): value for name, value in headers.items()
     }
     url = f"http://127.0.0.1:{edge.service.port}"

@@ -22,7 +22,7 @@ from neuro.features.learning.gpt.model_store import ModelStore
 from tests.features.learning.prefetch.browsers import PAGE, SITE, open_browser, view
 from tests.support.edge import StartEdge, poll_until
 from tests.support.models import make_model
-from tests.support.prefetch import AGENT, GENEROUS, OWN, set_load
+from tests.support.prefetch import AGENT, CHROMIUM, GENEROUS, OWN, set_load
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import read_site
 
@@ -150,7 +150,12 @@ async def test_rules_never_depend_on_another_visitor_at_the_same_address(
     [
         ("", b"Accept-Language, Cookie", "Accept-Language", ("de", "fr")),
         ("", b"X-Edition", "X-Edition", ("1", "2")),
-        ("key.device = true", b"Accept-Encoding", "User-Agent", ("Mozilla iPhone", "Mozilla iPad")),
+        (
+            "key.device = true",
+            b"Accept-Encoding",
+            "User-Agent",
+            (f"{CHROMIUM} Mobile", f"{CHROMIUM} Android"),
+        ),
     ],
 )
 async def test_prediction_uses_the_visitors_own_variant(

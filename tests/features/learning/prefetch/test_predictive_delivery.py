@@ -371,6 +371,57 @@ async def test_service_worker_gets_neither_rules_nor_prefetches(
         assert (reply.status, reply.get(b"vary"), reply.get(b"clear-site-data")) == expected
 
 
+BLINK = "AppleWebKit/537.36 (KHTML, like Gecko)"
+IPHONE = "(iPhone; CPU iPhone OS 18_7 like Mac OS X) AppleWebKit/605.1.15 (KHTML, like Gecko)"
+TESTED_BROWSERS = (
+    f"(X11; Linux x86_64) {BLINK} Chrome/138.0.0.0 Safari/537.36",
+    f"(X11; Linux x86_64) {BLINK} HeadlessChrome/1000.0.0.0 Safari/537.36",
+    f"(Windows NT 10.0; Win64; x64) {BLINK} Chrome/156.0.0.0 Safari/537.36 Edg/156.0.0.0",
+    f"(Linux; Android 10; K) {BLINK} Chrome/156.0.0.0 Mobile Safari/537.36",
+)
+OTHER_BROWSERS = (
+    f"(X11; Linux x86_64) {BLINK} Chrome/137.0.0.0 Safari/537.36",
+    f"(X11; Linux x86_64) {BLINK} Chrome/99.0.0.0 Safari/537.36",
+    f"(X11; Linux x86_64) {BLINK} Chrome/",
+    f"(Linux; Android 10; K; wv) {BLINK} Version/4.0 Chrome/156.0.0.0 Mobile Safari/537.36",
+    f"{IPHONE} Version/27.3 Mobile/15E148 Safari/604.1",
+    f"{IPHONE} CriOS/156.0.0.0 Mobile/15E148 Safari/604.1",
+    f"{IPHONE} EdgiOS/156.0.0.0 Mobile/15E148 Safari/604.1",
+    f"{IPHONE} Chrome/156.0.0.0 Mobile/15E148 Safari/604.1",
+    "(X11; Linux x86_64; rv:156.0) Gecko/20100101 Firefox/156.0",
+)
+
+
+async def test_only_tested_browsers_get_rules(origin: ScriptedOrigin, edge: Edge) -> None:
+    await cache_linked_pages(origin, edge)
+    origin.gives(b"/own", b"", HTML, CACHED, b'Speculation-Rules: "/rules"')
+    origin.gives(b"/login", b"", b"Set-Cookie: sid=1")
+    for number, browser in enumerate((*TESTED_BROWSERS, *OTHER_BROWSERS)):
+        agent = f"User-Agent: Mozilla/5.0 {browser}".encode()
+        is_tested = browser in TESTED_BROWSERS
+        page = b"/page-%d" % number
+        origin.gives(page, b"", HTML, CACHED)
+        for lines in ((DOCUMENT,), (DOCUMENT,), ()):  # A miss, a hit, and a hit without HTTPS.
+            reply = await edge.get(page, agent, *lines)
+            assert bool(reply.get(b"speculation-rules")) == is_tested, browser
+        assert (await get(edge, 1, page, DOCUMENT)).get(b"speculation-rules")
+        rules = await edge.get(b"/.well-known/neurocache/next/%2F", agent)
+        assert (b'"/b"' in rules.body) == is_tested, browser
+        reply = await edge.get(b"/login", agent, DOCUMENT)
+        assert bool(reply.get(b"clear-site-data")) == is_tested, browser
+        assert (await edge.get(b"/own", agent, DOCUMENT)).get(b"speculation-rules") == b'"/rules"'
+
+
+async def test_exception_for_well_known_paths_reveals_no_links(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
+    rule = 'deny = ["127.2.0.1"], unless.path = ["/.well-known/*"]'
+    await reload_site(edge, f"predictive_delivery = true\naccess = [{{ {rule} }}]")
+    await cache_linked_pages(origin, edge)
+    assert (await get(edge, 2, b"/")).status == 403
+    assert await get_rules(edge, 2, b"/") == {}
+
+
 async def test_every_change_of_state_discards_prefetched_pages(
     origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
@@ -397,7 +448,7 @@ async def test_every_change_of_state_discards_prefetched_pages(
             (b"POST", b"/data", SCRIPT, DISCARD),
             (b"DELETE", b"/fixed", SCRIPT, DISCARD),
         ):
-            assert (await edge.request(*sent)).get(b"clear-site-data") == expected, sent
+            assert (await edge.request(*sent, AGENT)).get(b"clear-site-data") == expected, sent
         await cache_linked_pages(origin, edge)
         assert await get_rules(edge, 1, b"/")
         assert await get_rules(edge, 1, b"/", b"Cookie: theme=1") == {}
@@ -411,8 +462,8 @@ async def test_clear_site_data_of_a_shield_is_not_stored(
     rules = f'predictive_delivery = true\nshield = ["{origin.url}"]'
     style = b"Sec-Fetch-Dest: style"
     async with open_edge(tmp_path, "http://unused.test", rules) as edge:
-        first = await edge.get(b"/a.css", style, b"Cookie: sid=1")
-        hit = await edge.get(b"/a.css", style)
+        first = await edge.get(b"/a.css", AGENT, style, b"Cookie: sid=1")
+        hit = await edge.get(b"/a.css", AGENT, style)
     assert b"; hit" in hit.cache_status
     assert (first.get(b"clear-site-data"), hit.get(b"clear-site-data")) == (DISCARD, None)
 

@@ -19,6 +19,7 @@ const http_headers = @import("../../http/headers.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const sensitive_urls = @import("../../rules/sensitive_urls.zig");
 const browser_prefetch = @import("../../proxy/prediction/browser_prefetch.zig");
+const browser_support = @import("../../proxy/prediction/browser_support.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const python = @import("../messages/python.zig");
 const failure = @import("../failure.zig");
@@ -101,10 +102,11 @@ fn findCause(input: *const Input, access: *const abi_types.Access) ?Cause {
 
 /// Whether this client may get speculation rules now, which make its browser prefetch pages. No
 /// client does while the engine has no CPU time to spare, or beyond the rate limits for these
-/// requests.
+/// requests. An unsupported browser can have the URL of the rules from a cache in front.
 fn admit(input: *const Input) bool {
     const snapshot = input.snapshot;
     return !input.loop().isSaturated() and
+        browser_support.supportsRules(&snapshot.request) and
         browser_prefetch.mayLoadAhead(&snapshot.request, snapshot.site) and
         python.admit(input, &message_budgets.speculationRules(@intFromPtr(snapshot.site)));
 }

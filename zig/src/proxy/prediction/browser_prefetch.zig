@@ -6,13 +6,14 @@
 //! A prefetch that the node's own speculation rules cause is *speculative*. Those rules name only
 //! public, cached pages, but the cache and the visitor's state may change before the request. It
 //! therefore gets a small cached page or is declined, and never reaches an origin. Browsers mark it
-//! with the tag of the rule, and those without support for tags ignore the rule.
+//! with the tag of the rule. Only those that browser_support.zig lists get rules.
 //!
 //! A service worker can remove that tag, store a prefetched page, or replace a 300 with its
 //! offline page. Pages that a worker fetches therefore have no rules.
 
 const std = @import("std");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
+const browser_support = @import("browser_support.zig");
 const hit = @import("../hit.zig");
 const variant = @import("../variant.zig");
 const object_layout = @import("../../arena/object_layout.zig");
@@ -129,18 +130,20 @@ pub fn isForScript(request: *const Request) bool {
 /// Choose the changes to the response that keep a browser from showing a wrong prefetched page.
 /// A saturated engine names no rules, because each file and each prefetch would delay a visitor.
 pub fn chooseEdits(request: *const Request, site: *const Site, is_saturated: bool) PrefetchEdits {
-    const has_rules = site.flags & SiteFlag.speculation_rules != 0 and request.has(.sec_fetch_dest);
-    if (!has_rules and !isSpeculative(request)) return .{};
+    const is_enabled = site.flags & SiteFlag.speculation_rules != 0;
+    if (!is_enabled and !isSpeculative(request)) return .{};
     var edits = PrefetchEdits{
         .discards_prerenders = site.flags & SiteFlag.prerenders != 0,
-        .names_images = has_rules and !is_saturated and mayNameImages(request, site),
+        .names_images = is_enabled and !is_saturated and mayNameImages(request, site),
     };
     if (isSpeculative(request)) {
         // Clear-Site-Data would not discard a copy in the HTTP cache. With `declined`, it cancels
         // the prefetch, whichever response a service worker then returns.
         edits.prevents_storing = true;
         edits.discards = if (isForScript(request) or hasState(request, site)) .always else .never;
-    } else {
+    } else if (!browser_support.supportsRules(request)) {
+        edits.removes_rules = true;
+    } else if (request.has(.sec_fetch_dest)) {
         edits.discards = if (mayShowNewState(request, site)) .always else .with_cookie;
         edits.removes_rules = is_saturated or isForScript(request);
     }
