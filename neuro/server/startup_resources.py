@@ -29,6 +29,7 @@ from neuro.config.cache_sizing import (
     read_memory_limit_bytes,
 )
 from neuro.config.sections.https import AUTO, OFF, certificate_names
+from neuro.edge.sites import site_identity
 from neuro.engine.storage import ObjectStore
 from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.errors import SlabError, SlabFull, StartError
@@ -338,6 +339,7 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
         if supervisor is not None:
             supervisor.send(Kind.RESIZING)
     try:
+        _discard_responses_of_other_origin(config)
         with report_disk_progress(supervisor):
             return ObjectStore.open(
                 node.cache_size_bytes,
@@ -345,7 +347,6 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
                 memory_bytes=memory,
                 object_bytes_max=config.cache.object_bytes_max,
                 scrub_bytes_per_s=SCRUB_BYTES_PER_S,
-                identity=make_arena_identity(config),
             )
     except SlabFull as error:
         raise StartError(
@@ -369,14 +370,26 @@ def close_store(store: ObjectStore) -> None:
         _log.exception("closing the cache failed")
 
 
-def make_arena_identity(config: Config) -> bytes:
-    """Return the label that ties the cache file to the configured origin URL and host.
+def _discard_responses_of_other_origin(config: Config) -> None:
+    """Make the cached responses unusable if `origin.url` or `origin.host` has changed.
 
-    The label is stored in the file. If it differs at the next start, the cached objects are
-    discarded.
+    All sites get new IDs, which keeps the uploads. The old IDs go first, so that a crash cannot
+    leave them with the new origin.
     """
-    origin = config.origin
-    return f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
+    origin, directory = config.origin, config.node.data_dir
+    identity = f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
+    file = directory / f"{ARENA_FILE_NAME}.identity"
+    is_known = file_status.exists(file)
+    if is_known and file.read_bytes() == identity:
+        return
+    try:
+        (directory / site_identity.FILE_NAME).unlink(missing_ok=True)
+        replace_file(file, identity)
+    except OSError as error:
+        if error.errno != errno.EROFS:  # The cache starts empty on a read-only file system.
+            raise
+    if is_known:
+        _log.warning("cached responses discarded", extra={"reason": "the origin has changed"})
 
 
 # -- Logging of the cache restore. The recovery scan runs in the slab's threads while the node
@@ -396,8 +409,6 @@ class RestoreLogger(Service):
         """Log why the previous cache was discarded, or else start polling the recovery scan."""
         attachment = self._store.restore_status()
         reason = attachment.drop_reason
-        if not self._store.is_claimed:
-            reason = "the origin has changed"
         if reason is not None:
             _log.warning("cache starting empty", extra={"reason": reason})
         elif attachment.previous != "none":

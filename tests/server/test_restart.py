@@ -107,12 +107,15 @@ def change_in_memory(directory: Path, needle: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_another_origin_empties_the_cache_and_another_size_keeps_it(tmp_path: Path) -> None:
+def test_another_origin_discards_responses_and_another_size_keeps_them(tmp_path: Path) -> None:
     with running_origin() as origin, running_origin() as other:
         with running(tmp_path, origin, "first") as node:
             assert fetch(node) == (200, BODY)
+            assert request(node, "PUT", "/cache/upload", b"kept")[0] == 201
         with running(tmp_path, other, "second") as node:
-            reason = wait_for_line(node, "cache starting empty")["reason"]
+            reason = wait_for_line(node, "cached responses discarded")["reason"]
+            wait_for_line(node, "cache restored")
+            assert request(node, "GET", "/cache/upload") == (200, b"kept")
             assert reason == "the origin has changed"
             assert fetch(node) == (200, BODY)
             assert len(other.requests) == 1

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import Begin, Transfers
 from neuro.engine.storage.object_head import ObjectHead
-from neuro.engine.storage.restore_status import RestoreStatus, claim_arena
+from neuro.engine.storage.restore_status import RestoreStatus
 from neuro.errors import SlabBusy
 from neuro.util.atomic_files import check_free_space
 
@@ -98,13 +98,12 @@ class StoredObject:
 class ObjectStore:
     """Key-based store of cached objects that owns and closes one slab."""
 
-    def __init__(self, slab: Slab, *, is_file: bool = False, is_claimed: bool = True) -> None:
+    def __init__(self, slab: Slab, *, is_file: bool = False) -> None:
         self.slab = slab
         self.transfers = Transfers()
         self._is_file = is_file
         self._next_flush: asyncio.Task[None] | None = None
         self.is_detached = False
-        self.is_claimed = is_claimed  # False if objects of another identity were dropped.
 
     @classmethod
     def open(
@@ -115,7 +114,6 @@ class ObjectStore:
         memory_bytes: int = 0,
         object_bytes_max: int = 0,
         scrub_bytes_per_s: int = 0,
-        identity: bytes | None = None,
     ) -> Self:
         """Open an object store on the arena file at `path`, or in memory if there is none.
 
@@ -125,7 +123,6 @@ class ObjectStore:
 
         Args:
             memory_bytes: How much of the file may be resident in memory; 0 for all of it.
-            identity: Whose responses these are. A file with another identity is emptied.
 
         Raises:
             InvalidArgument: The arena has fewer than 8 slab pages or more than 32 TiB.
@@ -137,11 +134,9 @@ class ObjectStore:
         from neuro.native import Slab  # noqa: PLC0415  (the layer above may run without a slab)
 
         key = (secrets.randbits(64), secrets.randbits(64))
-        is_claimed = True
         try:
             if path is not None:
                 check_free_space(Path(path), arena_bytes)
-                is_claimed = identity is None or claim_arena(Path(path), identity)
         except OSError as error:
             if error.errno != errno.EROFS:
                 raise
@@ -153,7 +148,7 @@ class ObjectStore:
             hash_key=key,
             scrub_bytes_per_s=scrub_bytes_per_s,
         )
-        return cls(slab, is_file=path is not None, is_claimed=is_claimed)
+        return cls(slab, is_file=path is not None)
 
     @property
     def arena_bytes(self) -> int:
