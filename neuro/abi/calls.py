@@ -46,6 +46,7 @@ from neuro.abi.records import (
     OpenedSite,
     PeerCounter,
     PeerRead,
+    Publication,
     Reply,
     ReplySource,
     Response,
@@ -433,6 +434,15 @@ def rendezvous_scores(nodes: Collection[int], key: bytes | str) -> tuple[int, ..
     Calls `rendezvous_scores` in zig/src/interface/functions.zig.
     """
     result: tuple[int, ...] = call("rendezvous_scores", nodes, key)
+    return result
+
+
+def hash_targets(targets: Collection[bytes | str]) -> bytes:
+    """Return the `listed` member of a `Publication` for these request targets.
+
+    Calls `hash_targets` in zig/src/interface/functions.zig.
+    """
+    result: bytes = call("hash_targets", targets)
     return result
 
 
@@ -920,6 +930,14 @@ def set_checked_pages(engine: Engine, site_id: int, update: CheckedUpdate | None
     Calls `set_checked_pages` in zig/src/interface/engine_functions.zig.
     """
     call_engine(engine, "set_checked_pages", site_id, update)
+
+
+def set_publication(engine: Engine, site_id: int, publication: Encoded[Publication] | None) -> None:
+    """Replace what a site's sitemap and robots.txt publish. Null or a malformed value removes it.
+
+    Calls `set_publication` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "set_publication", site_id, publication)
 
 
 def is_outdated(engine: Engine, key: bytes | str) -> bool | None:

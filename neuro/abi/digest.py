@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0x26DE965A2074BAB7
+INTERFACE_DIGEST: Final = 0x801A48ABDD30A7CA

@@ -208,7 +208,9 @@ def read_request(value: Any) -> Request:
 
 
 def read_cache_request(value: Any) -> CacheRequest:
-    return CacheRequest(value[0], read_request(value[1]), value[2], value[3], value[4], value[5])
+    return CacheRequest(
+        value[0], read_request(value[1]), value[2], value[3], value[4], value[5], value[6]
+    )
 
 
 def read_suggestion(value: Any) -> Suggestion:

@@ -318,6 +318,10 @@ class OriginRuleSettings(NamedTuple):
     bucket_routes: Collection[int] = ()
     file_routes: Collection[int] = ()
     has_default_ttl: bool = False
+    shares_published: bool = False
+    ignored_fields: Collection[bytes | str] = ()
+    consent_cookies: Collection[bytes | str] | None = None
+    removes_only_tracking: bool = False
     set_cookie: SetCookieMode = SetCookieMode.NO_STORE
     required_cookies: Collection[bytes | str] = ()
     owns_cors: bool = False
@@ -682,6 +686,7 @@ class TtlAction(NamedTuple):
     checks_content_type: bool
     grace: bytes | str
     cache_controls: Collection[Collection[bytes | str]]
+    is_published_only: bool = False
 
 
 class HeaderEdit(NamedTuple):
@@ -876,6 +881,10 @@ class Reason(StrEnum):
     STALE_OUTDATED = "stale-outdated"
     UNKEYED_HEADER = "unkeyed-header"
     CLIENT_HEADERS = "client-headers"
+    UNPUBLISHED = "unpublished"
+    PERSONAL_FORM = "personal-form"
+    UNREADABLE_PAGE = "unreadable-page"
+    CONSENT_COOKIE = "consent-cookie"
     CLIENT_PRECONDITION = "client-precondition"
     HEAD = "head"
     HEAD_MISS = "head-miss"
@@ -979,6 +988,7 @@ class CacheRequest(NamedTuple):
     has_anonymous_address: bool = False
     may_share_by_rule: bool = False
     all_cookies: bytes = b""
+    has_uncacheable_header: bool = False
 
 
 class BudgetCandidate(NamedTuple):
@@ -1376,6 +1386,7 @@ class BackgroundRequest(NamedTuple):
     key: bytes | str
     head: bytes | str
     skipped_tags: int
+    is_published: bool
 
 
 class DryRunQuery(NamedTuple):
@@ -1629,6 +1640,20 @@ class CheckedUpdate(NamedTuple):
     list: CheckedCutoffs
     pages: bytes | str
     is_partial: bool
+
+
+class RobotsRule(NamedTuple):
+    """`RobotsRule` in zig/src/shared/published_urls.zig."""
+
+    parts: Collection[bytes | str]
+    is_allowed: bool
+
+
+class Publication(NamedTuple):
+    """`Publication` in zig/src/shared/published_urls.zig."""
+
+    listed: bytes | str
+    robots: Collection[RobotsRule]
 
 
 class ExpiryDecision(StrEnum):

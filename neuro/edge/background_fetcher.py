@@ -198,7 +198,9 @@ class BackgroundFetcher:
             headers = self._keep_one_coding(request, headers)
         headers = add_user_agent(headers)
         kind = BackgroundKind.CONFIRMING_CHECK if is_confirming else BackgroundKind.CHECK
-        return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
+        return self._fetches.start(
+            kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS, is_published=is_listed
+        )
 
     def may_download(self, url: bytes) -> bool:
         """Whether the rules of a URL's site pass an anonymous request for it to the origin."""
@@ -231,7 +233,9 @@ class BackgroundFetcher:
             return None
         _set_scheme(request, site)
         kind = BackgroundKind.FILL if is_stale else BackgroundKind.PREFETCH
-        return self._fetches.start(kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS)
+        return self._fetches.start(
+            kind, request, headers, key=key, skipped_tags=_SKIPPED_TAGS, is_published=True
+        )
 
     # ------------------------------------------------------------- helpers
 

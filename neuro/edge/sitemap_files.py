@@ -141,7 +141,16 @@ def format_url(url: Url) -> str:
 def decode_listing(value: Any) -> FileEntries:
     """Validate the worker's result for one file. Raises ValueError."""
     match value:
-        case [list(sitemaps), list(blocks), list(skipped), int(), bytes(base), bool(), int()]:
+        case [
+            list(sitemaps),
+            list(blocks),
+            list(skipped),
+            int(),
+            bytes(base),
+            bool(),
+            int(),
+            bytes(),
+        ]:
             is_valid = (
                 all(isinstance(each, bytes) for each in blocks)
                 and all(_is_pair(each, bytes, int) for each in sitemaps)

@@ -83,16 +83,19 @@ class BackgroundFetches:
         *,
         key: bytes,
         skipped_tags: int,
+        is_published: bool = False,
     ) -> asyncio.Future[FetchResult]:
         """Start a fetch for a site that is open. Canceling the future does not stop it.
 
         Args:
             key: The primary cache key, or that of the variant to refresh.
             skipped_tags: The site's rules with one of these tags do not apply.
+            is_published: Whether the site is known to publish the URL, so that a recipe shares it.
         """
         lines = b"".join(b"%b: %b\r\n" % header for header in headers)
         head = b"GET %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (request.target, request.authority, lines)
-        command = BackgroundRequest(kind, Scheme(request.scheme.decode()), key, head, skipped_tags)
+        scheme = Scheme(request.scheme.decode())
+        command = BackgroundRequest(kind, scheme, key, head, skipped_tags, is_published)
         number = next(self._ids)
         result: asyncio.Future[FetchResult] = asyncio.get_running_loop().create_future()
         if not calls.start_background(self._engine, number, encode(command)):

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from neuro.abi import calls
+from neuro.abi.encoding import encode
+from neuro.abi.records import Publication
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.checked_pages import CheckedList, CheckedPages, encode_page
 from tests.support.peer_cluster import SITE_KEY
@@ -20,4 +23,7 @@ def publish_list(edge: Edge, *paths: bytes, is_partial: bool = False) -> None:
     )
     checked = CheckedList(pages=b"".join(pages), is_partial=is_partial)
     [title] = edge.service.sites.titles
-    CheckedPages(edge.service.engine).set_list(edge.service.sites.find_id(title), checked, 0)
+    site_id = edge.service.sites.find_id(title)
+    CheckedPages(edge.service.engine).set_list(site_id, checked, 0)
+    publication = Publication(calls.hash_targets(paths), robots=[])
+    calls.set_publication(edge.service.engine, site_id, encode(publication))

@@ -161,6 +161,16 @@ class TtlRule(ResponseRule):
         is_public=True,
     )
 
+    published_only: bool = option(
+        BOOLEAN,
+        "Give a TTL only to static files and to what the site publishes: the front page, the "
+        "sitemap's pages, and the links of cached pages that a crawler would follow. The cached "
+        "copy is fetched without the client's address, and a page is not stored if one of its "
+        "form fields differs at each request. The recipes set this",
+        default=False,
+        is_public=True,
+    )
+
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each duration that is not a whole number of seconds."""
         for name in ("ttl", "stale_while_revalidate", "stale_if_error"):

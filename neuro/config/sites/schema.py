@@ -191,6 +191,14 @@ class KeyConfig:
         default=(),
         is_public=True,
     )
+    ignored_fields: tuple[str, ...] = option(
+        array(PARAMETER_PATTERN, plural="field names"),
+        "Form fields that visitors may share although they differ at each request, such as a spam "
+        "filter's timestamp. `*` matches any characters. Any other such field keeps its page from "
+        "being cached by a rule with `published_only`",
+        default=(),
+        is_public=True,
+    )
     device: bool = option(
         BOOLEAN,
         "Add the device class (`mobile`, `tablet` or `desktop`) to the cache key, and send it to "
@@ -204,6 +212,14 @@ class KeyConfig:
         """Query parameters removed from the cache key: `query_deny` plus tracking parameters."""
         preset = TRACKING_PARAMETERS if self.ignore_tracking_parameters else ()
         return (*self.query_deny, *preset)
+
+    @property
+    def removes_only_tracking(self) -> bool:
+        """Whether the key lacks tracking parameters, and has the rest of the query unchanged."""
+        has_own_rules = (
+            self.query != "all" or self.query_allow or self.query_deny or self.query_sort
+        )
+        return self.ignore_tracking_parameters and not has_own_rules
 
     def keeps_parameter(self, pattern: str) -> bool:
         """Whether the key can keep a query parameter whose name matches `pattern`."""

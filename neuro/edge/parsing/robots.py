@@ -37,12 +37,13 @@ class Robots:
         rules = groups.get(_PRODUCT, groups.get(b"*", []))
         # The longest pattern wins, and `Allow` wins a tie.
         rules.sort(key=lambda rule: (len(_decode(rule.pattern)), rule.is_allowed), reverse=True)
-        self._rules = [(_split(pattern), is_allowed) for pattern, is_allowed in rules]
+        self.rules = [(_split(pattern), is_allowed) for pattern, is_allowed in rules]
+        """In order of precedence, the literal parts of each pattern, and whether it allows."""
 
     def allows(self, path: bytes) -> bool:
         """Whether the longest matching rule, if there is one, allows a path."""
         path = _decode(path)
-        for parts, is_allowed in self._rules:
+        for parts, is_allowed in self.rules:
             if path.startswith(parts[0]) and _matches_rest(parts, path):
                 return is_allowed
         return True

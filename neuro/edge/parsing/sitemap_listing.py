@@ -6,6 +6,8 @@ import re
 import zlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgpack
+
 from neuro.edge.parsing import robots
 from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.feeds import find_feed_urls, parse_feed
@@ -60,6 +62,8 @@ class FileEntries(NamedTuple):
     is_truncated: bool = False
     feed_hash: int = 0
     """A hash of the URLs and dates of all entries of a feed, including the skipped ones."""
+    robots_rules: bytes = b""
+    """For robots.txt, its `Robots.rules` as msgpack."""
 
 
 def split_url(url: bytes) -> Url | None:
@@ -79,12 +83,14 @@ def split_url(url: bytes) -> Url | None:
 def list_robots(
     data: bytes, coding: bytes | None, hosts: Iterable[bytes], base: bytes
 ) -> FileEntries:
-    """Return the sitemaps that robots.txt names. A relative URL refers to `base`."""
+    """Return the rules of robots.txt, and its sitemaps. A relative URL refers to `base`."""
     entries = []
-    for url in _read_robots(data, coding).sitemaps:
+    parsed = _read_robots(data, coding)
+    for url in parsed.sitemaps:
         absolute = base.decode() + url if url.startswith("/") else url
         entries.append(Entry(absolute, is_sitemap=True))
-    return _Selection(hosts, robots.Robots(b"")).select(entries)
+    listing = _Selection(hosts, robots.Robots(b"")).select(entries)
+    return listing._replace(robots_rules=msgpack.packb(parsed.rules))
 
 
 def list_feed_links(

@@ -657,7 +657,8 @@ def _ttl(rule: TtlRule) -> Action:
     headers = [sorted(set(each.lower().replace(",", " ").split())) for each in rule.cache_control]
     ttl_s = rule.ttl_ms // 1_000
     mode = records.TtlActionMode(rule.mode)
-    return ("ttl", records.TtlAction(mode, ttl_s, rule.check_content_type, grace, headers))
+    action = records.TtlAction(mode, ttl_s, rule.check_content_type, grace, headers)
+    return ("ttl", action._replace(is_published_only=rule.published_only))
 
 
 def _ttl_rules(site: SiteConfig) -> Iterator[Row]:

@@ -21,7 +21,12 @@ from neuro.edge.sites.rule_table import (
     list_selecting_names,
     make_key_rules,
 )
-from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS, IgnoredCookies, NamePatterns
+from neuro.engine.http.proxying import (
+    IMPLICIT_VARY_GROUPS,
+    IgnoredCookies,
+    NamePatterns,
+    list_consent_cookies,
+)
 from neuro.engine.internal_request_info import RequestInfo
 
 if TYPE_CHECKING:
@@ -122,6 +127,9 @@ class SiteRules:
         config, key, purge = self.config, self.config.key, self.config.purge
         app = b"x-requested-with"
         routes = list(enumerate((config, *config.route)))
+        shares_published = any(rule.published_only for rule in config.ttl)
+        configured_cookies = (*key.cookies, *key.ignored_cookies, *self._required_cookies)
+        verifies_consent = shares_published and "*" not in configured_cookies
         return OriginRuleSettings(
             ignored_headers=[name.lower() for name in key.ignored_headers],
             shares_apps=app in self.vary_names and app not in self.selecting_names,
@@ -129,6 +137,10 @@ class SiteRules:
             bucket_routes=[index for index, each in routes if each.bucket.is_enabled],
             file_routes=[index for index, each in routes if _serves_files(each)],
             has_default_ttl=has_default_ttl,
+            shares_published=shares_published,
+            ignored_fields=key.ignored_fields,
+            consent_cookies=list_consent_cookies(configured_cookies) if verifies_consent else None,
+            removes_only_tracking=key.removes_only_tracking and not config.signed.key,
             set_cookie=SetCookieMode(config.cache.set_cookie or "no-store"),
             required_cookies=[*self._required_cookies, _LOGIN_TEST_COOKIE],
             owns_cors=self._owns_cors,

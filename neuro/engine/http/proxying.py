@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.abi import calls, constants
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
     from neuro.engine.http.headers import Headers
 
@@ -65,7 +65,7 @@ class NamePatterns:
 # -- Cookies that are known not to affect a response (rules/ignored_cookies.zig).
 #
 # Analytics scripts, consent banners and load balancers set cookies in every browser, but responses
-# do not depend on them. Any other cookie is treated as a session cookie, because a list of session
+# rarely depend on them. Any other cookie is treated as a session cookie, because a list of session
 # cookie names would never be complete. http/caching/sharing.zig decides how that affects caching.
 #
 # Source: each product's documentation of its cookie names.
@@ -100,12 +100,14 @@ _CONSENT: Final = (
     b"borlabs-cookie-* cookie_notice_accepted hu-consent moove_gdpr_popup cc_cookie didomi_token "
     b"_iub_cs-* axeptio_* tarteaucitron CookieScriptConsent cmapi_cookie_privacy cmapi_gtm_bl "
     b"notice_behavior notice_gdpr_prefs notice_preferences klaro real_cookie_banner* "
-    b"cookie-agreed cookie-agreed-* mtm_consent* mtm_cookie_consent wordpress_test_cookie "
+    b"cookie-agreed cookie-agreed-* mtm_consent* mtm_cookie_consent "
 ).split()
 _INFRASTRUCTURE: Final = (
     # Load balancers. No wildcard for AWS, whose login cookie is `AWSELBAuthSessionCookie-0`.
     b"AWSALB AWSALBCORS AWSALBTG AWSALBTGCORS AWSELB AWSELBCORS ARRAffinity ARRAffinitySameSite "
     b"ApplicationGatewayAffinity ApplicationGatewayAffinityCORS BIGipServer* GCLB SERVERID "
+    # WordPress tests whether the browser accepts cookies.
+    b"wordpress_test_cookie "
     # Bot detection
     b"__cf_bm __cflb __cfruid _cfuvid cf_clearance _abck ak_bmsc bm_lso bm_mi bm_s bm_so bm_ss "
     b"bm_sv bm_sz incap_ses_* nlbi_* visid_incap_* datadome aws-waf-token "
@@ -140,6 +142,15 @@ class IgnoredCookies:
         sortable += [(name, b"") for name in names]
         self.patterns = (*(name + end for name, end in sorted(sortable)), *wildcards)
         """Names and prefixes, sorted without their `*`, followed by patterns with an inner `*`."""
+
+
+def list_consent_cookies(configured: Collection[str]) -> list[bytes]:
+    """Return the patterns of the built-in consent cookies, in the order that the engine needs.
+
+    The engine verifies that they do not change a page, except those that the site has `configured`.
+    """
+    patterns = (name for name in _CONSENT if name.decode() not in configured)
+    return sorted(patterns, key=lambda name: name.removesuffix(b"*"))
 
 
 def parse_cookies(headers: Headers) -> list[tuple[bytes, bytes]]:

@@ -28,6 +28,8 @@ _ADVICE: Final = {
     ("stale",): "Raise `ttl` or set `stale_while_revalidate` in a `[[site.ttl]]` rule",
     ("private", "no-store"): "If the response is the same for all users, change the origin's "
     "`Cache-Control` header",
+    ("unpublished",): "If the page is public, add it to the sitemap, or let the origin set a TTL.",
+    ("personal-form",): "If visitors may share the field, add its name to `key.ignored_fields`.",
     ("csp-nonce",): "If the page is the same for all users, allow its scripts by hashes instead of "
     "a nonce",
     ("set-cookie",): "Make the origin set this cookie only on the pages that need it",

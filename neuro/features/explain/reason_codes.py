@@ -267,6 +267,33 @@ _RESPONSE: Final = (
         guide="guides/caching/cache-rules.md",
     ),
     Rule(
+        "unpublished",
+        _OWN_SOURCE,
+        "only the recipe would make the response cacheable, but its URL is neither in the sitemap "
+        "nor linked from a cached page in a way that a crawler would follow",
+        guide="guides/caching/published-pages.md",
+    ),
+    Rule(
+        "personal-form",
+        _OWN_SOURCE,
+        "a form field of the page differs at each request, so visitors must not share it",
+        guide="guides/caching/published-pages.md",
+    ),
+    Rule(
+        "unreadable-page",
+        _OWN_SOURCE,
+        "the page's form fields cannot be checked, because it has more than 4 MiB, takes more than "
+        "10 s to arrive, or has an unknown content coding",
+        guide="guides/caching/published-pages.md",
+    ),
+    Rule(
+        "consent-cookie",
+        _OWN_SOURCE,
+        "the request has a consent cookie, and the origin has not yet sent the cached page to a "
+        "visitor who has made the same choices",
+        guide="guides/caching/published-pages.md",
+    ),
+    Rule(
         "vary-names",
         _OWN_SOURCE,
         "the response's Vary lists too many headers",

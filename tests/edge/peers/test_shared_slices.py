@@ -350,7 +350,7 @@ async def test_far_node_is_not_used(cluster: PeerCluster, video: Video) -> None:
     assert not any(cluster[1].sent.values())
 
 
-async def test_owner_completes_a_file_with_an_anonymous_request(
+async def test_owner_completes_a_file_with_the_clients_headers(
     cluster: PeerCluster, origin: ScriptedOrigin
 ) -> None:
     """The client's node reports a plain miss, although the origin gets a request for slices."""
@@ -362,4 +362,5 @@ async def test_owner_completes_a_file_with_an_anonymous_request(
     assert b"fwd=uri-miss" in reply.cache_status
     assert b"slice" not in reply.cache_status
     _, completion = origin.requests
-    assert (completion.get(b"if-range"), completion.get(b"referer")) == (b'"v1"', None)
+    assert completion.get(b"if-range") == b'"v1"'
+    assert completion.get(b"referer") == b"https://search.test/"

@@ -28,7 +28,6 @@ PRIVATE = b"Cache-Control: private"
 NO_STORE = b"Cache-Control: no-store"
 SCRIPT = b"Content-Type: text/javascript"
 BROWSER = (b"User-Agent: Rare/1", b"Referer: /search", b"Cookie: CookieConsent=yes")
-NAVIGATION = (*BROWSER, b"Accept: text/html,*/*;q=0.8")
 CHECKS = "[site.checks]\norigin_percent = 5\n"
 PAGES = (b"/a/", b"/b/", b"/c/", b"/d/")
 ANONYMOUS = b"_ga=1; theme=dark; CookieConsent=yes"
@@ -142,42 +141,6 @@ async def test_listed_page_is_stored_at_its_first_view(origin: ScriptedOrigin) -
         assert await get_twice(edge, b"/listed", *BROWSER) == [b"", b""]
         assert await get_twice(edge, b"/other", *BROWSER) == [b"/search", b""]
     assert origin.counts == {b"/listed": 1, b"/other": 2}
-
-
-@pytest.mark.parametrize(("is_partial", "later_count"), [(True, 1), (False, 2)])
-async def test_directory_is_evidence_only_on_a_site_with_too_many_pages_to_list(
-    origin: ScriptedOrigin, is_partial: bool, later_count: int
-) -> None:
-    echo(origin, b"referer", TEXT)
-    targets = [b"/%d/05/post-%d/" % (2020 + number, number) for number in range(6)]
-    async with run_edge(origin.url, rules=read_site(TTL + CHECKS)) as edge:
-        publish_list(edge, is_partial=is_partial)
-        for target in targets:
-            await get_twice(edge, target, *NAVIGATION)
-    assert [origin.counts[target] for target in targets] == [2] * 3 + [later_count] * 3
-
-
-@pytest.mark.parametrize(
-    ("target", "referer"),
-    [
-        (b"/unsubscribe/", None),
-        (b"/confirm?token=1", b"/search"),
-        (b"/9f86d081884c7d65", b"/search"),
-        (b"/ticket.png", b"/search"),
-    ],
-)
-async def test_wrong_guess_from_a_directory_is_delivered_and_not_made_again(
-    origin: ScriptedOrigin, target: bytes, referer: bytes | None
-) -> None:
-    echo(origin, b"referer", TEXT)
-    async with run_edge(origin.url, rules=read_site(TTL + CHECKS)) as edge:
-        publish_list(edge, is_partial=True)
-        for path in PAGES:
-            await get_twice(edge, path, *NAVIGATION)
-        origin.requests.clear()
-        echo(origin, b"referer", TEXT, NO_STORE)
-        await get_twice(edge, target, *NAVIGATION)
-    assert list_sent(origin, b"referer") == [referer, b"/search"]
 
 
 @pytest.mark.parametrize("status", [b"200 OK", b"403 Forbidden", b"429 Slow Down", b"503 Busy"])
@@ -479,7 +442,7 @@ async def test_private_is_overridden_only_for_a_fetch_without_details_of_the_cli
     ) as edge:
         own = await edge.get(b"/", *details, *selecting)
         assert (own.body, own.get(b"cache-control")) == (b"203.0.113.9", b"private")
-        assert (await edge.get(b"/", *selecting)).body == b"192.88.99.2"
+        assert (await edge.get(b"/", *selecting)).body.startswith(b"192.88.99.")
     complete, anonymous = origin.requests
     assert complete.get(b"x-forwarded-for") == b"203.0.113.9"
     assert (anonymous.get(b"x-tenant"), anonymous.get(b"accept-language")) == (b"a", b"de")

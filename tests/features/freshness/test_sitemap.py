@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from neuro.abi.encoding import decode
 from neuro.abi.records import FetchOutcome
 from neuro.config.sites.checks import ChecksConfig
 from neuro.edge.parsing import worker
@@ -313,9 +314,11 @@ async def test_nothing_is_listed_while_robots_txt_fails(files: Files) -> None:
     assert files.requested == [b"/robots.txt"]
 
 
-@pytest.mark.parametrize(("limit", "value"), [("URLS_MAX", 600), ("FILES_MAX", 3)])
+@pytest.mark.parametrize(
+    ("limit", "value", "published_count"), [("URLS_MAX", 600, 6_000), ("FILES_MAX", 3, 600)]
+)
 async def test_large_sitemap_is_truncated(
-    files: Files, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+    files: Files, monkeypatch: pytest.MonkeyPatch, limit: str, value: int, published_count: int
 ) -> None:
     for module in (sitemap, listed_pages):
         monkeypatch.setattr(module, limit, value, raising=False)
@@ -324,7 +327,8 @@ async def test_large_sitemap_is_truncated(
         files.give(b"/%d" % file, urlset(*(BASE + b"/%d/%d" % (file, n) for n in range(300))))
     found = await files.read()
     assert (found.state, len(found.pages)) == ("truncated", 600)
-    assert len(files.requested) < 10
+    listed, _ = decode(found.publication)
+    assert len(listed) == 8 * published_count
 
 
 @pytest.mark.parametrize(

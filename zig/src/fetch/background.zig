@@ -117,6 +117,8 @@ pub const Arguments = struct {
     /// A bit mask of rule tags. Site rules with one of these tags are skipped for this background
     /// request.
     skipped_tags: u8,
+    /// Whether the site is known to publish the URL.
+    is_published: bool,
 };
 
 fn startCommand(misses: *Misses, result_event: *Blob, encoded: []const u8) !void {
@@ -174,6 +176,7 @@ fn startCommand(misses: *Misses, result_event: *Blob, encoded: []const u8) !void
     };
     const miss = create(misses, event, command.kind) orelse return error.OutOfMemory;
     miss.background.result_event = result_event;
+    miss.input.is_published = command.is_published;
     miss.background.key = miss.input.arena.allocator().dupe(u8, command.key) catch "";
 }
 

@@ -29,6 +29,8 @@ const peers_writes = @import("peers/writes.zig");
 const decoding = @import("drivers/decoding.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const browser_prefetch = @import("../proxy/prediction/browser_prefetch.zig");
+const publishing = @import("drivers/publishing.zig");
+const reducing = @import("drivers/reducing.zig");
 const verifying = @import("drivers/verifying.zig");
 const topics = @import("messages/topics.zig");
 const Error = @import("state/error.zig").Error;
@@ -185,6 +187,7 @@ fn revalidateLength(
 fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Error!?Plan {
     const loop = miss.loop();
     try miss.cache.setCollapseKey(&miss.input, scratch);
+    if (reducing.expectsOwnPage(miss)) miss.cache.may_collapse = false;
     // A page that was uncacheable a moment ago may have been published since.
     if (miss.background.isCheck()) miss.cache.may_collapse = true;
     try slices.plan(&miss.slices, &miss.input, &miss.cache, scratch, stale, found.meta.vary_names);
@@ -231,7 +234,9 @@ pub fn findBypassReason(input: *const Input) ?Reason {
         input.request.method,
         input.request.message.headers,
         snapshot.request.hasBody(),
-    ) orelse if (input.from_peer.lags_on_purges) .purge_lag else null;
+    ) orelse if (input.request.has_uncacheable_header)
+        .unkeyed_header
+    else if (input.from_peer.lags_on_purges) .purge_lag else null;
 }
 
 fn serve(
@@ -408,7 +413,7 @@ fn decide(
         );
     }
     const request_time_s = found.meta.request_time_s;
-    return request_plan.decide(scratch, &.{
+    const planned = try request_plan.decide(scratch, &.{
         .request = message,
         .is_image = input.is_image,
         .stored = if (found.object) |object| .{
@@ -424,6 +429,15 @@ fn decide(
         .rules_digest = snapshot.settings.rules_digest,
         .now_s = @intCast(input.loop().wall_s),
     }, &snapshot.settings.policy);
+    const is_usable = planned.action.serves() or planned.action == .revalidate;
+    if (!is_usable or !publishing.mayDependOnConsent(input, found.object.?)) return planned;
+    // The copy remains the fallback if the origin fails.
+    return .{
+        .action = .revalidate,
+        .forward = .request,
+        .reason = .consent_cookie,
+        .may_collapse = false,
+    };
 }
 
 /// Whether the cached page may be the wrong response for a script's request. For example, htmx

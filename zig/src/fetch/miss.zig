@@ -196,6 +196,7 @@ pub const Miss = struct {
     fn adoptPeerRequest(self: *Miss) void {
         self.input.from_peer = (self.downstream.exchange orelse return).from_peer;
         const operation = self.input.from_peer.operation orelse return;
+        self.input.is_published = self.input.from_peer.is_published;
         if (operation != .fetch) self.collapsing.result = .fetch_separately;
     }
 

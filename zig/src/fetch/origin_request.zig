@@ -2,7 +2,6 @@
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
-const anonymity = @import("../rules/origin/anonymity.zig");
 const classification = @import("../http/classification.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const http_headers = @import("../http/headers.zig");
@@ -20,6 +19,7 @@ const failure = @import("failure.zig");
 const phases = @import("phases.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const peering = @import("drivers/peering.zig");
+const publishing = @import("drivers/publishing.zig");
 const reducing = @import("drivers/reducing.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const request_body = @import("forwarding/request_body.zig");
@@ -232,7 +232,9 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var validators = Headers{};
     if (miss.cache.stale) |stale| {
         const meta = try cache_entry.readMetadata(scratch, stale);
-        if (!miss.background.isCheck()) {
+        // Validators often ignore cookies, so a 304 would not show that consent changes nothing.
+        const is_own_page = meta.is_shared_by_rule and publishing.needsOwnPage(miss);
+        if (!miss.background.isCheck() and !is_own_page) {
             validators = try listValidators(&miss.input, scratch, stale, &meta);
         }
         miss.cache.is_conditional = validators.lines.len > 0;
@@ -283,8 +285,8 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.cache.may_collapse) "GET" else miss.input.request.method;
     const is_cached = isForKey(miss);
-    const hides_address = miss.reduction.request.hides_address;
-    const is_stripped = miss.input.isAnonymous() or miss.slices.transfer != null or hides_address;
+    const pseudonym = miss.reduction.request.pseudonym;
+    const is_stripped = miss.input.isAnonymous() or pseudonym != null;
     var headers = try request_rules.headers(
         scratch,
         snapshot.site,
@@ -292,10 +294,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
         try image.requestHeaders(&miss.input, scratch, planned),
         .{
             .key = miss.input.primaryKey(),
-            .client_address = if (hides_address)
-                anonymity.address
-            else
-                try miss.input.forwardedAddress(scratch),
+            .client_address = pseudonym orelse try miss.input.forwardedAddress(scratch),
             .is_cached = is_cached,
             .lacks_proxy_headers = snapshot.settings.is_behind_proxies and is_stripped,
         },
@@ -314,7 +313,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
         snapshot.request.target,
         miss.input.primaryKey(),
         snapshot.request.authority.slice(),
-        is_cached,
+        is_cached and !miss.reduction.request.has_tracking_query,
     );
     miss.origin.head = .{
         .method = method,

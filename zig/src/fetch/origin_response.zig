@@ -25,9 +25,11 @@ const client_response = @import("client_response.zig");
 const empty_response = @import("storing/empty_response.zig");
 const failure = @import("failure.zig");
 const long_lived = @import("long_lived.zig");
+const hints = @import("learning/hints.zig");
 const image = @import("storing/image.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
+const publishing = @import("drivers/publishing.zig");
 const reducing = @import("drivers/reducing.zig");
 const slices = @import("slices/slices.zig");
 const slicing = @import("drivers/slicing.zig");
@@ -59,6 +61,7 @@ const content_headers = http_headers.staticNames(&.{
     "content-length",
     "content-type",
 });
+const content_range = http_headers.staticNames(&.{"content-range"});
 const set_cookie = http_headers.staticNames(&.{"set-cookie"});
 
 /// Whether enough of the origin's response has arrived to decide whether to cache it. Normally that
@@ -91,7 +94,10 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     else
         null;
     var response = try applySiteRules(miss, scratch, miss.input.request, received, stored);
-    if (miss.slices.transfer != null) return slicing.onResponse(miss, scratch, response.evaluated);
+    if (miss.slices.transfer) |transfer| {
+        if (!try mayStoreSlices(miss, fetch, scratch, &response)) transfer.stopStoring();
+        return slicing.onResponse(miss, scratch, response.evaluated);
+    }
     try image.adaptResponse(&miss.input, fetch, scratch, &response, stored);
     if (!miss.cache.is_used or miss.cache.forward == .method) {
         return invalidateAndPass(miss, fetch, scratch, &response);
@@ -140,12 +146,24 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     }
     const policy = &miss.input.snapshot.settings.policy;
     const action = try reviewClientHeaders(miss, scratch, received, &response, &outcome);
+    const is_page = head.status < 300 and publishing.isPage(head.lines);
     switch (action) {
-        .proceed, .share_by_rule => {},
+        .proceed => {},
+        .share_by_rule => if (is_page and response.basis.is_published_only) {
+            if (!try checkFields(miss, scratch, &response)) return;
+        },
         .store_without_rule => reducing.removeRule(&outcome.store.entry, response.basis, policy),
         .withhold, .withhold_always => {
+            if (is_page and publishing.needsOwnPage(miss)) {
+                if (publishing.awaitsPage(miss)) return;
+                publishing.recordOwnPage(miss);
+            }
             reducing.withhold(miss, action);
-            return pass(miss, scratch, &response, .client_headers, false);
+            return pass(miss, scratch, &response, reducing.explainWithholding(miss), false);
+        },
+        .unpublished => {
+            hints.notifyFirstView(&miss.input, head.status, head.lines);
+            outcome = .{ .pass = .unpublished };
         },
         .reject => outcome = .{ .pass = .no_explicit_freshness },
         .repeat => return reducing.repeat(miss, scratch),
@@ -161,6 +179,47 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
         },
         .pass => |reason| try passUncacheable(miss, fetch, scratch, &response, reason),
     }
+}
+
+/// Whether the form fields of a page allow sharing it. If not, the miss waits for the rest of the
+/// page, has sent another request, or has ended.
+fn checkFields(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!bool {
+    if (publishing.awaitsPage(miss)) return false;
+    if (miss.fetch.?.phase == .failed) return true; // `store` handles an incomplete body.
+    const reason: Reason = switch (publishing.compareFields(miss)) {
+        .constant => return true,
+        .unknown => {
+            try reducing.resend(miss, scratch);
+            return false;
+        },
+        .personal => .personal_form,
+        .unreadable => .unreadable_page,
+    };
+    deleteStale(&miss.input, &miss.cache);
+    reducing.recordRejection(miss, reason);
+    if (miss.input.isAnonymous()) {
+        try passUncacheable(miss, miss.fetch.?, scratch, response, reason);
+    } else {
+        try reducing.repeat(miss, scratch);
+    }
+    return false;
+}
+
+/// Whether the slices in a response may serve other clients. Their request has the client's own
+/// headers, so with credentials or an unknown header, the rules for a whole response apply.
+fn mayStoreSlices(
+    miss: *Miss,
+    fetch: *const Fetch,
+    scratch: *Scratch,
+    response: *const Transformed,
+) Error!bool {
+    if (miss.input.request.isImpersonal()) return true;
+    if (try isForOneClient(miss, scratch, response.evaluated, &.{})) return false;
+    var whole = describe(miss, fetch, response);
+    whole.status = 200;
+    whole.headers = try whole.headers.without(scratch, .{content_range});
+    const policy = &miss.input.snapshot.settings.policy;
+    return try evaluation.evaluate(scratch, miss.input.request.message, whole, policy) == .store;
 }
 
 /// Return the origin's response headers in the form for clients. Hop-by-hop headers are removed,
@@ -397,6 +456,7 @@ fn passUncacheable(
     const is_particular = miss.input.isAnonymous() or
         request.headers.has("authorization") or
         Lines.find(miss.origin.head.headers, "range") != null or
+        miss.cache.reason == .consent_cookie or
         reason == .request_no_store or
         reason == .vary_values;
     const is_definite = !is_particular and
@@ -452,7 +512,8 @@ fn store(
     if ((miss.body.length orelse 0) > miss.input.options().cache.object_bytes_max) {
         return passUncacheable(miss, fetch, scratch, response, .too_large);
     }
-    const client_headers = try (try response.withStorageVary(scratch)).forClient(scratch);
+    const own = try restoreOptionalCookies(miss, scratch, response);
+    const client_headers = try (try own.withStorageVary(scratch)).forClient(scratch);
     const hinted_headers = try client_headers.extend(scratch, hint_lines);
     const file_headers = try slices.ofCompleteFile(&miss.slices, scratch, hinted_headers);
     const head = try client_response.headOfStored(
@@ -463,6 +524,18 @@ fn store(
         &objects.response,
     );
     try filling.begin(miss, &objects, null, head, reason);
+}
+
+/// Return a response that is being stored as its own client gets it. The stored copy lacks the
+/// optional cookies, which belong to the client if the origin has seen that client's request.
+fn restoreOptionalCookies(
+    miss: *const Miss,
+    scratch: *Scratch,
+    response: *const Transformed,
+) Error!Transformed {
+    const is_own = !miss.reduction.request.is_reduced and !miss.input.isAnonymous();
+    if (!is_own or miss.input.snapshot.site.origin.set_cookie == .strip) return response.*;
+    return response.withCookies(scratch);
 }
 
 // ---------------------------------------------------------------- updates of a stored response
@@ -587,10 +660,10 @@ fn update(
             const merged = updated.entry.headers;
             return sendWithoutUpdate(miss, scratch, response, merged, .client_headers);
         },
-        .reject => {
+        .reject, .unpublished => {
             deleteStale(&miss.input, &miss.cache);
-            const merged = updated.entry.headers;
-            return sendWithoutUpdate(miss, scratch, response, merged, .no_explicit_freshness);
+            const cause: Reason = if (action == .reject) .no_explicit_freshness else .unpublished;
+            return sendWithoutUpdate(miss, scratch, response, updated.entry.headers, cause);
         },
     }
     // An update describes the stored response itself, whichever client it is sent to. With a new
@@ -624,6 +697,7 @@ fn update(
             spec.stale_while_revalidate,
             spec.stale_if_error,
         );
+        publishing.recordLinks(input, stale);
     } else if (miss.cache.store_rejection == null and condition.holds(slab, stale)) {
         return filling.begin(miss, &objects, stale, head, reason);
     }

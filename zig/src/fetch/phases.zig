@@ -42,6 +42,7 @@ const teardown = @import("../downstream/teardown.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const peering = @import("drivers/peering.zig");
+const publishing = @import("drivers/publishing.zig");
 const slicing = @import("drivers/slicing.zig");
 const filling = @import("drivers/filling.zig");
 const Error = @import("state/error.zig").Error;
@@ -109,6 +110,7 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     miss.input.request.message.requests_per_s =
         try adaptive_ttl.findRequestRate(&miss.input, &miss.cache, scratch);
     try staleness_budget.beginFetch(&miss.staleness, &miss.input, &miss.cache, scratch);
+    publishing.recordStatement(&miss.input);
     try peering.begin(miss, scratch);
 }
 

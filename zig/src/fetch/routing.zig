@@ -147,7 +147,7 @@ fn moveToCurrentTable(input: *const Input) error{OutOfMemory}!bool {
     const request = &snapshot.request;
     if (snapshot.table == loop.sites) return true;
     const site = loop.sites.find(request.authority.slice());
-    request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
+    site.classifyCookies(request);
     const key = input.primaryKey();
     if (!std.mem.eql(u8, key, site.writeKey(request, &loop.key) orelse return false)) return false;
     const address = Address{

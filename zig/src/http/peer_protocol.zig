@@ -52,6 +52,8 @@ pub const Request = struct {
     round_age_ms: ?u32 = null,
     /// 1 if the sender has made the request for its cache, and not for one client.
     background: ?u1 = null,
+    /// 1 if the site publishes the URL. The receiver may not have seen the page that links to it.
+    published: ?u1 = null,
 };
 
 /// The first word of a response.
@@ -140,7 +142,7 @@ pub fn parse(comptime T: type, text: []const u8) ?T {
 
 test "the format of the peer header is unchanged" {
     inline for (.{
-        .{ Request, " fetch 2 7 99 https 1 2001:db8::1 30 - 900 1" },
+        .{ Request, " fetch 2 7 99 https 1 2001:db8::1 30 - 900 1 1" },
         .{ Entry, " 30 10 70 5 6 4 - lAQ=" },
     }) |sample| {
         var buffer: [64]u8 = undefined;

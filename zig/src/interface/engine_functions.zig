@@ -18,6 +18,7 @@ const log_writer = @import("../access_log/log_writer.zig");
 const object_registration = @import("../slab/object_registration.zig");
 const peer_connections = @import("../engine/peer_connections.zig");
 const peer_redirect_safety = @import("../rules/peer_redirect_safety.zig");
+const published_urls = @import("../shared/published_urls.zig");
 const purge = @import("../slab/purge/purge.zig");
 const site_table = @import("../rules/site_table.zig");
 const staleness_budget = @import("../fetch/learning/staleness_budget.zig");
@@ -342,6 +343,17 @@ pub fn count_demand_fetches(engine: *Engine) u64 {
 pub fn set_checked_pages(engine: *Engine, site_id: u32, update: ?checked_pages.Update) void {
     const checked = &engine.shared.checked_pages;
     checked.set(site_id, update orelse return checked.remove(site_id), readNowMs()) catch {};
+}
+
+/// Replace what a site's sitemap and robots.txt publish. Null or a malformed value removes it.
+pub fn set_publication(
+    engine: *Engine,
+    site_id: u32,
+    publication: ?Encoded(published_urls.Publication),
+) void {
+    const urls = &engine.shared.published_urls;
+    const encoded = publication orelse return urls.remove(site_id);
+    urls.set(site_id, encoded.bytes) catch urls.remove(site_id);
 }
 
 /// Whether the response at a primary or variant key was fetched before its page last changed.

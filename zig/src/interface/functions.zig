@@ -30,6 +30,7 @@ const trace_context = @import("../http/trace_context.zig");
 const trial_handshake = @import("../tls/trial_handshake.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
+const published_urls = @import("../shared/published_urls.zig");
 const wildcard = @import("../rules/wildcard.zig");
 const Headers = @import("../http/headers.zig").Headers;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -168,4 +169,11 @@ pub fn rendezvous_scores(scratch: *Scratch, nodes: []const u16, key: []const u8)
     const scores = try scratch.alloc(u64, nodes.len);
     for (scores, nodes) |*score, node| score.* = peers_sources.scoreOf(node, key);
     return scores;
+}
+
+/// Return the `listed` member of a `Publication` for these request targets.
+pub fn hash_targets(scratch: *Scratch, targets: []const []const u8) ![]const u8 {
+    const hashes = try scratch.alloc(u64, targets.len);
+    for (targets, hashes) |target, *hash| hash.* = published_urls.hashTarget(target) orelse 0;
+    return std.mem.sliceAsBytes(hashes);
 }

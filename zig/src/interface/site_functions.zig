@@ -204,7 +204,7 @@ fn parseRequest(scratch: *Scratch, site: *const Site, given: SiteRequest) !?Requ
     if (request.has(.content_length)) {
         request.content_length = char_scan.parseDecimal(request.value(.content_length)) orelse 0;
     }
-    request.has_session_cookie = !site.cookies.areAllOf(&request);
+    site.classifyCookies(&request);
     return request;
 }
 

@@ -11,23 +11,76 @@
 //! If only a site rule has made the page cacheable, the origin had no reason to. A script's request
 //! with any unknown header outside the key therefore goes to the origin. A navigation still gets
 //! the page, because its unknown headers come from proxies and extensions.
+//!
+//! Likewise, such a page may show a video only to visitors who have consented. A visitor with
+//! consent cookies therefore gets it once the origin has sent the same page for the same choices.
 
+const std = @import("std");
 const header_classes = @import("../http/proxying/header_classes.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const object_layout = @import("../arena/object_layout.zig");
+const purge = @import("../slab/purge/purge.zig");
 const Audience = @import("../http/caching/sharing.zig").Audience;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Object = object_layout.Object;
+const Rendering = @import("../shared/page_comparisons.zig").Rendering;
 const Request = @import("../http/request_semantics.zig").Request;
+
+/// A comparison for consent cookies holds until the site changes, and for at most this long, which
+/// is about the longest time between two background checks of a page.
+const comparison_s_max = 8 * std.time.s_per_hour;
 
 /// Whether `object` can certainly be served to `request`. If not, fetch/lookup.zig decides, which
 /// knows the site's cache key. See RFC 9111 section 3.5 for credentials and
 /// docs/development/decisions/0011 for cookies.
-pub fn includes(request: *const Request, object: *const Object) bool {
+pub fn includes(loop: *const LoopContext, request: *const Request, object: *const Object) bool {
     const has_session_cookie = request.has_session_cookie and !request.is_object_api;
     if (!audienceOf(object).includes(request.has(.authorization), has_session_cookie)) return false;
+    if (!fitsConsent(loop, request, object)) return false;
     if (!mayBeFromScript(request)) return true;
     const is_shared_by_rule = metadata.readIsSharedByRule(object.meta()) catch false;
     return !is_shared_by_rule or !hasUnknownHeader(request);
+}
+
+/// Whether a request's consent cookies, if it has any, are known not to change a stored response.
+pub fn fitsConsent(loop: *const LoopContext, request: *const Request, object: *const Object) bool {
+    if (request.consent == 0 or !object.traits.kind.is_page or object.status() != 200) return true;
+    if (!(metadata.readIsSharedByRule(object.meta()) catch false)) return true;
+    const comparisons = &loop.shared.page_comparisons;
+    if (object.state() != .live) return false;
+    const page_hash = comparisons.findPageHash(object) orelse return false;
+    const url = purge.primaryOf(object.key());
+    return comparisons.hasRendering(describe(loop, object.owner, url, request.consent, page_hash));
+}
+
+/// Record the hash of the page that the origin has sent to a client with consent cookies. `url` is
+/// its primary key.
+pub fn recordRendering(
+    loop: *const LoopContext,
+    site_id: u32,
+    url: []const u8,
+    consent: u64,
+    page_hash: u32,
+) void {
+    loop.shared.page_comparisons.addRendering(describe(loop, site_id, url, consent, page_hash));
+}
+
+fn describe(
+    loop: *const LoopContext,
+    site_id: u32,
+    url: []const u8,
+    consent: u64,
+    page_hash: u32,
+) Rendering {
+    const url_hash = loop.slab.hashKey(url).lo;
+    return .{
+        .url_hash = url_hash,
+        .choices = consent,
+        .page_hash = page_hash,
+        .site_epoch = loop.shared.checked_pages.findEpoch(site_id),
+        // The offset keeps the comparisons of all pages from expiring at once.
+        .period = (loop.wall_s + url_hash % comparison_s_max) / comparison_s_max,
+    };
 }
 
 /// Whether the request is not known to come from a navigation, or from an element of a page.

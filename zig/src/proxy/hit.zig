@@ -173,7 +173,7 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
     {
         return .undecided;
     }
-    if (!audience_check.includes(request, object)) return .undecided;
+    if (!audience_check.includes(loop, request, object)) return .undecided;
     if (object.state() != .live) return .undecided;
     if (browser_prefetch.isSpeculative(request) and
         !browser_prefetch.mayReceive(request, object))

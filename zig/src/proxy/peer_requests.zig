@@ -40,6 +40,8 @@ pub const State = struct {
     result: peer_protocol.Result = .declined,
     /// Whether the sender has made the request for the cache, and not for one client.
     is_background: bool = false,
+    /// See `peer_protocol.Request`.
+    is_published: bool = false,
     /// Whether the request has been declined while its fetch was connecting.
     is_withdrawn: bool = false,
     /// Set if the response to a background request is uncacheable, which marks no key hit-for-miss.
@@ -107,6 +109,7 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.from_peer = .{
         .operation = header.operation,
         .is_background = header.background == 1,
+        .is_published = header.published == 1,
         .position = header.position,
         .lags_on_purges = !request.is_object_api and
             header.position > loop.shared.cluster.applied_position.load(.seq_cst),

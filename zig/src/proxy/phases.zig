@@ -285,7 +285,7 @@ fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_ta
         request.target = dot_segments.remove(request.target, &loop.target) orelse return null;
     }
     request.owner = host.owner;
-    request.has_session_cookie = request.has(.cookie) and !host.site.cookies.areAllOf(request);
+    host.site.classifyCookies(request);
     return host;
 }
 

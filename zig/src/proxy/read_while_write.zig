@@ -45,7 +45,7 @@ pub fn tryJoin(
     if (object.flags() & unfit != 0 or
         !object.isFor(request.owner) or
         loop.wall_s >= object.expires() or
-        !audience_check.includes(request, object))
+        !audience_check.includes(loop, request, object))
     {
         loop.slab.unpin(object);
         return false;

@@ -62,7 +62,8 @@ pub const KeyRules = struct {
         try self.writeTarget(request.target, out);
     }
 
-    fn writeTarget(self: *const KeyRules, target: []const u8, out: *Writer) Writer.Error!void {
+    /// Write a request target as it appears in the key.
+    pub fn writeTarget(self: *const KeyRules, target: []const u8, out: *Writer) Writer.Error!void {
         const omits_width = self.images.widths.len > 0 and self.images.covers(target);
         const filters = omits_width or self.allowed_parameters.len + self.denied_parameters.len > 0;
         if (self.includes_query and !filters and !self.sorts_query) return out.writeAll(target);

@@ -93,7 +93,7 @@ pub const IgnoredCookies = struct {
     }
 
     /// Whether a cookie name is ignored. Only the last entry that sorts at or before it can match.
-    fn has(self: IgnoredCookies, text: []const u8) bool {
+    pub fn has(self: IgnoredCookies, text: []const u8) bool {
         const start = Name.of(text).start;
         var behind = self.countUpTo(start);
         while (behind > 0) : (behind -= 1) {

@@ -5,6 +5,7 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const encoding = @import("../encoding.zig");
+const consent = @import("consent.zig");
 const implicit_vary = @import("implicit_vary.zig");
 const rule_table = @import("rule_table.zig");
 const wildcard = @import("wildcard.zig");
@@ -59,6 +60,14 @@ pub const Site = struct {
             @field(self, name) = @field(wire, name);
         }
         return self;
+    }
+
+    /// Set the members of a request that describe its cookies.
+    pub inline fn classifyCookies(self: *const Site, request: *Request) void {
+        request.has_session_cookie = request.has(.cookie) and !self.cookies.areAllOf(request);
+        request.consent = 0;
+        if (!request.has(.cookie) or request.has_session_cookie) return;
+        request.consent = consent.hashChoices(self.origin.consent_cookies orelse return, request);
     }
 
     /// Whether a rule or one of its exceptions has a condition on the scheme.

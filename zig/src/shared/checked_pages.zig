@@ -301,6 +301,12 @@ pub const CheckedPages = struct {
         if (self.sites.fetchSwapRemove(site_id)) |old| allocator.free(old.value.pages);
     }
 
+    /// Return a number that changes whenever a cutoff of the site advances by a second or more.
+    pub fn findEpoch(self: *const CheckedPages, site_id: u32) u64 {
+        const cutoff_ms = self.summaries[site_id % summary_count].cutoff_ms.load(.monotonic);
+        return @bitCast(@divFloor(cutoff_ms, std.time.ms_per_s));
+    }
+
     /// Whether an object was fetched before its cutoff.
     pub inline fn isOutdated(self: *CheckedPages, object: *const Object, now: Now) bool {
         const summary = &self.summaries[object.owner % summary_count];

@@ -13,14 +13,21 @@ const slot_count = 1 << 18;
 const rejection_slot_count = 1 << 12;
 /// How long requests stay complete after a rejection. A hit-for-miss lasts as long.
 const rejection_s = 120;
-/// After this many new URLs in a row, the next one in their directory is expected to be like them.
-const directory_run_min = 3;
+/// After this many URLs of a site in a row, a new one is expected to have the same header in Vary.
+const vary_run_min = 3;
 
-/// Whether the latest response for a URL needed a rule.
-pub const Kind = enum(u2) { unknown, not_shared, shared };
+/// What the latest response for a URL was.
+pub const Kind = enum(u2) {
+    unknown,
+    not_shared,
+    /// Only a rule made it cacheable.
+    shared,
+    /// It was cacheable without a rule.
+    cacheable,
+};
 
-/// `value` is a `Kind` for a URL, and 1 for a header in the Vary of a URL. For a directory, it is
-/// the number of its latest URLs that were shared, or that had the header in Vary.
+/// `value` is a `Kind` for a URL, and 1 for a header in the Vary of a URL. For a header and a site,
+/// it is the number of the site's latest URLs that had the header in Vary.
 const Entry = packed struct(u32) { value: u2 = 0, tag: u30 = 0 };
 
 const Rejection = packed struct(u64) {
@@ -31,8 +38,8 @@ const Rejection = packed struct(u64) {
     until_s: u32 = 0,
 };
 
-/// Hashes of a URL and of its directory.
-pub const Key = struct { url: u64, directory: ?u64 };
+/// The hash of a URL, and its site.
+pub const Key = struct { url: u64, site_id: u32 };
 
 pub const SharedUrls = struct {
     slots: [slot_count]Atomic(Entry) = @splat(.init(.{})),
@@ -42,31 +49,22 @@ pub const SharedUrls = struct {
         return std.enums.fromInt(Kind, self.read(url)) orelse .unknown;
     }
 
-    /// Whether the latest URLs in the directory were all shared.
-    pub fn isDirectoryShared(self: *const SharedUrls, key: Key) bool {
-        return self.read(key.directory orelse return false) == directory_run_min;
-    }
-
-    /// Record a URL's kind. Only a change affects its directory, so that a URL counts once.
-    pub fn record(self: *SharedUrls, key: Key, kind: Kind) void {
-        if (self.find(key.url) == kind) return;
-        self.write(key.url, @backingInt(kind));
-        const directory = key.directory orelse return;
-        self.write(directory, if (kind == .shared) self.read(directory) +| 1 else 0);
+    pub fn record(self: *SharedUrls, url: u64, kind: Kind) void {
+        if (self.find(url) != kind) self.write(url, @backingInt(kind));
     }
 
     /// Whether the URL's response is expected to list the header with this lowercase name in Vary.
-    /// For a new URL, the latest ones in its directory decide.
+    /// For a new URL, the latest ones of its site decide.
     pub fn variesBy(self: *const SharedUrls, key: Key, name: []const u8) bool {
         if (self.find(key.url) != .unknown) return self.read(hashName(key.url, name)) != 0;
-        return self.read(hashName(key.directory orelse return false, name)) == directory_run_min;
+        return self.read(hashName(hashSite(key), name)) == vary_run_min;
     }
 
     pub fn recordVary(self: *SharedUrls, key: Key, name: []const u8, is_listed: bool) void {
         const was_listed = self.read(hashName(key.url, name)) != 0;
         if (is_listed and was_listed) return;
         if (is_listed != was_listed) self.write(hashName(key.url, name), @intFromBool(is_listed));
-        const run = hashName(key.directory orelse return, name);
+        const run = hashName(hashSite(key), name);
         if (is_listed) {
             self.write(run, self.read(run) +| 1);
         } else if (self.read(run) != 0) {
@@ -116,6 +114,10 @@ pub const SharedUrls = struct {
         return std.hash.Wyhash.hash(hash, name);
     }
 
+    fn hashSite(key: Key) u64 {
+        return std.hash.Wyhash.hash(key.site_id, "site");
+    }
+
     fn tagOf(hash: u64) u30 {
         return @truncate(hash >> 32);
     }
@@ -130,36 +132,20 @@ fn createTable() !*SharedUrls {
     return table;
 }
 
-test "shared URLs: a directory is shared after a run of different URLs, until one is not" {
+test "shared URLs: a new URL varies like the latest ones of its site" {
     const table = try createTable();
     defer testing.allocator.destroy(table);
-    const new = Key{ .url = 100, .directory = 9 };
-    for (1..directory_run_min + 1) |url| {
-        try testing.expect(!table.isDirectoryShared(new));
-        for (0..directory_run_min) |_| table.record(.{ .url = url, .directory = 9 }, .shared);
-    }
-    try testing.expect(table.isDirectoryShared(new));
-    try testing.expectEqual(.unknown, table.find(new.url));
-    try testing.expectEqual(.unknown, table.find(1 + (1 << 32)));
-    table.record(new, .not_shared);
-    try testing.expect(!table.isDirectoryShared(new));
-    try testing.expectEqual(.shared, table.find(1));
-}
-
-test "shared URLs: a new URL varies like the latest ones in its directory" {
-    const table = try createTable();
-    defer testing.allocator.destroy(table);
-    const new = Key{ .url = 100, .directory = 9 };
-    for (1..directory_run_min + 1) |url| {
+    const new = Key{ .url = 100, .site_id = 9 };
+    for (1..vary_run_min + 1) |url| {
         try testing.expect(!table.variesBy(new, "dpr"));
-        const key = Key{ .url = url, .directory = 9 };
-        table.record(key, .shared);
-        for (0..directory_run_min) |_| table.recordVary(key, "dpr", true);
+        table.record(url, .shared);
+        for (0..vary_run_min) |_| table.recordVary(.{ .url = url, .site_id = 9 }, "dpr", true);
     }
     try testing.expect(table.variesBy(new, "dpr") and !table.variesBy(new, "width"));
-    table.recordVary(.{ .url = 50, .directory = 9 }, "dpr", false);
+    try testing.expectEqual(.unknown, table.find(1 + (1 << 32)));
+    table.recordVary(.{ .url = 50, .site_id = 9 }, "dpr", false);
     try testing.expect(!table.variesBy(new, "dpr"));
-    try testing.expect(table.variesBy(.{ .url = 1, .directory = 9 }, "dpr"));
+    try testing.expect(table.variesBy(.{ .url = 1, .site_id = 9 }, "dpr"));
 }
 
 test "shared URLs: a rejection affects all clients after a second one, and expires" {

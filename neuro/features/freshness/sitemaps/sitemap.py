@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.edge.parsing import robots
 from neuro.edge.parsing.sitemap_listing import (
-    BLOCK_URLS,
     FILES_MAX,
     SKIPPED_MAX,
     FileEntries,
@@ -43,12 +42,12 @@ from neuro.edge.sitemap_files import (
 )
 from neuro.features.freshness.sitemaps.listed_pages import (
     KEY_BYTES_MAX,
-    URLS_MAX,
     EntryChanges,
     ListedPages,
     PageDecoder,
     adopt_base,
 )
+from neuro.features.freshness.sitemaps.publication import Publisher
 from neuro.features.freshness.validators import ValidatorHistory
 from neuro.util.units import format_count
 
@@ -149,6 +148,10 @@ class Sitemap:
     the status report.
     """
     skipped_count: int = 0
+    publication: bytes = b""
+    """All listed pages and the rules of robots.txt, as `Publisher` encodes them. Empty
+    until robots.txt has been read.
+    """
 
 
 @dataclass(slots=True, eq=False)
@@ -256,6 +259,8 @@ class SitemapReader:
         self._feed: _File | None = None
         self._pages = ListedPages(0)
         self._table_blocks: list[bytes] = []  # The blocks from which `_pages` was built.
+        self._publication = Publisher(self._decoder)
+        self._has_read_robots = False
         self._changes = EntryChanges()
         self._is_first_read = True
         self._dated_s_max = 0.0
@@ -359,6 +364,7 @@ class SitemapReader:
                 file.digest = None
                 file.is_due = True
         self._robots = content
+        self._has_read_robots = True
 
     async def _search_further(self, origin_s_max: float) -> None:
         """Search for a sitemap that is not at its usual URL: in the root, in the directory that
@@ -565,21 +571,19 @@ class SitemapReader:
     def _link_files(self) -> None:
         """Rebuild the set of known sitemap files by following the sitemap indexes from the
         top-level files. New files are added and unreferenced ones are dropped, within the limits on
-        files, URLs and bytes.
+        files and bytes.
         """
         urls = list(self._roots)
         seen = set(urls)
         files: dict[Url, _File] = {}
-        url_count = 0  # A lower bound, because the last block of a file is partial.
         kept_bytes = 0
         self._first_omitted = None
         for url in urls:  # The loop appends the files that each index names.
-            if len(files) == FILES_MAX or url_count >= URLS_MAX or kept_bytes > KEY_BYTES_MAX:
+            if len(files) == FILES_MAX or kept_bytes > KEY_BYTES_MAX:
                 self._first_omitted = url
                 break
             file = self._files.get(url) or _File(url)
             files[url] = file
-            url_count += BLOCK_URLS * len(file.entries.blocks[1:])
             kept_bytes += sum(map(len, file.entries.blocks))
             kept_bytes += sum(len(child) for child, _ in file.entries.sitemaps)
             urls += [child for child in file.children if child not in seen]
@@ -617,6 +621,7 @@ class SitemapReader:
         modified = [key for key in changes.list_modified() if key in pages]
         self._changes = EntryChanges()
         listings.append(self._robots_entries)
+        publication = await self._publication.encode(listings) if self._has_read_robots else b""
         foreign_bases = (each.foreign_base for each in listings)
         state, detail = failure or self._describe(listings)
         if pages or state != "unavailable":
@@ -636,6 +641,7 @@ class SitemapReader:
             foreign_base=b"" if pages else next(filter(None, foreign_bases), b""),
             skipped=list(islice(chain(*(each.skipped for each in listings)), SKIPPED_MAX)),
             skipped_count=sum(each.skipped_count for each in listings),
+            publication=publication,
         )
 
     def _find_front_page(self) -> bytes:
@@ -663,7 +669,7 @@ class SitemapReader:
         problems = self._list_problems()
         failures = [each for each in problems if each.state == "unavailable"]
         if self._pages.is_full:
-            return "truncated", f"Only the first {counted} of the sitemap are used."
+            return "truncated", f"Only the first {counted} of the sitemap are checked."
         if count and problems:
             return "truncated", problems[0].detail
         if count:

@@ -23,6 +23,7 @@ from neuro.features.freshness.stored_copies import hash_tags, is_document, remov
 from neuro.features.freshness.watching.checker import Checker
 from neuro.features.freshness.watching.histories import Histories, SiteHistory
 from neuro.features.freshness.watching.observer import Observer
+from neuro.features.freshness.watching.publications import Publications
 from neuro.features.freshness.watching.relay import Relay
 from neuro.features.freshness.watching.saved_sites import SavedSite, load_sites, save_sites
 from neuro.features.freshness.watching.serving import Lists
@@ -117,6 +118,7 @@ class Watchers(Service):
         self._comparer = comparer
         self.histories = Histories(edge.data_dir, edge.clock)
         self._lists = Lists(checked, edge.get_sites, self.histories)
+        self._publications = Publications(edge, self._find_publication)
         self._checker = Checker(edge, fetcher, node)
         allowance = PageAllowance(count_cached=self._count_cached)
         self._parts = WatcherParts(
@@ -146,6 +148,7 @@ class Watchers(Service):
     async def _lifespan(self) -> AsyncIterator[None]:
         async with self.histories:
             async with (
+                self._publications,
                 self.relay,
                 self._tasks,
                 run_tasks(self._follow_peers, self._save_periodically),
@@ -181,6 +184,7 @@ class Watchers(Service):
         if not self._edge.settings.lacks_revision:  # Otherwise, the sites are not known yet.
             self.histories.retain_sites(self._edge.sites.titles)
         self._lists.retain_sites(self.sites)
+        self._publications.retain_sites(self.sites)
 
     def _open_sites(self) -> Iterator[None]:
         """Load all sites that have background checks, which must run even without visitors. Most
@@ -305,6 +309,11 @@ class Watchers(Service):
         if (site := self.sites.get(title)) is not None:
             self.histories.merge(title, SiteHistory.from_message(history, monotonic()))
             self._lists.apply(site, checked, now_ms)
+            self._publications.refresh(title, self.find_watcher(title))
+
+    def _find_publication(self, title: str) -> bytes:
+        watcher = self.by_site.get(title)
+        return b"" if watcher is None or watcher.sitemap is None else watcher.sitemap.publication
 
     def describe_as_watcher(self, title: str, key: bytes) -> PageCheck | None:
         """Return when a page was last checked for changes and when it is due next, or None if this

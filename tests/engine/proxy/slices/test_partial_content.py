@@ -189,14 +189,27 @@ async def test_slice_is_checked_against_its_digest(
     assert (edge.slab.stats()["objects_live"], len(requested)) == (2 * is_intact, 1)
 
 
-async def test_later_slices_are_requested_without_the_clients_cookies(
-    edge: Edge, origin: ScriptedOrigin
+@pytest.mark.parametrize(
+    ("line", "caching", "is_stored"),
+    [
+        (b"Referer: https://player.test/", b"max-age=600", True),
+        (b"Cookie: session=1", b"max-age=600", True),
+        (b"Cookie: session=1", b"private", False),
+        (b"X-Api-Key: 1", b"max-age=600", False),
+    ],
+)
+async def test_later_slices_are_requested_with_the_clients_headers(
+    edge: Edge, origin: ScriptedOrigin, line: bytes, caching: bytes, is_stored: bool
 ) -> None:
-    serve_ranges(origin, b"/a", ETAG, b"Cache-Control: public")
+    serve_ranges(origin, b"/a", ETAG)
     await edge.get(b"/a", b"Range: bytes=0-9")
-    assert (await edge.get(b"/a", b"Cookie: session=1")).body == WHOLE
+    serve_ranges(origin, b"/a", ETAG, b"CDN-Cache-Control: " + caching)
+    assert (await edge.get(b"/a", line)).body == WHOLE
+    name, _, value = line.lower().partition(b": ")
     last = origin.requests[-1]
-    assert (last.get(b"range"), last.get(b"cookie")) == (b"bytes=4096-", None)
+    assert (last.get(b"range"), last.get(name)) == (b"bytes=4096-", value)
+    assert (await edge.get(b"/a")).body == WHOLE
+    assert (origin.requests[-1] is last) == is_stored
 
 
 async def test_head_with_a_range_describes_the_full_representation(

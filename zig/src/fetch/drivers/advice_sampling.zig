@@ -29,7 +29,7 @@ const Wyhash = std.hash.Wyhash;
 /// includes a hash of it. `miss.body` must then be open.
 pub fn offerPassed(miss: *Miss, scratch: Scratch, reason: Reason, has_origin_body: bool) void {
     // The reason `client_headers` needs no advice, because the next request stores the response.
-    if (miss.peer.source != null or reason == .client_headers) return;
+    if (miss.peer.source != null or reason == .client_headers or reason == .consent_cookie) return;
     const input, const fetch = .{ &miss.input, miss.fetch.? };
     const head = &fetch.reading.head;
     var media_type: []const u8 = "";

@@ -9,6 +9,7 @@ const origin_response = @import("../origin_response.zig");
 const peer_client = @import("peer_client.zig");
 const peering = @import("peering.zig");
 const phases = @import("../phases.zig");
+const publishing = @import("publishing.zig");
 const purge = @import("../../slab/purge/purge.zig");
 const report = @import("../report.zig");
 const CacheFill = @import("../storing/cache_fill.zig").CacheFill;
@@ -75,6 +76,7 @@ pub fn advance(miss: *Miss, fill: *CacheFill) Error!void {
         .refused => |rejection| return restart(miss, rejection),
         .finished => |finished| {
             if (!finished.is_stored) peer_client.preventCopy(miss);
+            if (finished.is_stored) publishing.recordLinks(&miss.input, finished.object);
             client_response.sendStored(miss, fill.takeHead(), finished.object, fill.reason);
             if (!finished.is_stored) report.recordBrokenBody(miss, miss.input.primaryKey());
             miss.loop().slab.unpin(finished.object);
@@ -135,6 +137,7 @@ fn wait(miss: *Miss, fill: *CacheFill) void {
 fn publish(miss: *Miss, fill: *CacheFill) void {
     const finished = fill.publishStreamed() orelse return abort(miss);
     const object = finished.object;
+    if (finished.is_stored) publishing.recordLinks(&miss.input, object);
     if (!finished.is_stored) report.recordBrokenBody(miss, purge.primaryOf(object.key()));
     miss.loop().slab.unpin(object);
     miss.finish();

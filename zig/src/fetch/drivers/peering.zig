@@ -16,6 +16,7 @@ const passthrough = @import("../passthrough.zig");
 const peers_request = @import("../peers/request.zig");
 const peers_response = @import("../peers/response.zig");
 const phases = @import("../phases.zig");
+const publishing = @import("publishing.zig");
 const report = @import("../report.zig");
 const slices = @import("../slices/slices.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
@@ -41,6 +42,8 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
         return origin_request.send(miss, scratch);
     }
     try miss.input.keepRequest();
+    miss.peer.is_published = miss.input.snapshot.site.origin.shares_published and
+        try publishing.isPublished(miss, scratch);
     if (miss.client()) |exchange| {
         miss.peer.is_learned = exchange.account.access.flags & abi_types.AccessFlag.open != 0;
     }

@@ -16,22 +16,25 @@
 //! | complete | Pass it, and remember the URL | Store it      | Pass it                      |
 //! | reduced  | Store it                      | Store it      | Send the complete request    |
 //!
-//! The node repeats a client's request in two cases, both after a reduced request: the response is
-//! not cacheable, or its Vary lists a header that was removed. A repeated request could run an
-//! action twice, such as a link that unsubscribes. The node therefore repeats requests only for
-//! URLs that it knows to be public; see `Evidence` in state/reduction.zig.
+//! The node repeats a client's request only after a reduced one: if the response cannot be shared,
+//! or if its Vary lists a header that was removed. A repeated request could run an action twice,
+//! such as a link that unsubscribes. The node therefore repeats requests only for URLs that it
+//! knows to be public; see `Evidence` in state/reduction.zig. publishing.zig has the further
+//! conditions of the recipes' rules.
 //!
 //! Background requests are reduced too, because they borrow the headers of visitors to select a
 //! variant.
 
 const std = @import("std");
 const anonymity = @import("../../rules/origin/anonymity.zig");
+const background = @import("../background.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
 const content_type = @import("../../http/caching/content_type.zig");
 const evaluation = @import("../../http/caching/evaluation.zig");
 const hints = @import("../learning/hints.zig");
 const http_headers = @import("../../http/headers.zig");
 const origin_request = @import("../origin_request.zig");
+const publishing = @import("publishing.zig");
 const report = @import("../report.zig");
 const request_headers = @import("../forwarding/request_headers.zig");
 const request_rules = @import("../../rules/origin/request_rules.zig");
@@ -45,12 +48,9 @@ const Miss = @import("../miss.zig").Miss;
 const Names = @import("../../http/caching/vary.zig").Names;
 const Policy = @import("../../http/caching/types.zig").Policy;
 const Lines = @import("../../http/response_parser.zig").Lines;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// A word of at least this length in a URL's path may be the token of a one-time link, such as a
-/// password reset. A shorter token would be too easy to guess. The last part of a UUID has 12
-/// digits.
-const token_bytes_min = 12;
 const if_range = http_headers.staticNames(&.{"if-range"});
 const user_agent = http_headers.staticNames(&.{"user-agent"});
 
@@ -75,25 +75,44 @@ pub fn chooseHeaders(miss: *Miss, scratch: *Scratch, planned: Headers) Error!Hea
         const cookies = input.request.all_cookies;
         miss.reduction.request.sent = try input.keepAll(names);
         miss.reduction.request.has_ignored_cookies = cookies.len > 0;
-        const complete = try anonymity.addNeutralHeaders(scratch, site, url, planned);
+        miss.reduction.request.has_tracking_query = keepsTrackingQuery(miss);
+        // With the client's address, no response is shared by such a rule anyway.
+        const complete = if (anonymity.needsPseudonym(input.snapshot.decision))
+            planned
+        else
+            try anonymity.addNeutralHeaders(scratch, site, url, planned);
         if (cookies.len == 0) return complete;
         return complete.replace(scratch, .{ .name = "Cookie", .value = cookies });
     }
 
-    // An origin may send `private` because of the client's address.
-    const hides_address = anonymity.mayOverridePrivate(input.snapshot.decision) and
+    const hides_address = anonymity.needsPseudonym(input.snapshot.decision) and
         !input.hasNodeAddress();
+    const pseudonym = if (hides_address)
+        try input.keep(try anonymity.choosePseudonym(scratch, clientOf(input)))
+    else
+        null;
     if (hides_address) input.request.has_anonymous_address = true;
     miss.reduction.request = .{
         .is_reduced = removed.len > 0 or input.request.all_cookies.len > 0 or hides_address,
         .evidence = evidence,
         .removed = try input.keepAll(removed),
         .sent = try input.keepAll(kept),
-        .hides_address = hides_address,
+        .pseudonym = pseudonym,
     };
     var reduced = try anonymity.reduce(scratch, site, url, planned, removed);
     reduced = try anonymity.addNeutralHeaders(scratch, site, url, reduced);
-    return if (hides_address) anonymity.hideAddress(scratch, reduced) else reduced;
+    return anonymity.replaceAddress(scratch, reduced, pseudonym orelse return reduced);
+}
+
+/// Whether a complete request keeps the tracking parameters that its cache key lacks. An
+/// uncacheable response may depend on one, such as the recipient of a newsletter who unsubscribes.
+fn keepsTrackingQuery(miss: *const Miss) bool {
+    const input = &miss.input;
+    if (!input.snapshot.site.origin.removes_only_tracking) return false;
+    if (input.isAnonymous() or input.is_image) return false;
+    if (miss.cache.stale != null or miss.slices.transfer != null) return false;
+    return tableOf(input).find(urlOf(input)) != .cacheable and
+        !std.mem.eql(u8, input.snapshot.request.target, publishing.targetOf(input));
 }
 
 fn listClientHeaders(miss: *const Miss, scratch: *Scratch, planned: Headers) Scratch.Error!Names {
@@ -116,12 +135,11 @@ fn listClientHeaders(miss: *const Miss, scratch: *Scratch, planned: Headers) Scr
 /// those that are removed from it. Conditional headers stay, and so do those that the URL's
 /// responses are known to list in Vary.
 fn splitClientHeaders(input: *const Input, scratch: *Scratch, names: Names) Error![2]Names {
-    const key = try makeKey(input, scratch);
     var kept: std.ArrayList([]const u8) = .empty;
     var removed: std.ArrayList([]const u8) = .empty;
     for (names) |name| {
         const is_kept = request_headers.client_conditionals.has(name) or
-            tableOf(input).variesBy(key, name);
+            tableOf(input).variesBy(keyOf(input), name);
         try scratch.append(if (is_kept) &kept else &removed, name);
     }
     return .{ kept.items, removed.items };
@@ -136,9 +154,9 @@ fn learnFromStoredCopy(miss: *const Miss, scratch: *Scratch) Scratch.Error!void 
     const copy = miss.cache.stale orelse (transfer orelse return).file.manifest;
     if (tableOf(input).find(urlOf(input)) != .unknown) return;
     const meta = try cache_entry.readMetadata(scratch, copy);
-    const key = shared_urls.Key{ .url = urlOf(input), .directory = null };
-    tableOf(input).record(key, if (meta.is_shared_by_rule) .shared else .not_shared);
-    for (meta.vary_names) |name| tableOf(input).recordVary(key, name, true);
+    if (!std.mem.eql(u8, meta.rules_digest, input.snapshot.settings.rules_digest)) return;
+    tableOf(input).record(urlOf(input), if (meta.is_shared_by_rule) .shared else .not_shared);
+    for (meta.vary_names) |name| tableOf(input).recordVary(keyOf(input), name, true);
 }
 
 fn findEvidence(miss: *const Miss, scratch: *Scratch) Scratch.Error!Evidence {
@@ -149,22 +167,16 @@ fn findEvidence(miss: *const Miss, scratch: *Scratch) Scratch.Error!Evidence {
         const meta = try cache_entry.readMetadata(scratch, transfer.file.manifest);
         return if (meta.is_shared_by_rule) .public_url else .none;
     }
-    if (miss.reduction.needs_complete_request) return .none;
+    if (miss.reduction.needs_complete_request or publishing.needsOwnPage(miss)) return .none;
     switch (table.find(urlOf(input))) {
-        .not_shared => return .none,
+        .not_shared, .cacheable => return .none,
         .shared => {
             const is_rejected =
                 table.isRejected(urlOf(input), clientOf(input), input.loop().now_ms);
             return if (is_rejected) .none else .public_url;
         },
-        .unknown => {},
+        .unknown => return if (publishing.isListed(input)) .public_url else .none,
     }
-    if (!input.snapshot.settings.has_checks) return .none;
-    return switch (input.loop().shared.checked_pages.find(input.owner(), input.primaryKey())) {
-        .listed => .public_url,
-        .unlisted => .none,
-        .unknown => if (table.isDirectoryShared(try makeKey(input, scratch))) .directory else .none,
-    };
 }
 
 /// Whether the origin request may be sent without the client headers in `removed`. A client's
@@ -198,47 +210,8 @@ fn clientOf(input: *const Input) u64 {
     return address.hash(input.loop().slab);
 }
 
-/// Return the key of the request's URL in the table that remembers which URLs a site rule makes
-/// cacheable. For an anonymous page view, the key also names the directory, so that its other pages
-/// can predict how a new one is cached. Digits are ignored, so `/2024/05/a/` and `/2025/11/b/` have
-/// the same directory.
-fn makeKey(input: *const Input, scratch: *Scratch) Scratch.Error!shared_urls.Key {
-    var key = shared_urls.Key{ .url = urlOf(input), .directory = null };
-    const url = input.primaryKey();
-    const authority_start = (std.mem.indexOf(u8, url, "://") orelse return key) + "://".len;
-    const path_start = std.mem.indexOfScalarPos(u8, url, authority_start, '/') orelse return key;
-    const path = std.mem.trimEnd(u8, url[path_start..], "/");
-    if (!isPlainPageView(input, path)) return key;
-
-    var name = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, url.len + "pages ".len));
-    name.appendSliceAssumeCapacity("pages ");
-    name.appendSliceAssumeCapacity(url[0..path_start]);
-    for (path[0 .. std.mem.lastIndexOfScalar(u8, path, '/') orelse 0]) |byte| {
-        if (!std.ascii.isDigit(byte)) name.appendAssumeCapacity(byte);
-    }
-    key.directory = input.loop().slab.hashKey(name.items).lo;
-    return key;
-}
-
-/// Whether a request is an anonymous page view whose URL cannot be a one-time link. That excludes a
-/// URL with a query, or with a long word in its path that could be a token.
-fn isPlainPageView(input: *const Input, path: []const u8) bool {
-    const request = input.request.message;
-    if (request.has_implicit_vary or request.isPersonal()) return false;
-    if (!std.mem.startsWith(u8, request.headers.first("accept") orelse "", "text/html")) {
-        return false;
-    }
-    if (std.mem.indexOfScalar(u8, path, '?') != null) return false;
-    const extension = std.fs.path.extension(path);
-    if (extension.len > 0 and !std.mem.startsWith(u8, extension, ".htm")) return false;
-    var words = std.mem.tokenizeAny(u8, path, "/-_.%");
-    while (words.next()) |word| {
-        if (word.len < token_bytes_min) continue;
-        for (word[1..]) |byte| {
-            if (!std.ascii.isLower(byte)) return false;
-        }
-    }
-    return true;
+fn keyOf(input: *const Input) shared_urls.Key {
+    return .{ .url = urlOf(input), .site_id = input.owner() };
 }
 
 // ---------------------------------------------------------------- the response
@@ -281,6 +254,11 @@ pub const Candidate = struct {
         return self.isForOthers() and !self.isCacheableAnyway();
     }
 
+    fn classify(self: Candidate) shared_urls.Kind {
+        if (self.needsRule()) return .shared;
+        return if (self.isCacheableAnyway()) .cacheable else .not_shared;
+    }
+
     fn varyNames(self: Candidate) Names {
         return (self.entry orelse return &.{}).vary_names;
     }
@@ -303,6 +281,8 @@ pub const Action = enum {
     /// headers could not be removed from the next such request either, so the key becomes a
     /// hit-for-miss.
     withhold_always,
+    /// Treat the response as uncacheable, because its rule applies only to published URLs.
+    unpublished,
     /// Treat the response as uncacheable, because it was never declared public and could otherwise
     /// reach other clients after a later 304 or during an outage.
     reject,
@@ -319,7 +299,14 @@ pub const Action = enum {
 /// same response changes nothing.
 pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action {
     if (!miss.input.request.may_share_by_rule) return .proceed;
-    try record(miss, scratch, candidate);
+    const request = miss.reduction.request;
+    if (candidate.needsRule() and candidate.basis.needs_publication and
+        !try publishing.isPublished(miss, scratch))
+    {
+        tableOf(&miss.input).record(urlOf(&miss.input), .unknown);
+        return .unpublished;
+    }
+    record(miss, candidate);
     if (mustRepeat(miss, candidate)) {
         miss.reduction.needs_complete_request = !candidate.isForOthers();
         const status = miss.fetch.?.reading.head.status;
@@ -327,11 +314,12 @@ pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action
         return .repeat;
     }
     const entry = candidate.entry orelse return .proceed;
-    const request = miss.reduction.request;
+    if (request.has_tracking_query) return if (candidate.isForOthers()) .withhold else .reject;
     const lacks_header = haveCommonName(request.removed, entry.vary_names);
     if (candidate.isCacheableAnyway() and !lacks_header) return .proceed;
 
     const depends_on_client = lacks_header or
+        (candidate.basis.is_published_only and !miss.input.request.has_anonymous_address) or
         candidate.needs_anonymous_address or
         request.has_ignored_cookies or
         !http_headers.containsAll(entry.vary_names, request.sent);
@@ -344,15 +332,17 @@ pub fn review(miss: *Miss, scratch: *Scratch, candidate: Candidate) Error!Action
     return if (try mayReduceNext(miss, scratch)) .withhold else .withhold_always;
 }
 
-fn record(miss: *const Miss, scratch: *Scratch, candidate: Candidate) Scratch.Error!void {
+fn record(miss: *const Miss, candidate: Candidate) void {
     const input = &miss.input;
     const table = tableOf(input);
     const request = miss.reduction.request;
     // An origin may reject background requests, and serve those of clients.
     const is_error = miss.fetch.?.reading.head.status >= 400;
     if (input.isAnonymous() and is_error and candidate.entry == null) return;
-    const key = try makeKey(input, scratch);
-    table.record(key, if (candidate.needsRule()) .shared else .not_shared);
+    // The shared copy stays if the origin treats one client differently.
+    if (miss.cache.reason == .consent_cookie) return;
+    const key = keyOf(input);
+    table.record(key.url, candidate.classify());
     if (miss.reduction.was_rejected and candidate.needsRule()) {
         table.recordRejection(urlOf(input), clientOf(input), input.loop().now_ms);
     }
@@ -372,7 +362,7 @@ fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
     if (miss.reduction.is_repeated) return false;
     const lacks_header = haveCommonName(request.removed, candidate.varyNames());
     return switch (request.evidence) {
-        .none, .directory => false,
+        .none => false,
         .public_url => request.is_reduced and
             (lacks_header or (!candidate.isForOthers() and !mustDeliver(miss))),
         .no_client => candidate.isForOthers() and
@@ -384,10 +374,12 @@ fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
 /// client's own headers.
 ///
 /// Such a response normally makes the node repeat the request with all headers. With Retry-After,
-/// however, the origin is overloaded and does not want another request. Content other than a page
-/// may be a one-time download, whose URL has shown a "not ready" page before, and would be lost.
+/// however, the origin is overloaded and does not want another request, unless it limits only a
+/// pseudonym, which other clients share. Content other than a page may be a one-time download,
+/// whose URL has shown a "not ready" page before, and would be lost.
 fn mustDeliver(miss: *const Miss) bool {
     const head = &miss.fetch.?.reading.head;
+    if (head.status == 429 and miss.reduction.request.pseudonym != null) return false;
     if (Lines.find(head.lines, "retry-after") != null) return true;
     const media_type = Lines.find(head.lines, "content-type") orelse return false;
     return head.status < 300 and !content_type.mayBePage(media_type.value);
@@ -424,6 +416,30 @@ pub fn withhold(miss: *Miss, action: Action) void {
     // One of the requests that wait for this miss fetches the copy for the others.
     loop.shared.cache_locks.forgetUncacheable(miss.cache.key, loop.now_ms);
     miss.releaseLock(.retry_lookup);
+    // All visitors may have consent cookies, so that no client's request would store the copy.
+    if (publishing.needsOwnPage(miss)) _ = background.start(miss, .fill);
+}
+
+/// Record that the response to a reduced request could not be shared because of its content. A
+/// client must then get the response to its own request.
+pub fn recordRejection(miss: *Miss, reason: Reason) void {
+    const input = &miss.input;
+    tableOf(input).recordRejection(urlOf(input), clientOf(input), input.loop().now_ms);
+    miss.reduction.needs_complete_request = true;
+    miss.reduction.rejection = reason;
+}
+
+/// Return the reason to report for a response that `withhold` has kept from other clients.
+pub fn explainWithholding(miss: *const Miss) Reason {
+    return miss.reduction.rejection orelse
+        if (publishing.needsOwnPage(miss)) .consent_cookie else .client_headers;
+}
+
+/// Whether the response to a request is expected to be for its client alone, although other
+/// clients share the URL's page. No request should wait for it then.
+pub fn expectsOwnPage(miss: *const Miss) bool {
+    const input = &miss.input;
+    return publishing.needsOwnPage(miss) and tableOf(input).find(urlOf(input)) == .shared;
 }
 
 /// Reduce the TTL of a static file to what it would be without site rules, and remove its periods
@@ -444,8 +460,13 @@ pub fn removeRule(entry: *evaluation.Entry, basis: anonymity.Basis, policy: *con
 /// Discard the origin's response, and send the request again with the client headers that were
 /// removed from it but have turned out to be needed.
 pub fn repeat(miss: *Miss, scratch: *Scratch) Error!void {
-    report.endAttempt(miss);
     miss.reduction.is_repeated = true;
+    try resend(miss, scratch);
+}
+
+/// Discard the origin's response, and send the request again.
+pub fn resend(miss: *Miss, scratch: *Scratch) Error!void {
+    report.endAttempt(miss);
     miss.slices.forgetResponse();
     miss.slices.setLock(null);
     miss.endFetch();

@@ -58,10 +58,7 @@ pub fn fitOrRepeat(
     }
     const slab = loop.slab;
     if (miss.cache.stale) |stale| {
-        if (!miss.input.request.message.isPersonal() and
-            miss.input.request.unkeyed.len == 0 and
-            !miss.input.isAnonymous())
-        {
+        if (miss.input.request.isImpersonal() and !miss.input.isAnonymous()) {
             object_registration.delete(slab, stale.key()) catch {};
         }
     }
@@ -297,7 +294,7 @@ pub fn onResponse(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
             miss.endFetch();
             try advance(miss, transfer);
         },
-        .failed => if (may_restart and slices.mayNeedLogin(&miss.input, status)) {
+        .failed => if (may_restart and slices.isClientRejected(&miss.input, status)) {
             // Start over without slicing. The file stays in the cache.
             restart(miss);
             miss.input.restart_count = slices.restarts_max;
@@ -328,6 +325,7 @@ pub fn tryUsePeerResponse(miss: *Miss, scratch: *Scratch, head: peers_response.H
         restart(miss);
     } else {
         report.countClientResponse(miss);
+        if (head.result != .entry and !miss.input.request.isImpersonal()) transfer.stopStoring();
         try transfer.openStream(scratch, miss.upstream().?, result.accepted);
         try advance(miss, transfer);
     }

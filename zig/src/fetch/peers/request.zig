@@ -60,6 +60,8 @@ pub const State = struct {
     /// Whether the model that predicts the next pages may learn from the client's request. If so,
     /// this node prefers to store a copy of a peer's response, because learning needs one.
     is_learned: bool = false,
+    /// Whether the site publishes the URL, if a rule needs that.
+    is_published: bool = false,
     /// How valuable the eviction policy considers the requested object, which affects whether a
     /// peer's response is stored here. It is computed once, so that a request that tries several
     /// peers counts only once.
@@ -328,8 +330,8 @@ pub fn serialize(
     const request = &input.snapshot.request;
     const settings = input.snapshot.settings;
     const loop = input.loop();
-    // These requests have been stripped of all that is specific to a client.
-    const is_anonymous = input.is_background or slicing.transfer != null;
+    // A background request has been stripped of all that is specific to a client.
+    const is_anonymous = input.is_background;
     self.has_range = sendsRange(operation, input, slicing);
     var value = std.Io.Writer.fixed(try scratch.alloc(u8, peer_header_bytes_max));
     var header = peer_protocol.Request{
@@ -342,6 +344,7 @@ pub fn serialize(
             input.event.event.flags & abi_types.EventFlag.relayed != 0,
         .client_address = try input.forwardedAddress(scratch),
         .background = if (is_anonymous) 1 else null,
+        .published = if (self.is_published) 1 else null,
     };
     writes.describe(&self.writes, input, &header);
     describeRound(self, input, &header);

@@ -526,10 +526,8 @@ pub fn abandon(
     return fitToClient(self, input, cache, fetch, scratch, response);
 }
 
-/// Whether the origin may have rejected a request for slices only because it was sent without the
-/// client's cookies and credentials. If so, the client's original request could still succeed.
-pub fn mayNeedLogin(input: *const Input, status: u16) bool {
-    const request = &input.snapshot.request;
-    const has_login = request.has_session_cookie or request.has(.authorization);
-    return status < 500 and has_login and input.restart_count < restarts_max;
+/// Whether the origin has rejected a request for slices because of its client, as hotlink
+/// protection does. The client then needs the origin's response to its own request.
+pub fn isClientRejected(input: *const Input, status: u16) bool {
+    return status < 500 and input.restart_count < restarts_max;
 }

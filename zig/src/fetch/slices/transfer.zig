@@ -28,7 +28,6 @@ const gaps = @import("gaps.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const range_fetch = @import("range_fetch.zig");
 const request_headers = @import("../forwarding/request_headers.zig");
-const request_rules = @import("../../rules/origin/request_rules.zig");
 const slice_fill = @import("slice_fill.zig");
 const slices = @import("slices.zig");
 const verification = @import("../storing/verification.zig");
@@ -202,31 +201,18 @@ pub const Transfer = struct {
         // A peer would return a range of the uncompressed file.
         self.uses_owner = !headers.has("content-encoding");
         self.version.validator = try self.input.keep(self.version.validator);
-        const is_impersonal = !self.input.request.message.isPersonal() and
-            self.input.request.unkeyed.len == 0;
         self.accepts_replacement = !self.version.is_strong and
-            is_impersonal and
+            self.input.request.isImpersonal() and
             !self.input.request.message.headers.has("range");
         if (self.accepts_replacement) {
             // Invalidations must notice a fetch that may store the URL.
             cache.begin(self.file.loop);
         }
-        // Slices serve all clients, so nothing that is specific to this one may affect them. Its
-        // address stays, so that the origin's rate limits apply to it.
         self.input.request.message.headers = try request_headers.withStoredCoding(
             scratch,
             self.input.request.message.headers,
             &meta,
         );
-        if (!self.accepts_replacement) {
-            self.input.request = try request_rules.anonymize(
-                scratch,
-                self.input.snapshot.site,
-                self.input.request,
-                meta.vary_names,
-                try self.input.forwardedAddress(scratch),
-            );
-        }
         try self.input.keepRequest();
         // If the file's cache entry was created from the open response, its body has the first
         // slices.
@@ -755,7 +741,7 @@ pub const Transfer = struct {
         if (self.fill == null) self.stopStoring();
     }
 
-    fn stopStoring(self: *Transfer) void {
+    pub fn stopStoring(self: *Transfer) void {
         if (self.fill) |*fill| fill.end(.abort);
         self.fill = null;
         self.budget_bytes = 0;

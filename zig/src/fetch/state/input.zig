@@ -42,6 +42,8 @@ pub const Input = struct {
     /// Whether the request has come through this node before, as its CDN-Loop header shows. The
     /// earlier request waits for this one, so this one must not wait for its cache lock.
     has_passed_before: bool = false,
+    /// Whether the background checks or the requesting peer know that the site publishes the URL.
+    is_published: bool = false,
     /// Whether the request is for an image that the site resizes or converts to another format.
     is_image: bool = false,
     /// How often the request has started over because a large file, which is cached in slices,

@@ -3,6 +3,7 @@
 //! of any one visitor. See fetch/drivers/reducing.zig.
 
 const Names = @import("../../http/caching/vary.zig").Names;
+const Reason = @import("../../http/caching/types.zig").Reason;
 
 /// The reason to expect that a site rule will make a response cacheable. With such a reason, the
 /// origin request is sent without the visitor's cookies and headers, so that all clients can share
@@ -11,15 +12,10 @@ pub const Evidence = enum {
     /// Nothing suggests that a site rule will make the response cacheable, so the origin gets the
     /// request with all of the client's headers.
     none,
-    /// The URL is known to be public: a site rule made its last response cacheable, or the node's
-    /// background checks request it anyway. The origin gets the request without the visitor's
-    /// headers. If the response is not cacheable after all, the request is repeated with them.
+    /// The URL is known to be public: a site rule made its last response cacheable, or the sitemap
+    /// lists it. The origin gets the request without the visitor's headers. If the response is not
+    /// cacheable after all, the request is repeated with them.
     public_url,
-    /// The URL is probably public, because a site rule made the last new pages in its directory
-    /// cacheable. This applies only to sites with more pages than the background checks can list.
-    /// The origin gets the request without the visitor's headers, and the client gets the response
-    /// even if it turns out to be uncacheable.
-    directory,
     /// The request is a background request, whose response is only for the cache. It is therefore
     /// always sent without a visitor's headers.
     no_client,
@@ -39,6 +35,10 @@ pub const Reduction = struct {
     /// Whether the response is being stored although only a site rule, and not the origin's own
     /// caching headers, makes it cacheable.
     is_shared_by_rule: bool = false,
+    /// Why the content of the response to a reduced request could not be shared.
+    rejection: ?Reason = null,
+    /// A hash of the form fields in the first of two renderings that are being compared.
+    first_fields: ?u64 = null,
     /// What the latest origin request has revealed about the client. `sent` and `removed` name the
     /// client's headers that it included and omitted.
     request: struct {
@@ -48,8 +48,11 @@ pub const Reduction = struct {
         removed: Names = &.{},
         sent: Names = &.{},
         has_ignored_cookies: bool = false,
-        /// Whether the origin gets a placeholder (`anonymity.address`) instead of the client's
-        /// address.
-        hides_address: bool = false,
+        /// Whether the origin gets tracking parameters that the cache key lacks.
+        has_tracking_query: bool = false,
+        /// The address that the origin gets instead of the client's, if any.
+        pseudonym: ?[]const u8 = null,
+        /// Whether the miss has waited for the whole body of the response.
+        has_awaited_page: bool = false,
     } = .{},
 };

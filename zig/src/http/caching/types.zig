@@ -154,6 +154,10 @@ pub const Reason = enum {
     // A fetch does not store its response, or stores it in a special way.
     unkeyed_header,
     client_headers,
+    unpublished,
+    personal_form,
+    unreadable_page,
+    consent_cookie,
     client_precondition,
     head,
     head_miss,

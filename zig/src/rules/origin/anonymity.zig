@@ -3,7 +3,8 @@
 //! An origin that sets a TTL has declared its response public. A site rule overrides the origin, so
 //! the node cannot know what the response depends on. Such a response is therefore stored only if
 //! its request had no *client header*: a header that is neither in the cache key nor written by a
-//! node. The client's address is the exception, unless the rule overrides `private`.
+//! node. The client's address is the exception, unless the rule is a recipe's or overrides
+//! `private`.
 //!
 //! fetch/drivers/reducing.zig decides which requests are sent without their client headers.
 //! cache_key.zig does the same with ignored query parameters.
@@ -34,6 +35,9 @@ const Site = @import("../site_table.zig").Site;
 /// neuro/engine/internal_request_info.py explains the values.
 pub const check_address = "192.88.99.1";
 pub const address = "192.88.99.2";
+/// The other addresses of that network, from 3 to 254, are pseudonyms of clients.
+const pseudonym_first = 3;
+const pseudonym_count = 252;
 
 /// The User-Agent of a reduced request, by device class. Firewalls often reject a request without
 /// one. These do not name the product, so that a rule against the node's background checks does not
@@ -70,6 +74,22 @@ pub fn mayOverridePrivate(decision: *const Decision) bool {
     return false;
 }
 
+/// Whether a rule that may apply to a request shares only responses for which the origin has not
+/// seen the client's address. An origin may send `private`, or an internal page, because of it.
+pub fn needsPseudonym(decision: *const Decision) bool {
+    var rules = decision.actions(.ttl, null);
+    while (rules.next()) |rule| {
+        if (rule.is_published_only or rule.overridesPrivate()) return true;
+    }
+    return false;
+}
+
+/// Return the address that stands for the client with this keyed hash. It says nothing about the
+/// client, but an origin's limit per address still bans only the few clients that share it.
+pub fn choosePseudonym(scratch: *Scratch, client_hash: u64) Scratch.Error![]const u8 {
+    return scratch.print("192.88.99.{d}", .{pseudonym_first + client_hash % pseudonym_count});
+}
+
 /// What an origin has said about a response, before any rule. It shows whether the response would
 /// be cacheable without the site's rules, and for how long.
 pub const Basis = struct {
@@ -82,6 +102,10 @@ pub const Basis = struct {
     is_file: bool = false,
     /// Whether a rule replaces the origin's lifetime, possibly by 0.
     is_replaced: bool = false,
+    /// Whether its lifetime comes from a rule with `published_only`.
+    is_published_only: bool = false,
+    /// Whether its URL must therefore be published. That of a static file need not be.
+    needs_publication: bool = false,
 
     /// Return the lifetime that the response would have without rules.
     pub fn findOwnLifetimeS(self: Basis, policy: *const types.Policy) u32 {
@@ -107,8 +131,16 @@ pub fn findBasis(
 ) Scratch.Error!Basis {
     var basis = Basis{ .is_replaced = rule != null and rule.?.replacesLifetime() };
     const origin = try cache_control.ofResponse(scratch, response, cache_control.default_targets);
-    if (ttl.forbidsSharing(&origin) or response.hasMember("vary", "cookie")) return basis;
     const has_validator = response.has("etag") or response.has("last-modified");
+    if (rule != null and rule.?.is_published_only) {
+        const stated_s = freshness.explicitLifetimeS(response, &origin, now_s) orelse 0;
+        basis.is_published_only = basis.is_replaced or stated_s == 0;
+        // A program may have the name of a file, as in `/count.gif?id=3`.
+        const is_static = content_type.isFile(request.uri, response) and
+            (has_validator or std.mem.indexOfScalar(u8, request.uri, '?') == null);
+        basis.needs_publication = basis.is_published_only and !is_static;
+    }
+    if (ttl.forbidsSharing(&origin) or response.hasMember("vary", "cookie")) return basis;
     basis.is_file = has_validator and !request.isPersonal() and
         content_type.isFile(request.uri, response);
     if (origin.isUnqualified(.no_cache)) return basis;
@@ -322,8 +354,12 @@ pub fn addFileReferer(scratch: *Scratch, url: []const u8, request: Headers) Scra
     return request.extend(scratch, &.{.{ .name = "Referer", .value = value }});
 }
 
-/// Return request headers with `address` in place of the client's address.
-pub fn hideAddress(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
+/// Return request headers with a pseudonym in place of the client's address.
+pub fn replaceAddress(
+    scratch: *Scratch,
+    request: Headers,
+    pseudonym: []const u8,
+) Scratch.Error!Headers {
     const others = try request.without(scratch, .{header_classes.addresses});
-    return others.replace(scratch, .{ .name = "X-Forwarded-For", .value = address });
+    return others.replace(scratch, .{ .name = "X-Forwarded-For", .value = pseudonym });
 }

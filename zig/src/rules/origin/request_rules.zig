@@ -46,6 +46,13 @@ pub const CacheRequest = struct {
     may_share_by_rule: bool = false,
     /// The client's Cookie header if `message` lacks a part of it, and otherwise empty.
     all_cookies: []const u8 = "",
+    /// Whether it has a header such as X-HTTP-Method-Override, which makes a miss a bypass.
+    has_uncacheable_header: bool = false,
+
+    /// Whether it has no credentials, no session and no unknown header.
+    pub fn isImpersonal(self: CacheRequest) bool {
+        return !self.message.isPersonal() and self.unkeyed.len == 0;
+    }
 };
 
 /// Return a client's request with the headers by which the origin can select a response.
@@ -59,7 +66,8 @@ pub fn prepare(
     hop: forwarding.Hop,
 ) Scratch.Error!CacheRequest {
     var own = hop;
-    own.is_uncached = hop.is_uncached or decision.bypasses_cache or
+    const has_uncacheable_header = hasUncacheableHeader(client_headers, hop);
+    own.is_uncached = hop.is_uncached or decision.bypasses_cache or has_uncacheable_header or
         reuse.findBypassReason(method, client_headers, false) != null;
     const forwarded = try forwarding.requestHeaders(scratch, client_headers, own);
     var visible = try site.key.withDerivedHeaders(scratch, forwarded);
@@ -113,7 +121,19 @@ pub fn prepare(
         .unkeyed = try findUnkeyed(scratch, site, decision, key, visible),
         .may_share_by_rule = may_share_by_rule and !isRoutedTo(site.origin.file_routes, decision),
         .all_cookies = all_cookies,
+        .has_uncacheable_header = has_uncacheable_header,
     };
+}
+
+/// Whether a client has sent a header that the origin may need, but that must not reach a request
+/// whose response is stored.
+fn hasUncacheableHeader(request: Headers, hop: forwarding.Hop) bool {
+    for (request.lines) |line| {
+        if (header_classes.isCommon(line.name)) continue;
+        if (!header_classes.isKeptIfUncached(line.name)) continue;
+        if (!hop.is_relayed or !header_classes.isProxyHeader(line.name)) return true;
+    }
+    return false;
 }
 
 /// Whether the request has a session cookie or an HTTP message signature (RFC 9421), which can

@@ -1,5 +1,6 @@
 //! A site's settings for origin requests and responses that, unlike rules, have no conditions.
 
+const IgnoredCookies = @import("../ignored_cookies.zig").IgnoredCookies;
 const Pattern = @import("../wildcard.zig").Pattern;
 
 /// neuro/edge/sites/site_rules.py derives the members from the configuration.
@@ -16,6 +17,14 @@ pub const Settings = struct {
     file_routes: []const u32 = &.{},
     /// Whether `default_ttl` or `negative_ttl` stores responses that have no lifetime.
     has_default_ttl: bool = false,
+    /// Whether a TTL rule has `published_only`; see fetch/drivers/publishing.zig.
+    shares_published: bool = false,
+    /// On such a site, the names of the form fields that do not make a page personal, and those of
+    /// the ignored cookies that record consent.
+    ignored_fields: []const Pattern = &.{},
+    consent_cookies: ?IgnoredCookies = null,
+    /// Whether the cache key lacks tracking parameters, and no other part of the query.
+    removes_only_tracking: bool = false,
 
     set_cookie: enum { no_store, strip, store } = .no_store,
     /// The patterns of `Site.cookies` that do not make a Set-Cookie optional, because they may

@@ -42,6 +42,8 @@ pub const Rule = struct {
     grace: []const u8,
     /// If not empty, Cache-Control must have exactly one of these sets of directives.
     cache_controls: []const []const []const u8,
+    /// See fetch/drivers/publishing.zig.
+    is_published_only: bool = false,
 
     /// Whether the rule can let the cache serve a response for longer than the origin allows.
     pub fn mayExtendCaching(self: *const Rule) bool {
